@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use harness::Cluster;
+use harness::values::incompressible;
 use hdrhistogram::Histogram;
 use quicraft::client::Client;
 
@@ -64,7 +65,7 @@ async fn measure() {
     let seconds = Duration::from_secs(env_number("DISTANCE_SECONDS", 10));
     let nodes = env_number("DISTANCE_NODES", 2) as usize;
     let delay = Duration::from_micros(ms * 1000 / 2);
-    let mut cluster = Cluster::start_behind_relay(nodes, CONFIG, delay).await;
+    let mut cluster = Cluster::builder().size(nodes).settings(CONFIG).delay(delay).start().await;
     let client = cluster.client().await;
     let reader = cluster.client().await;
     client.put("small", "value").await.unwrap();
@@ -80,7 +81,7 @@ async fn measure() {
             let bytes = Arc::clone(&bytes);
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    client.put(format!("key {task}"), vec![7; VALUE_BYTES]).await.unwrap();
+                    client.put(format!("key {task}"), incompressible(VALUE_BYTES)).await.unwrap();
                     bytes.fetch_add(VALUE_BYTES as u64, Ordering::Relaxed);
                 }
             })

@@ -41,7 +41,7 @@ enum Shutdown {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let mut cluster = Cluster::start_with(3, "segment = \"64MiB\"\n").await;
+    let mut cluster = Cluster::builder().size(3).settings("segment = \"64MiB\"\n").start().await;
     let stop = Arc::new(AtomicBool::new(false));
     let stats = Arc::new(Mutex::new(Stats::default()));
     let mut tasks = JoinSet::new();

@@ -193,7 +193,7 @@ fn cluster(seconds: usize) {
     for _ in 0..ROUNDS {
         for (mode, (name, _)) in IO_MODES.iter().enumerate() {
             let settings = format!("segment = \"64MiB\"\nlog_io = \"{name}\"\n");
-            let cluster = runtime.block_on(Cluster::start_with(3, &settings));
+            let cluster = runtime.block_on(Cluster::builder().size(3).settings(&settings).start());
             let duration = format!("{seconds}s");
             let output = cluster.cli(&["bench", "put", "--duration", &duration, "-o", "json"]);
             assert!(output.status.success(), "{output:?}");

@@ -103,7 +103,7 @@ async fn main() {
     if rounds == 0 {
         return;
     }
-    let mut cluster = Cluster::start_with(3, "segment = \"64MiB\"\n").await;
+    let mut cluster = Cluster::builder().size(3).settings("segment = \"64MiB\"\n").start().await;
     let endpoints: Vec<_> = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {

@@ -19,7 +19,7 @@ const STOP_MAX: Duration = Duration::from_millis(900);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
+    let mut cluster = Cluster::builder().size(3).relay().start().await;
     let times = partitions(&mut cluster, &[2500, 2500, 2500, 1500, 3500], true).await;
     report("catch up after a partition", times, REJOIN_MAX);
     let load = write_forever(cluster.client().await);

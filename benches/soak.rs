@@ -73,7 +73,7 @@ async fn main() {
         keys: env_number("SOAK_KEYS", 100_000),
         value_bytes: env_number("SOAK_VALUE", 256) as usize,
     };
-    let mut cluster = Cluster::start_with(3, SETTINGS).await;
+    let mut cluster = Cluster::builder().size(3).settings(SETTINGS).start().await;
     let (stats, tasks) = start(&cluster, load).await;
     println!(
         "{:>6} {:>8} {:>8} {:>8} {:>8} {:>8}  each node's memory (MiB), descriptors, disk (MiB)",

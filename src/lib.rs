@@ -39,7 +39,10 @@
 //! RUSTDOCFLAGS="--cfg interior" cargo doc --no-deps --document-private-items --open
 //! ```
 
-#[cfg(all(feature = "server", not(target_os = "linux")))]
+// Much of the storage layer is used only by the server.
+#![cfg_attr(all(feature = "storage", not(feature = "server")), allow(dead_code, unused_imports))]
+
+#[cfg(all(feature = "storage", not(target_os = "linux")))]
 compile_error!(
     "the Quicraft server and CLI run only on Linux; for the client library alone, disable the \
      default features"
@@ -52,31 +55,31 @@ pub mod quic;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod api;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod auth;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod backup;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod bolt;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod cli;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod compression;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod config;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod datadir;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod diagnostics;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod disk;
 #[cfg(feature = "server")]
@@ -86,13 +89,13 @@ pub mod enrollment;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod health;
 mod lock;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod metrics;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod migration;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod node;
 #[cfg_attr(not(interior), doc(hidden))]
@@ -105,11 +108,11 @@ pub mod server;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod startup;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod store;
 mod task;
-#[cfg(all(test, feature = "server"))]
+#[cfg(all(test, feature = "storage"))]
 mod test_size;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod text;
@@ -117,9 +120,9 @@ mod text_input;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod tls;
 mod unix_time;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod wal;
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod watch;

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Like [`Boxed`], for the commands of the CLI, which never move between threads.
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 pub(crate) type LocalBoxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Spawns a task on the current runtime.
@@ -23,7 +23,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 }
 
 /// Runs blocking work on the runtime's blocking thread pool.
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -33,7 +33,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 
 /// Runs work that waits for a disk. A multi-threaded runtime moves its other tasks to another
 /// thread in the meantime.
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
     use tokio::runtime::{Handle, RuntimeFlavor};
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {

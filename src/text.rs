@@ -61,7 +61,7 @@ fn sanitize(text: &str, chars_max: usize) -> String {
 }
 
 /// Quotes a word for the shell, if necessary.
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 pub(crate) fn shell_quote(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

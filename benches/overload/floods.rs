@@ -13,6 +13,7 @@ use super::harness::floods::{
     DatagramFlood, Flood, HostileClient, garbage, gets, initial_packets, memory, partial_frame,
     scan,
 };
+use crate::harness::values::incompressible;
 
 /// Number of well-behaved clients. Half of them write, and half read.
 const CLIENTS: usize = 32;
@@ -32,10 +33,10 @@ struct FloodResult {
 
 /// Runs every flood once.
 pub(crate) async fn run(duration: Duration) {
-    let mut cluster = Cluster::start_with(3, "segment = \"64MiB\"\n").await;
+    let mut cluster = Cluster::builder().size(3).settings("segment = \"64MiB\"\n").start().await;
     let client = cluster.client().await;
     for number in 0..LARGE_KEYS {
-        client.put(&format!("long{number}"), &vec![number as u8; LARGE_VALUE_BYTES]).await.unwrap();
+        client.put(&format!("long{number}"), incompressible(LARGE_VALUE_BYTES)).await.unwrap();
     }
     let leader = cluster.leader().await;
     let hostile = HostileClient::new(&cluster, "hostile", leader);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quicraft::client::Client;
 
+use crate::harness::values::incompressible;
 use crate::stats::Stats;
 
 /// Parameters of the register workload.
@@ -34,14 +35,18 @@ impl Load {
     fn key(&self, client: u64, index: u64) -> String {
         format!("{PREFIX}{:016x}", index * self.clients + client)
     }
+
+    /// A value that starts with its sequence number.
+    fn value(&self, seq: u64) -> Vec<u8> {
+        [&seq.to_le_bytes()[..], &incompressible(self.value_bytes.saturating_sub(8))].concat()
+    }
 }
 
 /// Initializes all keys of one client with sequence number 0.
 pub(crate) async fn fill(client: Client, number: u64, load: Load) {
-    let value = vec![0; load.value_bytes.max(8)];
     for index in 0..load.keys_per_client() {
         // Retrying is safe, because the put is idempotent.
-        while let Err(error) = client.put(load.key(number, index), &value[..]).await {
+        while let Err(error) = client.put(load.key(number, index), load.value(0)).await {
             eprintln!("retrying an initial put: {error}");
         }
     }
@@ -53,7 +58,6 @@ pub(crate) async fn work(client: Client, number: u64, load: Load, stats: Stats) 
     // Stagger the clients' start times over one interval.
     let start =
         Instant::now() + load.every.unwrap_or_default() * number as u32 / load.clients as u32;
-    let mut value = vec![number as u8; load.value_bytes.max(8)];
     for seq in 1_u64.. {
         if stats.is_stopped() {
             return;
@@ -66,8 +70,7 @@ pub(crate) async fn work(client: Client, number: u64, load: Load, stats: Stats) 
         let register =
             registers.entry(index).or_insert(Register { last: Some(0), uncertain: Vec::new() });
         let done = if scattered & 1 == 0 {
-            value[..8].copy_from_slice(&seq.to_le_bytes());
-            client.put(&key, &value[..]).await.map(|_| register.last = Some(seq)).inspect_err(
+            client.put(&key, load.value(seq)).await.map(|_| register.last = Some(seq)).inspect_err(
                 |error| register.uncertain.extend(error.may_have_happened().then_some(seq)),
             )
         } else {

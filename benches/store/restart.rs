@@ -65,8 +65,9 @@ pub(crate) fn write(dir: &Dir, loaded: &mut BenchStore) -> std::path::PathBuf {
 
 /// Restores a single node from the snapshot, and returns its best restart time in seconds.
 fn node(path: &Path, keys: usize) -> f64 {
-    let mut cluster =
-        Cluster::prepare_empty(1, "heartbeat = \"10ms\"\nelection_timeout = \"50ms\"");
+    let mut cluster = Cluster::builder()
+        .settings("heartbeat = \"10ms\"\nelection_timeout = \"50ms\"")
+        .configure();
     let path = path.to_str().unwrap();
     let restored = cluster.cli(&["snapshot", "restore", path, "--config", "n1.toml"]);
     assert!(restored.status.success(), "{restored:?}");

@@ -46,6 +46,16 @@ groups:
           description: "Only the minimum number of voters needed for a quorum is up."
           runbook: docs/alerts/NoFailureTolerance.md
 
+      - alert: DiskHung
+        expr: quicraft_wal_sync_in_progress_seconds > 5
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the disk of {{ $labels.instance }} has been hung for {{ $value | humanizeDuration }}"
+          description: "The node acknowledges no writes. Writes are blocked unless the other voters form a quorum."
+          runbook: docs/alerts/DiskHung.md
+
       - alert: SlowDisk
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(quicraft_wal_sync_duration_seconds_bucket[5m]))) > 0.1

@@ -101,6 +101,11 @@ tests:
       - series: quicraft_wal_sync_in_progress_seconds{job="quicraft", instance="n3"}
         values: "0 10+60x20"
     promql_expr_test:
+      - expr: ALERTS{alertname="DiskHung", alertstate="firing"}
+        eval_time: 3m
+        exp_samples:
+          - labels: ALERTS{alertname="DiskHung", alertstate="firing", job="quicraft", instance="n3", severity="critical"}
+            value: 1
       - expr: ALERTS{alertname="SlowDisk", alertstate="firing"}
         eval_time: 15m
         exp_samples:

@@ -44,7 +44,7 @@ pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortG
     runtime.spawn(async move {
         while let Some(stream) = streams.recv().await {
             let Ok(stream) = TcpStream::from_std(stream) else { continue };
-            let Some(permit) = limiter.acquire() else { continue };
+            let permit = limiter.acquire().await;
             permit.limit_buffers(&stream);
             let acceptors = Arc::clone(&acceptors);
             let service = Arc::clone(&service);

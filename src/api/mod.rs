@@ -1,24 +1,18 @@
 //! The frontends of a node. Each serves one client protocol and passes its requests to
 //! [`crate::server::Service`].
 
-mod blocking;
-#[cfg(feature = "etcd")]
 pub mod etcd;
-#[cfg(feature = "etcd")]
 pub(crate) mod etcd_ids;
 pub mod http;
-#[cfg(feature = "etcd")]
 mod http2;
 mod join;
 pub mod metrics;
 mod port;
 pub mod quic;
-#[cfg(feature = "etcd")]
 pub(crate) mod standby;
 mod subscription;
 mod tls;
 
-#[cfg(feature = "etcd")]
 pub(crate) use self::etcd_ids::VERSION as ETCD_VERSION;
 
 use std::io;
@@ -38,7 +32,6 @@ pub struct Frontends {
     _etcd_metrics: Option<port::PortGuard>,
     /// Whether this node can issue certificates for join tokens.
     has_signer: bool,
-    #[cfg(feature = "etcd")]
     etcd: Option<etcd::Port>,
 }
 
@@ -52,19 +45,12 @@ impl Frontends {
     /// Binds the TCP ports and starts serving health probes from `overview`.
     ///
     /// # Errors
-    /// If a port cannot be bound, its TLS files are unusable, or this build does not support it.
+    /// If a port cannot be bound, or its TLS files are unusable.
     pub fn bind(settings: &Settings, overview: Arc<Overview>) -> io::Result<Frontends> {
         let site = Arc::new(http::Site::new(settings, overview).map_err(io::Error::other)?);
-        #[cfg(not(feature = "etcd"))]
-        if !settings.etcd.listen.is_empty() || !settings.etcd.metrics_listen.is_empty() {
-            let reason = "this binary was built without the etcd feature: remove etcd_listen and \
-                          etcd_metrics_listen";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
-        }
         let external = ExternalKeyring::load(settings.etcd.external.clone());
         let external = Arc::new(external.map_err(io::Error::other)?);
         Ok(Frontends {
-            #[cfg(feature = "etcd")]
             etcd: etcd::Port::bind(settings, Arc::clone(&external))?,
             _http: http::open(settings, &site)?,
             _etcd_metrics: http::open_etcd_metrics(&settings.etcd, &site, external)?,
@@ -81,14 +67,11 @@ impl Frontends {
         keyring: Keyring,
     ) -> FrontendsGuard {
         let native = quic::Frontend::new(Arc::clone(&service), Arc::clone(&self.site));
-        #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().and_then(|port| {
             let site = Arc::clone(&self.site);
             let opened = port.open(Arc::clone(&service), site, native.clone(), keyring.clone());
             opened.inspect_err(|error| tracing::error!("cannot serve the etcd port: {error}")).ok()
         });
-        #[cfg(not(feature = "etcd"))]
-        let etcd = None;
         let join = endpoint.as_ref().filter(|_| self.has_signer).and_then(|port| {
             let opened = join::open(port, Arc::clone(&service));
             opened

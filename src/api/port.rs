@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
 use self::listener::{Address, Incoming, Listener};
-use crate::server::{EtcdPort, EtcdUrl, TcpPermit};
+use crate::server::{EtcdPort, EtcdUrl, TcpLimiter, TcpPermit};
 use crate::task;
 
 /// The bound listeners of one frontend, which may not be served yet.
@@ -81,8 +81,7 @@ impl Port {
     }
 
     /// Runs `handler` for each connection, until it finishes or the connection is evicted. Its last
-    /// argument says whether the client uses TLS. A connection for which `acquire` returns no
-    /// permit is closed immediately.
+    /// argument says whether the client uses TLS.
     ///
     /// # Errors
     /// If the worker threads cannot be started.
@@ -90,7 +89,7 @@ impl Port {
         &self,
         name: &str,
         threads: usize,
-        acquire: impl Fn() -> Option<TcpPermit> + Clone + Send + 'static,
+        limiter: &Arc<TcpLimiter>,
         handler: impl Fn(TcpStream, Arc<TcpPermit>, bool) -> F + Clone + Send + 'static,
     ) -> io::Result<PortGuard> {
         let runtime = Builder::new_multi_thread()
@@ -98,6 +97,7 @@ impl Port {
             .thread_name(name)
             .enable_all()
             .build()?;
+        runtime.spawn(Arc::clone(limiter).reclaim_memory());
         for &(ref listener, schemes) in &self.listeners {
             let _context = runtime.enter();
             let listener = listener.incoming()?;
@@ -109,7 +109,7 @@ impl Port {
                     handler(stream, permit, is_tls).await
                 }
             };
-            runtime.spawn(accept(listener, self.clients, acquire.clone(), handler));
+            runtime.spawn(accept(listener, self.clients, Arc::clone(limiter), handler));
         }
         Ok(PortGuard(Some(runtime)))
     }
@@ -135,7 +135,7 @@ pub(super) fn client_address(stream: &TcpStream) -> Option<SocketAddr> {
 async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     listener: Incoming,
     clients: &'static str,
-    acquire: impl Fn() -> Option<TcpPermit>,
+    limiter: Arc<TcpLimiter>,
     handler: impl Fn(TcpStream, Arc<TcpPermit>) -> F,
 ) {
     loop {
@@ -148,9 +148,10 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
                 continue;
             }
         };
-        let Some(permit) = acquire().map(Arc::new) else { continue };
+        let permit = Arc::new(limiter.acquire().await);
         permit.limit_buffers(&stream);
-        let served = handler(stream, Arc::clone(&permit));
+        // Boxed, because the task would otherwise have space for two copies of the future.
+        let served = Box::pin(handler(stream, Arc::clone(&permit)));
         task::spawn(async move {
             let served = tokio::select! {
                 served = served => served,
@@ -177,7 +178,6 @@ impl PortGuard {
     }
 
     /// Stops serving, and waits until the threads have closed their sockets.
-    #[cfg(feature = "etcd")]
     pub(super) async fn close(mut self) {
         let runtime = self.0.take();
         let stop = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(10));

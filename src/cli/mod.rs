@@ -14,7 +14,6 @@
 mod admin;
 mod console;
 mod data;
-#[cfg(feature = "etcd")]
 mod etcd;
 mod host;
 mod keys;
@@ -53,7 +52,6 @@ enum Command {
     // the help text on their argument structs.
     Cluster(host::cluster::ClusterArgs),
     Node(Box<host::node::NodeArgs>),
-    #[cfg(feature = "etcd")]
     Etcd(etcd::EtcdArgs),
     /// Manage TLS certificates
     #[command(subcommand, alias = "certs")]
@@ -122,7 +120,6 @@ enum ClientCommand {
     /// admin role.
     Debug(admin::debug::DebugArgs),
     /// Move a running etcd cluster into this cluster, or return to etcd
-    #[cfg(feature = "etcd")]
     #[command(subcommand)]
     Migrate(admin::migrate::MigrateCommand),
     /// Benchmark the cluster: throughput, latency and CPU time per operation
@@ -140,7 +137,6 @@ pub fn main() -> ExitCode {
     if let Some(code) = console::command::watchdog::main() {
         return code;
     }
-    #[cfg(feature = "etcd")]
     if let Some(code) = etcd::main() {
         return code;
     }
@@ -161,7 +157,6 @@ pub fn main() -> ExitCode {
         Ok(Cli { command }) => match command {
             Command::Cluster(args) => host::cluster::run(&args),
             Command::Node(args) => return host::node::run(*args),
-            #[cfg(feature = "etcd")]
             Command::Etcd(args) => return etcd::run(&args.flags),
             Command::Cert(command) => admin::cert::run(command),
             Command::Login(args) => admin::login::run(&args),
@@ -170,7 +165,6 @@ pub fn main() -> ExitCode {
                 Err(failure) => Err(failure),
             },
             Command::Log(command) => host::log::run(&command),
-            #[cfg(feature = "etcd")]
             Command::Snapshot(SnapshotCommand::Restore(ref args))
             | Command::Backup(BackupCommand::Snapshot(SnapshotCommand::Restore(ref args)))
                 if let Some(dir) = &args.etcd.data_dir =>
@@ -279,7 +273,6 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
                 .with_client(is_local, async |client, output| command.run(client, output).await)?;
         }
         ClientCommand::Bench(args) => admin::bench::run(&args, &flags)?,
-        #[cfg(feature = "etcd")]
         ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags, etcd::check::run)?,
         ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,

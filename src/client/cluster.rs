@@ -30,14 +30,11 @@ use crate::proto::{
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
+    command::{Op, Outcome},
+    migration::{MigrationOp, MigrationRefusal, MigrationStatus, Runner},
     report::Report,
     usage::{Du, Grouping, Top, TopRequest},
     users::CertificateOwner,
-};
-#[cfg(feature = "etcd")]
-use crate::proto::{
-    command::{Op, Outcome},
-    migration::{MigrationOp, MigrationRefusal, MigrationStatus, Runner},
 };
 #[cfg(feature = "server")]
 use serde::de::DeserializeOwned;
@@ -515,7 +512,7 @@ impl Client {
 }
 
 /// The requests of `quicraft migrate`.
-#[cfg(feature = "etcd")]
+#[cfg(feature = "server")]
 impl Client {
     /// Fetches the state of the cluster's migration from etcd, if there has been one.
     ///

@@ -56,7 +56,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::net::lookup_host;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -73,6 +72,7 @@ use crate::proto::client::Get;
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::key_is_valid;
+use crate::quic::lookup;
 use crate::task::Boxed;
 
 pub use self::cluster::{EndpointHealth, UiToken};
@@ -263,6 +263,13 @@ impl Client {
         SnapshotStream::new(response, self.timeout)
     }
 
+    /// Like [`Client::snapshot`], but the stream marks lost values instead of failing.
+    #[cfg(feature = "server")]
+    pub(crate) async fn partial_snapshot(&self) -> Result<SnapshotStream, Error> {
+        let response = self.send(FrameKind::GetSnapshot, Target::Leader, &true).await?;
+        SnapshotStream::new(response, self.timeout)
+    }
+
     /// The former name of [`Client::snapshot`].
     ///
     /// # Errors
@@ -395,10 +402,10 @@ impl Client {
         }
         let mut known = Vec::new();
         for member in self.members() {
-            known.extend(lookup_host(member.client_address).await.into_iter().flatten());
+            known.extend(lookup(&member.client_address).await.into_iter().flatten());
         }
         for endpoint in self.inner.routes.endpoints() {
-            let found = lookup_host(endpoint).await.into_iter().flatten();
+            let found = lookup(&endpoint).await.into_iter().flatten();
             if !found.into_iter().any(|address| known.contains(&address)) {
                 return false;
             }

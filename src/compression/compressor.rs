@@ -17,6 +17,7 @@ use crate::store::Dictionaries;
 /// Compresses writes on any thread, once it has been given a dictionary.
 #[derive(Default)]
 pub struct Compressor {
+    is_disabled: bool,
     active: Mutex<Option<Arc<ActiveDictionary>>>,
 }
 
@@ -28,10 +29,15 @@ struct ActiveDictionary {
 }
 
 impl Compressor {
+    pub fn new(is_enabled: bool) -> Compressor {
+        Compressor { is_disabled: !is_enabled, ..Compressor::default() }
+    }
+
     /// Switches to the newest of these dictionaries, which must be committed.
     pub fn use_newest(&self, dictionaries: &Dictionaries) {
         let in_use = self.active.lock().as_ref().map(|active| active.number);
         if let Some((number, content)) = dictionaries.newest()
+            && !self.is_disabled
             && Some(number) > in_use
             && let Some(encoder) = Encoder::new(content)
         {

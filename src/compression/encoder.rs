@@ -27,4 +27,4 @@ impl Encoder {
 
 /// The lengths of the values that are compressed. A shorter value does not repay the CPU time.
 pub(super) const VALUE_LENGTHS: RangeInclusive<usize> = 512..=PLAIN_BYTES_MAX;
-const ZSTD_LEVEL: i32 = 3;
+pub(super) const ZSTD_LEVEL: i32 = 3;

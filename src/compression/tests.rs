@@ -1,7 +1,8 @@
 //! Tests of the compressor and of the training, against a real store.
 
 use super::compressor::FAILURES_MAX;
-use super::{Compressor, Samples, TrainingSchedule};
+use super::shared_content::KEYS_MIN;
+use super::{Compressor, Retirement, Samples, TrainingSchedule};
 use crate::proto;
 use crate::proto::command::{Command, Op, Principal, Revision};
 use crate::proto::compression::PLAIN_BYTES_MAX;
@@ -60,8 +61,19 @@ impl Node {
 
     /// Writes values, and returns whether they have led to a new dictionary.
     fn train(&mut self, value: impl Fn(u64) -> Vec<u8>) -> bool {
+        self.train_on(40, 40, value)
+    }
+
+    fn dictionary_has(&self, part: &[u8]) -> bool {
+        let reader = self.store.reader();
+        reader.dictionaries().newest().unwrap().1.windows(part.len()).any(|it| it == part)
+    }
+
+    fn train_on(&mut self, keys: u64, writes: u64, value: impl Fn(u64) -> Vec<u8>) -> bool {
         let first = self.store.revision().next();
-        (0..40).for_each(|number| _ = self.put("key", &value(first.0 + number)));
+        for number in first.0..first.0 + writes {
+            self.put(&(number % keys).to_string(), &value(number));
+        }
         let reader = self.store.reader();
         let current = reader.dictionaries().newest().map(|(_, content)| content);
         let Some(content) = &Samples::collect(&reader, first).train(current) else { return false };
@@ -115,4 +127,53 @@ fn trainings_become_rarer() {
     };
     assert_eq!(due(0), [8, 24, 56, 120, 248, 504, 1016, 1528]);
     assert_eq!(due(14), [1024]);
+}
+
+#[test]
+fn content_that_few_keys_share_stays_out_however_often_it_is_written() {
+    let (mut node, few) = (Node::new(), u64::from(KEYS_MIN) - 1);
+    assert!(node.train_on(4 * few, 40 * few, |number| value(1, number % 4)));
+    assert!(node.dictionary_has(&noise(1, 900)));
+    assert!((0..4).all(|secret| !node.dictionary_has(&noise(1000 + secret, 8))));
+}
+
+#[test]
+fn the_ends_of_a_short_secret_stay_out() {
+    let mut node = Node::new();
+    let (before, after) = (noise(1, 300), noise(2, 300));
+    assert!(node.train_on(400, 400, |it| {
+        [&before[..], &[(it % 7) as u8, (it / 7 % 7) as u8], &after].concat()
+    }));
+    assert!(node.dictionary_has(&before) && node.dictionary_has(&after));
+    for digit in 1..7 {
+        assert!(!node.dictionary_has(&[&before[..], &[digit]].concat()));
+        assert!(!node.dictionary_has(&[&[digit], &after[..]].concat()));
+    }
+}
+
+#[test]
+fn the_values_of_one_key_are_compressed_with_an_empty_dictionary() {
+    let mut node = Node::new();
+    let value = noise(1, 100).repeat(10);
+    assert!(node.train_on(1, 40, |_| value.clone()));
+    assert_eq!(node.store.reader().dictionaries().newest(), Some((0, &[][..])));
+    assert!(node.put("key", &value));
+}
+
+#[test]
+fn a_dictionary_is_retired_after_its_last_value_or_if_it_may_contain_secrets() {
+    let (mut node, mut retirement) = (Node::trained(), Retirement::default());
+    let mut is_due = |node: &mut Node| {
+        node.write(&Op::Compact { revision: node.store.revision().0 });
+        node.store.compact_now().unwrap();
+        retirement.is_due(&node.store.reader(), node.store.used_dictionaries())
+    };
+    assert!(!is_due(&mut node));
+    assert!(node.put("key", &value(1, 0)) && !is_due(&mut node));
+    node.write(&Op::Delete { key: b"key" });
+    assert!(is_due(&mut node));
+    node.write(&Op::AddDictionary { number: 1, content: &[] });
+    assert!(!is_due(&mut node));
+    node.write(&Op::AddDictionary { number: 2, content: &value(1, 0) });
+    assert!(is_due(&mut node));
 }

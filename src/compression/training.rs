@@ -1,6 +1,10 @@
 //! Trains a dictionary on recently written values, and decides when to do so.
 
+use std::collections::BTreeSet;
+
+use super::dictionary_format::{CONTENT_BYTES_MAX, finalize};
 use super::encoder::{Encoder, VALUE_LENGTHS};
+use super::shared_content;
 use crate::proto::command::Revision;
 use crate::proto::compression::{DICTIONARIES_MAX, DICTIONARY_BYTES_MAX};
 use crate::store::Reader;
@@ -18,10 +22,11 @@ impl TrainingSchedule {
     pub fn take_due(&mut self, written_bytes: u64, dictionaries: u8) -> bool {
         // The count restarts when a snapshot is installed.
         self.written_bytes = self.written_bytes.min(written_bytes);
-        // The last dictionaries are rationed, because none is ever removed.
+        // The last dictionaries are rationed, because numbers are not reused. The last number is
+        // left for the empty dictionary that retires its predecessor.
         let doublings = self.trainings.min(DOUBLINGS_MAX).max(dictionaries / 2);
         let is_due = written_bytes - self.written_bytes >= FIRST_INTERVAL_BYTES << doublings
-            && usize::from(dictionaries) < DICTIONARIES_MAX;
+            && usize::from(dictionaries) + 1 < DICTIONARIES_MAX;
         if is_due {
             *self = TrainingSchedule { written_bytes, trainings: self.trainings.saturating_add(1) };
         }
@@ -32,7 +37,7 @@ impl TrainingSchedule {
 /// Copies of values: most for training a dictionary, and the others for testing it.
 #[derive(Default)]
 pub struct Samples {
-    /// The concatenated training values.
+    /// The concatenated training values, each of a different key.
     training: Vec<u8>,
     lengths: Vec<usize>,
     testing: Vec<Vec<u8>>,
@@ -49,11 +54,23 @@ impl Samples {
             let revision = first.plus(probe * PRIME_STRIDE % revisions);
             reader.changes_within(revision..=revision).take((4 * PROBES_MAX / probes) as usize)
         });
-        let values = changes.filter_map(|change| Some(change.value()?.value));
-        let mut samples = Samples::default();
-        for value in values.filter(|value| VALUE_LENGTHS.contains(&value.len())) {
+        let values = changes.filter_map(|change| Some((change.key(), change.value()?.value)));
+        let values = values.filter(|(_, value)| VALUE_LENGTHS.contains(&value.len()));
+        let (mut samples, mut keys, mut testing_bytes) = (Samples::default(), BTreeSet::new(), 0);
+        for (number, (key, value)) in values.enumerate() {
+            let is_for_testing = number % 5 == 0 && testing_bytes < TRAINING_BYTES_MAX / 4;
+            if !is_for_testing && !keys.insert(key) {
+                continue;
+            }
             let Ok(value) = value.read() else { continue };
-            samples.add(&value[..value.len().min(SAMPLE_BYTES_MAX)]);
+            let value = &value[..value.len().min(SAMPLE_BYTES_MAX)];
+            if is_for_testing {
+                testing_bytes += value.len();
+                samples.testing.push(value.to_vec());
+            } else {
+                samples.training.extend_from_slice(value);
+                samples.lengths.push(value.len());
+            }
             if samples.training.len() + SAMPLE_BYTES_MAX > TRAINING_BYTES_MAX {
                 break;
             }
@@ -61,28 +78,22 @@ impl Samples {
         samples
     }
 
-    fn add(&mut self, value: &[u8]) {
-        if self.testing.len() * 4 < self.lengths.len() {
-            self.testing.push(value.to_vec());
-        } else {
-            self.training.extend_from_slice(value);
-            self.lengths.push(value.len());
-        }
-    }
-
     /// Returns a new dictionary if its compression ratio is 25% better than that of `current`.
     pub fn train(&self, current: Option<&[u8]>) -> Option<Vec<u8>> {
         // Any bytes can serve as a dictionary. These reveal incompressible values without the cost
-        // of training, and are the fallback if the trainer fails or returns a poor result.
-        let untrained = self.training[..self.training.len().min(DICTIONARY_BYTES_MAX)].to_vec();
-        let untrained = (self.stored_bytes(Some(&untrained)), untrained);
-        if untrained.0 == self.stored_bytes(None) {
+        // of training.
+        let untrained = &self.training[..self.training.len().min(DICTIONARY_BYTES_MAX)];
+        if self.stored_bytes(Some(untrained)) == self.stored_bytes(None) {
             return None;
         }
-        let trained =
-            zstd::dict::from_continuous(&self.training, &self.lengths, DICTIONARY_BYTES_MAX);
-        let trained = trained.map(|trained| (self.stored_bytes(Some(&trained)), trained));
-        let (stored_bytes, best) = trained.into_iter().fold(untrained, Ord::min);
+        let mut rest = &self.training[..];
+        let values: Vec<_> = self.lengths.iter().filter_map(|&len| rest.split_off(..len)).collect();
+        let content =
+            Some(shared_content::select(&values, CONTENT_BYTES_MAX)).filter(|it| !it.is_empty());
+        let trained = content.and_then(|it| finalize(&it, &self.training, &self.lengths));
+        // Values that share nothing may still be compressible with an empty dictionary.
+        let candidates = trained.into_iter().chain([Vec::new()]);
+        let (stored_bytes, best) = candidates.map(|it| (self.stored_bytes(Some(&it)), it)).min()?;
         (stored_bytes * 5 <= self.stored_bytes(current) * 4).then_some(best)
     }
 

@@ -155,6 +155,7 @@ impl Config {
                     policy: TlsPolicy::default(),
                     is_insecure: false,
                     token_ttl: Duration::from_secs(300),
+                    bcrypt_cost: 10,
                     jwt: None,
                     has_gateway: true,
                     has_strict_reconfig: false,

@@ -57,6 +57,27 @@ impl EtcdDir {
         self.root.join("member.joining")
     }
 
+    /// The file that names a cluster which a peer has reported as already bootstrapped.
+    pub fn refusal_file(&self) -> PathBuf {
+        self.root.join("member.refused")
+    }
+
+    /// Records that this directory must not bootstrap `cluster`.
+    pub fn mark_refused(&self, cluster: &str) -> disk::Result<()> {
+        create_dir(&self.root)?;
+        files::write(&OsDisk, &self.refusal_file(), cluster)
+    }
+
+    pub fn is_refused(&self, cluster: &str) -> disk::Result<bool> {
+        let marked = files::read(&OsDisk, &self.refusal_file(), cluster.len() as u64 + 1)?;
+        Ok(marked.is_some_and(|name| name == cluster.as_bytes()))
+    }
+
+    pub fn clear_refusal(&self) -> disk::Result<()> {
+        let path = self.refusal_file();
+        if path.exists() { remove(&path) } else { Ok(()) }
+    }
+
     /// etcd's database, or its placeholder.
     pub fn database(&self) -> PathBuf {
         self.member().join(DATABASE)

@@ -5,7 +5,12 @@
 //! directory lock and mode 0600 keep other processes from doing so.
 //!
 //! A write to mapped memory that needs a new block on a full disk would also raise SIGBUS. Maps are
-//! therefore written only on file systems that overwrite in place, after prefaulting the pages.
+//! therefore written only on file systems that overwrite in place, and only after a system call
+//! has written zeros to the same range.
+//!
+//! That system call is also where an append waits for a frozen file system. Prefaulting with
+//! `MADV_POPULATE_WRITE` would wait with the address-space lock held, and so block every thread
+//! that maps memory. The fault of a store locks only its own mapping (since Linux 6.7).
 //!
 //! A store dirties a whole folio, and readahead creates folios of up to 2 MiB, which every append
 //! would then write out in full. A writable map is therefore written in ascending order, and has
@@ -76,15 +81,17 @@ impl OsMap {
         file.seek(SeekFrom::End(0)).is_ok_and(|length| length >= self.memory.len() as u64)
     }
 
-    /// Puts the blank pages that start in `offset..end` into the page cache, by writing zeros.
-    /// Faults would read them from the device, and create one folio per page. The kernel's cost of
-    /// an append is mostly per folio, and a write creates folios as large as its range allows.
-    fn create_pages(&self, file: &fs::File, offset: usize, end: usize) -> io::Result<()> {
-        let mut from = offset.next_multiple_of(PAGE_BYTES);
-        // A write would extend a truncated file, and hide the loss.
-        if from >= end || !self.has_full_length(file) {
+    /// Writes zeros from `offset` to the end of the page that contains `end`. This unshares blocks
+    /// from a reflink copy (`cp --reflink`), and puts the pages into the page cache. Faults would
+    /// read them from the device, and create one folio per page. The kernel's cost of an append is
+    /// mostly per folio, and a write creates folios as large as its range allows.
+    fn prepare_pages(&self, file: &fs::File, offset: usize, end: usize) -> io::Result<()> {
+        // A write would extend a truncated file, and hide the loss of acknowledged data. The store
+        // raises SIGBUS instead, which stops the node.
+        if !self.has_full_length(file) {
             return Ok(());
         }
+        let mut from = offset;
         // The last page gets a separate folio, because the next append writes it out again.
         let ends = [end / PAGE_BYTES * PAGE_BYTES, end.next_multiple_of(PAGE_BYTES)];
         for to in ends.map(|to| to.min(self.memory.len())) {
@@ -136,23 +143,8 @@ impl Map for OsMap {
         self.check(offset, bytes.len());
         assert!(offset.is_multiple_of(8) && bytes.len().is_multiple_of(8), "unaligned {offset}");
         self.release_below(offset);
-        let page = offset / PAGE_BYTES * PAGE_BYTES;
-        let length = offset + bytes.len() - page;
-        if self.create_pages(file, offset, offset + bytes.len()).is_err() {
+        if self.prepare_pages(file, offset, offset + bytes.len()).is_err() {
             return false;
-        }
-        // Prefault the entire range in one call instead of page by page. Blocks shared with a
-        // reflink copy (`cp --reflink`) are unshared here, if there is space.
-        match self.memory.advise_range(Advice::PopulateWrite, page, length) {
-            // If the file was truncated, acknowledged data is lost, so let the memory write raise
-            // SIGBUS and stop the node.
-            Err(error)
-                if error.raw_os_error() != Some(libc::EINVAL) && self.has_full_length(file) =>
-            {
-                return false;
-            }
-            // Kernels before 5.14 lack MADV_POPULATE_WRITE and return EINVAL.
-            Ok(()) | Err(_) => {}
         }
         for (word, chunk) in bytes.chunks_exact(8).enumerate().rev() {
             let value = u64::from_ne_bytes(chunk.try_into().expect("chunks_exact gives 8 bytes"));

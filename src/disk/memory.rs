@@ -102,6 +102,10 @@ impl State {
 }
 
 impl Disk for MemDisk {
+    fn id(&self) -> usize {
+        Arc::as_ptr(&self.state).addr()
+    }
+
     fn create_dir(&self, path: &Path) -> Result<()> {
         self.lock_state().dirs.extend(path.ancestors().map(Path::to_owned));
         Ok(())

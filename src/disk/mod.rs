@@ -55,7 +55,7 @@ pub use process::{
 pub use read_only::ReadDisk;
 pub use reserve::{Reserve, ReserveLoan};
 pub use signals::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
-pub use unnamed::write_unnamed;
+pub use unnamed::UnnamedRange;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -128,6 +128,12 @@ impl Error {
         matches!(self, Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Whether the process or the system has too many open files.
+    pub fn is_out_of_descriptors(&self) -> bool {
+        let Error::Io { source, .. } = self else { return false };
+        matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+    }
+
     /// Whether the data is permanently unreadable (a media error or a truncated file). Other read
     /// errors, such as running out of descriptors or memory, may be transient.
     pub fn is_data_loss(&self) -> bool {
@@ -171,6 +177,10 @@ pub trait Disk: Debug + Send + Sync {
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>>;
     /// The free and total space of the file system that contains `path`.
     fn space(&self, path: &Path) -> Result<Space>;
+    /// Identifies this handle and its clones, for as long as one of them exists.
+    fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
     /// Disables copy-on-write for new files in this directory, if the file system supports that.
     /// Otherwise an overwrite may fail on a full disk.
     fn overwrite_in_place(&self, _dir: &Path) {}

@@ -100,8 +100,17 @@ impl Reserve {
         if std::mem::replace(&mut state.is_lent, true) {
             return None;
         }
-        self.shorten(&mut state, START_BYTES.min(self.bytes / 4 / UNIT_BYTES * UNIT_BYTES));
+        self.shorten(&mut state, self.start_bytes());
         Some(ReserveLoan(Arc::clone(self)))
+    }
+
+    /// The disk space that [`Reserve::lend`] would free.
+    pub fn lendable_bytes(&self) -> u64 {
+        self.reserved_bytes().saturating_sub(self.start_bytes())
+    }
+
+    fn start_bytes(&self) -> u64 {
+        START_BYTES.min(self.bytes / 4 / UNIT_BYTES * UNIT_BYTES)
     }
 
     /// Frees `bytes` of the reserve. Returns false if less than `remaining_min` would be left.

@@ -68,11 +68,12 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         && let [alone] = present[..]
         && facts.members.len() > 1
         && !takes_writes
+        && !missing.iter().any(|voter| facts.is_foreign(voter))
     {
         let text = format!("{others} cannot reach any other member: {effect}");
         let found = finding(Name::Partitioned, Severity::Bad, names([alone]), text);
         return Some(with_command(
-            reasons(found, &missing),
+            reasons(facts, found, &missing),
             "quicraft status",
             "on another machine",
         ));
@@ -99,9 +100,11 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         _ => format!("{count} of {all} voters {are} ({list}): {effect}"),
     };
     let found = finding(name, severity(quorum), names(missing.iter().copied()), text);
-    let found = reasons(found, &missing);
+    let found = reasons(facts, found, &missing);
     // Restarting does not help a member that must rejoin.
-    let down = missing.iter().find(|voter| voter.report.is_err() && !facts.has_lost_entries(voter));
+    let down = missing.iter().find(|voter| {
+        voter.report.is_err() && !facts.has_lost_entries(voter) && !facts.is_foreign(voter)
+    });
     Some(match down {
         Some(down) => start(facts, down, found),
         None => with_command(found, "quicraft status --watch", "anywhere"),
@@ -109,13 +112,15 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
 }
 
 /// Adds the reason each of these members is unreachable.
-fn reasons(found: Finding, members: &[&MemberView]) -> Finding {
+fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Finding {
     let reason = |seen: &&MemberView| {
         let silence = seen.report.as_ref().err()?;
+        let why =
+            if facts.is_foreign(seen) { "it belongs to another cluster" } else { &silence.why };
         Some(format!(
             "{}: {}",
             text::sanitize_fragment(&seen.member.name),
-            text::sanitize_fragment(&silence.why)
+            text::sanitize_fragment(why)
         ))
     };
     Finding { reasons: members.iter().filter_map(reason).collect(), ..found }
@@ -130,17 +135,18 @@ fn learners_down(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let list = names(out.iter().copied());
     let text = format!("non-voting members down: {}; {}", list.join(", "), write_effect(quorum));
     let found = finding(Name::LearnerDown, Severity::Warning, list, text);
-    Some(start(facts, first, reasons(found, &out)))
+    Some(start(facts, first, reasons(facts, found, &out)))
 }
 
 fn not_started(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let leader = quorum.leader?;
     let is_unstarted =
         |seen: &&MemberView| leader.peer(seen.member.id).is_some_and(|peer| peer.is_unstarted);
-    let list = names(facts.members.iter().filter(is_unstarted));
+    let list = names(facts.members.iter().filter(is_unstarted).filter(|it| !facts.is_foreign(it)));
     let text = format!(
-        "initial members that have not started with Quicraft: {}. Start or remove them. First \
-         check whether they still run etcd, or log that they belong to another cluster",
+        "initial members that have not started with Quicraft: {}. Start them. Before removing \
+         one, check its data directory: it may still run etcd, or have the data of an earlier \
+         cluster that the other members have lost",
         list.join(", ")
     );
     (!list.is_empty()).then(|| finding(Name::NotStarted, Severity::Warning, list, text))
@@ -167,7 +173,11 @@ fn unreachable(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
         list.join(", ")
     );
     let found = finding(Name::Unreachable, severity(quorum), list, text);
-    explained.push(with_command(reasons(found, &apart), "quicraft status", "on another machine"));
+    explained.push(with_command(
+        reasons(facts, found, &apart),
+        "quicraft status",
+        "on another machine",
+    ));
     explained
 }
 
@@ -208,7 +218,7 @@ fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
         // The duration is sampled once per second, so it can outlast an election.
         let is_apart = report.status.leader.is_none()
             && report.leaderless_ms.is_some_and(|ms| ms >= LEADERLESS_MS);
-        if !is_apart || !quorum.accepts_writes() {
+        if !is_apart || facts.is_foreign(seen) || !quorum.accepts_writes() {
             return None;
         }
         let name = text::sanitize_fragment(&seen.member.name);

@@ -122,6 +122,11 @@ impl ClusterState {
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
+    /// Whether another member has found that this member has the data of another cluster.
+    pub(super) fn is_foreign(&self, view: &MemberView) -> bool {
+        self.responding().any(|(_, report)| report.foreign_peers.contains(&view.member.name))
+    }
+
     /// Whether a leader has found that this member lost entries which it acknowledged.
     pub(super) fn has_lost_entries(&self, view: &MemberView) -> bool {
         let mut peers = self.members.iter().filter_map(|other| other.peer(view.member.id));
@@ -204,7 +209,7 @@ impl ClusterState {
             other.reaches(id) == Some(true) && !other.peer(id).is_some_and(|it| it.is_unstarted)
         };
         let is_silent = unreachable.report.is_err() && !self.is_closed(unreachable);
-        is_silent && self.members.iter().any(is_heard)
+        is_silent && !self.is_foreign(unreachable) && self.members.iter().any(is_heard)
     }
 }
 

@@ -55,7 +55,7 @@ pub enum Name {
     Diverged,
     /// A member has rejected connections or requests because of its limits.
     Rejected,
-    /// Two members are leaders of separate clusters, or have different histories.
+    /// Members belong to separate clusters, or have different histories.
     SplitBrain,
     /// A member has lost entries that it acknowledged, and must be replaced.
     LostEntries,
@@ -79,6 +79,8 @@ pub enum Name {
     ClientCertificateExpiring,
     /// A member cannot read some values, and no peer has supplied them.
     ValuesUnreadable,
+    /// A write to a member's disk does not complete.
+    DiskHung,
 }
 
 impl Name {
@@ -103,6 +105,7 @@ impl Name {
             Name::CatchingUp => ("catching_up", "alerts/Lag.md"),
             Name::Behind => ("behind", "alerts/Lag.md"),
             Name::Stalled => ("hangs", "alerts/SlowDisk.md"),
+            Name::DiskHung => ("disk_hung", "alerts/DiskHung.md"),
             Name::DiskFull => ("disk_full", "recover.md#the-disk-is-full"),
             Name::DiskNearlyFull => ("disk_nearly_full", "alerts/DiskNearlyFull.md"),
             Name::StoreFull => ("store_full", "alerts/StoreNearlyFull.md"),

@@ -8,6 +8,7 @@ use super::quorum::Quorum;
 use super::restart_hint::shell_quote;
 use crate::proto::client::{RoleName, Status};
 use crate::proto::report::{Finding, Severity};
+use crate::text;
 
 pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let lost = facts.members.iter().filter(|seen| facts.has_lost_entries(seen)).map(|seen| {
@@ -25,7 +26,23 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         }
         with_command(found, "quicraft node --rejoin", &location)
     });
-    split_brain(facts).into_iter().chain(lost).collect()
+    foreign_peers(facts).or_else(|| split_brain(facts)).into_iter().chain(lost).collect()
+}
+
+/// The finding for the first member that has met peers of another cluster.
+fn foreign_peers(facts: &ClusterState) -> Option<Finding> {
+    let (reporter, report) = facts.responding().find(|(_, it)| !it.foreign_peers.is_empty())?;
+    let members: Vec<String> =
+        report.foreign_peers.iter().map(|name| text::sanitize_fragment(name)).collect();
+    let text = format!(
+        "split brain: {} {} to a different cluster than {}, because members were wiped or \
+         restored. Each side may have the only copy of its data: stop the clients, and back up \
+         both sides before changing any member",
+        members.join(", "),
+        if members.len() == 1 { "belongs" } else { "belong" },
+        names([reporter]).concat()
+    );
+    Some(finding(Name::SplitBrain, Severity::Bad, members, text))
 }
 
 /// The finding for the first two members that cannot belong to the same history.

@@ -21,7 +21,10 @@ pub(super) fn findings(
     for (position, &one) in quorum.voters.iter().enumerate() {
         for &other in &quorum.voters[position + 1..] {
             let pair = names([one, other]);
-            if pair.iter().any(|name| partitioned.contains(&name)) {
+            if facts.is_foreign(one)
+                || facts.is_foreign(other)
+                || pair.iter().any(|name| partitioned.contains(&name))
+            {
                 continue;
             }
             let directions = [(one, other, &pair[0], &pair[1]), (other, one, &pair[1], &pair[0])];

@@ -16,9 +16,10 @@
 //! | `quicraft health -o json` | `findings[].name`, as evaluated by the node at that endpoint |
 //! | `GET /api/v1/status` of the status page | `findings[].name` and `writes` |
 //! | `GET /metrics` | `quicraft_finding{name="voter_down"} 1`; 0 for each inactive finding |
+//! | `/readyz`, `/health`, gRPC health, `etcdctl endpoint health` | they fail while [`Evaluation::are_writes_stalled`] |
 //! | logs | `WARN … finding=voter_down` when one appears, `INFO … finding=voter_down` when it is resolved |
 //!
-//! A node evaluates every 2 seconds for its logs, its metrics and `quicraft health`. The other
+//! A node evaluates every 2 seconds for its logs, its metrics and its health checks. The other
 //! interfaces evaluate on demand. A node logs findings about itself, and the leader logs the rest.
 //!
 //! `server`, `client` and `cli` collect the facts. The readiness of a single node is checked in
@@ -42,6 +43,7 @@ pub use backups::{BackupReports, BackupStatus};
 pub use facts::{ClusterState, MemberView, Unreachable};
 pub use finding::Name;
 pub use quorum::WriteAvailability;
+pub(crate) use quorum::is_stalled;
 
 use crate::proto::certificate_use::ExpiringClient;
 use quorum::Quorum;
@@ -53,6 +55,9 @@ pub struct Evaluation {
     pub writes: WriteAvailability,
     /// Whether a quorum acknowledges the leader's writes, regardless of free space.
     pub accepts_writes: bool,
+    /// Whether writes are blocked because no quorum persists them. Reads need no disk and may still
+    /// succeed, so every health check that performs a read must also consult this.
+    pub are_writes_stalled: bool,
     /// Whether the leader and a quorum are known to have disk space for more data.
     pub has_disk_space: bool,
     /// Whether a quorum is reachable, so that an election can unblock writes.
@@ -96,7 +101,8 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         writes: quorum.writes(),
         accepts_writes: quorum.accepts_writes(),
         has_disk_space: quorum.has_disk_space(),
-        can_elect: quorum.available(facts) >= quorum.size(),
+        are_writes_stalled: quorum.are_writes_stalled(facts),
+        can_elect: quorum.can_elect(facts),
         tolerance: quorum.tolerance(),
         findings,
         expiring_clients,

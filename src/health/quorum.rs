@@ -1,7 +1,7 @@
 //! Determines from the members' reports whether a write would reach a quorum now.
 //!
-//! A voter counts toward the quorum only if the leader can reach it, it follows that leader, and it
-//! has the leader's entries or will have them shortly.
+//! A voter counts toward the quorum only if the leader can reach it, it follows that leader, its
+//! disk is not hung, and it has the leader's entries or will have them shortly.
 
 use std::time::Duration;
 
@@ -87,6 +87,20 @@ impl<'a> Quorum<'a> {
         self.voters.iter().filter(is_there).count()
     }
 
+    /// Whether a quorum is available, and can persist its votes.
+    pub(super) fn can_elect(&self, facts: &ClusterState) -> bool {
+        let hung = self.voters.iter().filter(|it| it.active_status().is_some() && is_disk_hung(it));
+        self.available(facts) - hung.count() >= self.size()
+    }
+
+    /// Whether a quorum is available, but does not persist writes. Elections do not count, because
+    /// they are short, and neither do full disks, because clients must still be able to delete.
+    pub(super) fn are_writes_stalled(&self, facts: &ClusterState) -> bool {
+        let is_full = |voter: &&MemberView| voter.status().is_some_and(|it| it.is_disk_full);
+        let is_stuck = self.is_stuck && !self.voters.iter().any(is_full);
+        self.available(facts) >= self.size() && (is_stuck || !self.can_elect(facts))
+    }
+
     /// Whether the leader and a quorum have disk space for more data.
     pub(super) fn has_disk_space(&self) -> bool {
         let is_full = |voter: &MemberView| voter.status().is_some_and(|status| status.is_disk_full);
@@ -138,6 +152,9 @@ fn leader(facts: &ClusterState) -> Option<(&MemberView, u64)> {
 }
 
 fn acknowledges(facts: &ClusterState, voter: &MemberView, leader: &MemberView, term: u64) -> bool {
+    if is_disk_hung(voter) {
+        return false;
+    }
     if voter.member.id == leader.member.id {
         return voter.report.as_ref().map_or(true, |report| !is_stalled(report.silent_ms));
     }
@@ -160,9 +177,13 @@ fn catches_up_soon(behind: &Behind) -> bool {
         || behind.left_ms.is_some_and(|left_ms| left_ms < CLIENT_TIMEOUT_MS)
 }
 
-/// Whether an event loop that has not run for this long is stalled. It normally runs every 10 ms.
-pub(super) fn is_stalled(silent_ms: Option<u64>) -> bool {
-    silent_ms.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS)
+fn is_disk_hung(member: &MemberView) -> bool {
+    member.report.as_ref().is_ok_and(|report| is_stalled(report.disk_wait_ms))
+}
+
+/// Whether an event loop or a disk that has made no progress for this long is stalled.
+pub(crate) fn is_stalled(waited_ms: Option<u64>) -> bool {
+    waited_ms.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS)
 }
 
 /// The default client request timeout.

@@ -1,10 +1,10 @@
-//! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, alarms.
+//! Per-member findings: disks, full stores, failing snapshots, certificates, clocks, alarms.
 
-use super::cluster::{grouped, names, severity};
+use super::cluster::{grouped, names, severity, write_effect};
 use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::{Quorum, WriteAvailability, is_stalled};
-use crate::proto::client::{CertificateStatus, FrontendStats, PortStats, RoleName};
+use crate::proto::client::{CertificateStatus, PortStats, RoleName};
 use crate::proto::report::{Finding, Report, Severity};
 use crate::text;
 
@@ -17,6 +17,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
     for (seen, report) in facts.responding() {
         let name = text::sanitize_fragment(&seen.member.name);
         let of_one = [
+            hung_disk(&name, report, quorum),
             stalled(&name, report, quorum),
             store(&name, report, facts.store_limits()).filter(|_| limiting != Some(seen.member.id)),
             too_small(&name, report, facts.store_setting()),
@@ -25,7 +26,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             unreadable_values(&name, report),
             alarm(report),
             backup_target(&name, report),
-            rejected(&name, &report.status.doors),
+            rejected(&name, report),
         ];
         found.extend(of_one.into_iter().flatten());
         found.extend(certificate(&name, report, quorum).filter(|_| !facts.has_etcd_flags()));
@@ -33,6 +34,13 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
     }
     found.extend(clocks(facts));
     found
+}
+
+fn hung_disk(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
+    let seconds = report.disk_wait_ms.filter(|_| is_stalled(report.disk_wait_ms))? / 1000;
+    let text = format!("{name}'s disk has been hung for {seconds} s: {}", write_effect(quorum));
+    let found = finding(Name::DiskHung, severity(quorum), vec![name.to_owned()], text);
+    Some(with_command(found, "quicraft status --watch", "anywhere"))
 }
 
 fn stalled(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
@@ -243,11 +251,14 @@ fn external_certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Opt
 
 /// The finding for connections and requests rejected since the node started. Handshake timeouts are
 /// excluded, because clients that give up cause them in a healthy cluster too.
-fn rejected(name: &str, stats: &FrontendStats) -> Option<Finding> {
+fn rejected(name: &str, report: &Report) -> Option<Finding> {
+    let (stats, etcd) = (&report.status.doors, report.limit_rejections);
     let sum = |of: fn(&PortStats) -> u64| of(&stats.client) + of(&stats.peer);
     let counts = [
         (sum(|port| port.refused), "connections (limit reached)"),
         (sum(|port| port.ignored), "handshakes (limit reached)"),
+        (etcd.open_files, "etcd connections (open file limit reached: raise ulimit -n)"),
+        (etcd.client_memory, "etcd connections or watches (client memory is full: add memory)"),
         (stats.busy, "requests (overloaded)"),
         (stats.not_taken, "streams (responses not read)"),
         (stats.half_frames, "requests (incomplete at timeout)"),

@@ -2,6 +2,7 @@
 
 mod backups;
 mod clients;
+mod hung_disks;
 mod links;
 mod states;
 

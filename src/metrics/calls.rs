@@ -18,6 +18,8 @@ pub struct Calls {
     pub events: Counter,
     /// Keep-alives that renewed a lease.
     pub renewals: Counter,
+    /// Times that a call has waited for a quorum.
+    pub quorum_waits: Counter,
     /// Call counts by client version.
     pub versions: CallsByVersion,
     /// The number of open connections.

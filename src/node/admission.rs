@@ -60,7 +60,7 @@ pub enum PeerRejection {
     /// The same initial members have formed two clusters, because one of them lost its data.
     #[error(
         "it belongs to another cluster with the same initial members, because a member was wiped \
-         or restored again: see `quicraft manual drop-in.md#static-bootstrap`"
+         or restored again: see `quicraft manual recover.md#split-brain`"
     )]
     Foreign,
     /// The peer's binary is too old for the cluster's feature level.
@@ -143,6 +143,11 @@ impl Admission {
         self.latest.is_bootstrapping()
     }
 
+    /// Whether this node is waiting to bootstrap an empty cluster. Never true during a repair.
+    pub fn starts_empty(&self) -> bool {
+        self.latest.starts_empty() && self.committed.index > Index(0)
+    }
+
     /// Whether the cluster runs without this initial member having started.
     pub fn is_unstarted(&self, id: NodeId) -> bool {
         let known = self.roster().membership_of(id);
@@ -203,10 +208,52 @@ impl Admission {
     pub fn is_wiped_after_takeover(&self, hello: &PeerHello) -> bool {
         let is_own = |name: &String| self.name_of(self.own) == Some(name);
         let lists_this_node = |it: &Bootstrap| it.has_origin() && it.members.values().any(is_own);
-        // Several wiped members could otherwise bootstrap an empty cluster with each other.
-        let starts_empty = self.is_bootstrapping() && !self.latest.bootstrap.has_origin();
-        hello.bootstrap.as_ref().is_some_and(lists_this_node)
-            && (self.is_wiped(hello) || starts_empty && hello.to_data.is_some())
+        hello.bootstrap.as_ref().is_some_and(lists_this_node) && self.is_wiped(hello)
+    }
+
+    /// Whether this node is one of several initial members that start empty, and the sender knows
+    /// it with another data directory. `is_same_name`: the sender has this node's CA or cluster
+    /// name. Another name with the same initial members results from a new cluster token, by which
+    /// an operator asks for a new cluster.
+    pub fn has_lost_data(&self, hello: &PeerHello, is_same_name: bool) -> bool {
+        let own = &self.latest.bootstrap;
+        let may_be_wiped = self.starts_empty() && own.members.len() > 1;
+        let Some(theirs) = hello.bootstrap.as_ref().filter(|_| may_be_wiped) else { return false };
+        let expected = if theirs == own {
+            let dialed = hello.to_data.filter(|_| hello.to == self.own);
+            hello.tail.0.bindings.get(&self.own).copied().or(dialed).filter(|_| is_same_name)
+        } else {
+            // The sender's cluster was restored, forced or taken over, or a launcher has updated
+            // the member list. Member IDs are not comparable then.
+            let is_listed = |name| own.members.values().any(|it| it == name);
+            let is_successor = is_same_name && theirs.has_origin();
+            hello.to_data.filter(|_| is_successor || theirs.members.values().any(is_listed))
+        };
+        expected.is_some_and(|data| data != self.data)
+    }
+
+    /// Whether the sender's cluster has completed the bootstrap that this node is waiting for.
+    pub fn has_missed_bootstrap(&self, hello: &PeerHello) -> bool {
+        self.starts_empty()
+            && hello.bootstrap.as_ref() == self.bootstrap()
+            && !hello.tail.0.bindings.is_empty()
+    }
+
+    /// Whether the sender is about to bootstrap an empty cluster that lists this node, which has
+    /// been restored, forced or taken over since the sender's member list was written.
+    pub fn supersedes_bootstrap_of(&self, hello: &PeerHello) -> bool {
+        let theirs = hello.bootstrap.as_ref().filter(|it| !it.has_origin());
+        let dialed = theirs.and_then(|it| it.members.get(&hello.to));
+        self.latest.bootstrap.has_origin()
+            && self.is_bound()
+            && hello.to_data.is_none()
+            && hello.tail.0.bindings.is_empty()
+            && dialed.is_some_and(|name| self.name_of(self.own) == Some(name))
+    }
+
+    /// The ID of the member with this name.
+    pub fn id_of(&self, name: &str) -> Option<NodeId> {
+        self.latest.members().into_iter().find(|&id| self.latest.name_of(id) == Some(name))
     }
 
     /// Whether a member is a learner that is promoted as soon as it has caught up.
@@ -246,6 +293,10 @@ impl Admission {
         if hello.to == NodeId(0) {
             return Ok(PeerState::Unknown);
         }
+        // The logs of both clusters may have different entries with the same index and term.
+        if self.has_split_from(hello, state) {
+            return Err(PeerRejection::Foreign);
+        }
         if hello.to != self.own || hello.from == self.own || is_other_directory {
             return Err(PeerRejection::Misdirected);
         }
@@ -254,8 +305,6 @@ impl Admission {
             PeerState::Unknown if self.is_outgrown_by(hello) => Err(PeerRejection::Outgrown),
             PeerState::Unknown => Err(PeerRejection::Unknown),
             PeerState::DataDirMismatch => Err(PeerRejection::OtherData),
-            // The logs of both clusters may have different entries with the same index and term.
-            PeerState::InitialMember if self.has_split_from(hello) => Err(PeerRejection::Foreign),
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving
@@ -274,11 +323,14 @@ impl Admission {
         }
     }
 
-    /// Whether an initial member that this cluster has not bound has been bound by another one.
-    /// Within one cluster, its binding would be the later one, and so would follow this node's.
-    fn has_split_from(&self, hello: &PeerHello) -> bool {
+    /// Whether the sender's committed bindings conflict with this node's, or the sender is an
+    /// initial member that only another cluster has bound. Within one cluster, its binding would be
+    /// the later one, and so would follow this node's.
+    fn has_split_from(&self, hello: &PeerHello, state: PeerState) -> bool {
         let theirs = &hello.tail.0.bindings;
-        let lacks_this_node = theirs.contains_key(&hello.from) && !theirs.contains_key(&self.own);
+        let lacks_this_node = state == PeerState::InitialMember
+            && theirs.contains_key(&hello.from)
+            && !theirs.contains_key(&self.own);
         self.bindings().contains_key(&self.own) && (lacks_this_node || self.is_foreign(theirs))
     }
 
@@ -503,6 +555,47 @@ mod tests {
             assert_eq!(running.authorize(&hello, "n3"), expected, "{bindings:?}");
             assert_eq!(repairing.authorize(&hello, "n3"), Ok(PeerState::InitialMember));
         }
+    }
+
+    #[test]
+    fn a_survivor_stops_only_initial_members_that_start_empty() {
+        let usual = bootstrap(&["n1", "n2", "n3"]);
+        let running = |members: &Membership| {
+            let mut admission = first_member(members);
+            admission.committed.index = Index(1);
+            admission
+        };
+        let initial = Membership::initial(usual.clone());
+        let restored = Bootstrap { origin: [7; 16], ..usual.clone() };
+        let forced = Bootstrap { origin: [7; 16], ..bootstrap(&["n4"]) };
+        let never_stopped = [
+            running(&Membership { data: [(NodeId(1), DataId(9))].into(), ..initial.clone() }),
+            running(&Membership::initial(restored.clone())),
+            first_member(&initial),
+        ];
+        for (why, theirs, to, data, is_same_name, stops) in [
+            ("a link", &usual, 1, Some(1), true, true),
+            ("an unstarted member", &usual, 1, None, true, false),
+            ("a member that has just voted", &usual, 1, Some(9), true, false),
+            ("another member's former address", &usual, 2, Some(2), true, false),
+            ("a new token", &usual, 1, Some(1), false, false),
+            ("a restore", &restored, 1, Some(1), false, true),
+            ("a forced cluster", &forced, 101, Some(1), true, true),
+            ("an updated member list", &bootstrap(&["n2"]), 2, Some(1), false, true),
+            ("an unrelated cluster", &forced, 1, Some(1), false, false),
+        ] {
+            let bootstrap = Some(theirs.clone());
+            let hello = PeerHello { bootstrap, to_data: data.map(DataId), ..hello(4, to) };
+            assert_eq!(running(&initial).has_lost_data(&hello, is_same_name), stops, "{why}");
+            assert!(!never_stopped.iter().any(|it| it.has_lost_data(&hello, true)), "{why}");
+        }
+        let mut query = PeerHello { bootstrap: Some(usual), ..hello(4, 0) };
+        let wiped = running(&initial);
+        assert!(!wiped.has_missed_bootstrap(&query));
+        query.tail.0.bindings.insert(NodeId(4), DataId(4));
+        assert!(wiped.has_missed_bootstrap(&query) && !wiped.has_lost_data(&query, true));
+        query.tail.0.bindings.insert(NodeId(1), DataId(1));
+        assert!(wiped.has_lost_data(&query, true));
     }
 
     #[test]

@@ -43,13 +43,11 @@ impl Node {
         CommittedEntries { applied, state_hash, batches }
     }
 
-    /// The index after which the archive needs the log, if the disk has space for the log until
-    /// the next snapshot.
-    pub(super) fn archive_needs_after(&self, snapshot_interval: u64) -> Option<Index> {
-        let has_space = self.disk_usage.headroom_bytes / 2 > snapshot_interval;
+    /// The index after which the archive needs the log.
+    pub(super) fn archive_needs_after(&self) -> Option<Index> {
         let base = self.log.base().0;
         match self.archive_hold {
-            _ if self.users().backup_schedule().is_none() || !has_space => None,
+            _ if self.users().backup_schedule().is_none() => None,
             ArchiveHold::Everything => Some(base),
             // Once the next entry is purged, the later ones cannot close the gap.
             ArchiveHold::After(archived) => Some(archived).filter(|_| archived >= base),

@@ -8,20 +8,21 @@
 //! to justify those writes ([`Node::may_be_selective`]).
 
 mod memory;
+mod reclaim;
 mod retention;
 
 use self::memory::Backpressure;
+use self::reclaim::Reclaim;
 use super::{
     CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SendResult,
     SnapshotAt,
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
-use crate::proto::level;
+use crate::proto::size::{CompressionRatio, PlainBytes, StoredBytes};
 use crate::raft::{Event, Index};
 use crate::store::snapshot::Copies;
 use crate::store::{Adoption, CompactedShards, Store};
-use crate::wal::DiskSpace;
 
 /// The state of snapshots and memory compactions.
 ///
@@ -42,6 +43,9 @@ pub(super) struct Snapshots {
     checkpoint: CheckpointState,
     backoff: Backoff,
     backpressure: Backpressure,
+    pub(super) reclaim: Reclaim,
+    /// The copies that the last checkpoint keeps, and whether it removes the older snapshot.
+    layout: Option<(Copies, bool)>,
     requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
@@ -53,7 +57,8 @@ pub(super) struct Snapshots {
     start_bytes: u64,
     /// Ticks since the last appended entry or client read.
     quiet_ticks: u32,
-    /// The index of the last snapshot delivered to a follower, and the ticks since then.
+    /// The index after which a follower will need the log once it has loaded or fetched a snapshot,
+    /// and the ticks since the transfer.
     sent: Option<(Index, u32)>,
 }
 
@@ -64,6 +69,8 @@ struct CompactionRound {
     is_for_growth: bool,
     needs_file: bool,
     is_selective: bool,
+    /// Whether the round compacts in order to free disk space.
+    is_reclaiming: bool,
     /// Whether only the cost of replay triggered this round. Such rounds are frequent, so they are
     /// always selective, and do not postpone the next regular round.
     is_minor: bool,
@@ -170,6 +177,7 @@ impl Snapshots {
     }
 
     pub(super) fn advance(&mut self, ticks: u32) {
+        self.reclaim.advance(ticks);
         self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
         self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);
         self.backoff.pause_ticks = self.backoff.pause_ticks.saturating_sub(ticks);
@@ -188,8 +196,11 @@ impl Snapshots {
     }
 
     /// Records the result of sending a snapshot. Returns its index if it arrived.
-    pub(super) fn on_sent(&mut self, result: SendResult) -> Option<Index> {
+    pub(super) fn on_sent(&mut self, result: SendResult, log_base: Index) -> Option<Index> {
         self.is_corrupt |= result == SendResult::Corrupt;
+        if result == SendResult::NoSpace {
+            self.sent = Some((log_base, 0));
+        }
         let SendResult::Arrived(index) = result else { return None };
         self.sent = Some((index, 0));
         Some(index)
@@ -213,6 +224,7 @@ impl Snapshots {
         }
         self.compactions = Compactions { freeing_ticks: 0, ..old.compactions };
         self.requests.waiting = old.requests.waiting;
+        self.reclaim = old.reclaim.after_install();
     }
 }
 
@@ -221,6 +233,10 @@ impl Node {
     /// starts when the log or store has grown or the node is idle. Also releases unused memory.
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
         output.unused_arenas.append(&mut self.store.take_unused());
+        self.respond_to_defragmentations();
+        if self.is_settling() {
+            return;
+        }
         if !self.snapshots.is_running() {
             self.settle_forced_round();
             self.snapshots.round = self.due_round();
@@ -229,6 +245,9 @@ impl Node {
             }
             if let Some(round) = self.snapshots.round.filter(|round| !round.is_minor) {
                 self.note_forced_round();
+                if round.is_reclaiming {
+                    self.snapshots.reclaim.on_round(self.store.oldest());
+                }
                 let before = self.snapshots.last_round.oldest;
                 let oldest = if round.is_selective { before } else { self.store.oldest() };
                 self.snapshots.last_round = LastRound { oldest, ..LastRound::new(&self.store) };
@@ -250,7 +269,9 @@ impl Node {
         }
         output.compaction = self.next_compaction();
         if output.compaction.is_none()
-            && let Some(round) = self.snapshots.round.take().filter(|round| round.needs_file)
+            && let Some(round) = self.snapshots.round.take()
+            && (round.needs_file
+                || self.would_remove_files() && self.snapshots.backoff.pause_ticks == 0)
         {
             output.checkpoint = self.start_checkpoint(round.is_for_growth);
         }
@@ -265,7 +286,9 @@ impl Node {
         let is_worthwhile = self.store.unsaved_bytes() >= self.replay_bytes_max();
         !self.snapshots.is_corrupt
             && self.snapshots.backoff.pause_ticks == 0
-            && (self.should_evict() || is_worthwhile && self.needs_snapshot())
+            && (self.should_evict()
+                || self.is_step_pending()
+                || is_worthwhile && self.needs_snapshot())
     }
 
     /// Plans a round of shard compactions and an optional snapshot, if either is due.
@@ -281,12 +304,16 @@ impl Node {
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.needs_snapshot();
         let needs_resharding =
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
-        let should_compact =
-            needs_resharding || self.must_compact() || self.should_compact() && self.may_compact();
+        let is_reclaiming = self.has_garbage();
+        let should_compact = is_reclaiming
+            || needs_resharding
+            || self.must_compact()
+            || self.should_compact() && self.may_compact();
         let is_slow = self.is_replay_slow() && self.needs_snapshot() || self.should_evict();
         let is_minor = !needs_file && !should_compact;
         let needs_file = needs_file || is_slow;
-        let is_for_growth = is_long || is_slow || should_compact || self.is_store_full();
+        let is_for_growth =
+            is_long || is_slow || should_compact || self.is_store_full() || self.is_reclaiming();
         // Each shard may be compacted, and then merged with a neighbor.
         let left = 2 * self.store.shards() - 1;
         let compactions = self.store.compactions();
@@ -295,7 +322,8 @@ impl Node {
             CompactionRound {
                 is_for_growth,
                 needs_file,
-                is_selective,
+                is_selective: is_selective && !is_reclaiming,
+                is_reclaiming,
                 is_minor,
                 has_compacted: false,
                 left,
@@ -326,15 +354,21 @@ impl Node {
         round.left = round.left.checked_sub(1)?;
         round.has_compacted = true;
         let CompactionRound { is_for_growth, is_selective, is_minor, compactions, .. } = *round;
+        let is_reclaiming = round.is_reclaiming;
         let repair =
             self.snapshots.is_corrupt.then(|| self.store.next_repair_compaction(compactions));
-        let compaction = if let Some(repair) = repair.flatten() {
+        let mut compaction = if let Some(repair) = repair.flatten() {
             repair
+        } else if is_reclaiming {
+            self.store.next_reclaiming_compaction(compactions)?
         } else if is_minor || is_selective && may_be_selective {
             self.store.next_profitable_compaction(compactions)?
         } else {
             self.store.next_compaction(is_full, is_aggressive, compactions)?
         };
+        self.store.start_compaction(&compaction);
+        let bytes_max = if is_reclaiming { self.step_bytes_max() } else { self.copy_bytes_max() };
+        self.snapshots.reclaim.set_planned(compaction.limit_disk_bytes(bytes_max));
         self.snapshots.compactions.is_running = true;
         self.snapshots.backpressure.compacting_bytes_max =
             self.store.bytes().saturating_add(compaction.growth_bytes_max());
@@ -344,7 +378,7 @@ impl Node {
     /// Whether a checkpoint is needed because it would free space on a full disk, or because the
     /// last one is corrupt or failed. Retries back off exponentially.
     fn should_retry_checkpoint(&self) -> bool {
-        let is_full = self.disk_space != DiskSpace::Available && self.would_snapshot_free_space();
+        let is_full = self.would_snapshot_free_space();
         let is_wanted = self.snapshots.is_corrupt || is_full || self.snapshots.backoff.failures > 0;
         self.snapshots.backoff.pause_ticks == 0 && (is_wanted || self.limits.needs_snapshot)
     }
@@ -368,9 +402,12 @@ impl Node {
         needs_file.then(|| self.start_checkpoint(false)).flatten()
     }
 
-    /// Whether a new snapshot would cover more than the newest one, or replace a corrupt one.
+    /// Whether a new snapshot would cover more than the newest one, replace a corrupt one, or
+    /// free disk space.
     fn needs_snapshot(&self) -> bool {
-        self.store.applied_index() > self.snapshots.newest_index() || self.snapshots.is_corrupt
+        self.store.applied_index() > self.snapshots.newest_index()
+            || self.snapshots.is_corrupt
+            || self.would_remove_files()
     }
 
     /// Whether so much log follows the newest snapshot that a new one would speed up a restart.
@@ -393,12 +430,21 @@ impl Node {
         self.snapshots.retained_bytes = [self.store.bytes(), self.snapshots.retained_bytes[0]];
         let mut checkpoint = self.store.checkpoint();
         checkpoint.copies = self.snapshot_copies();
-        checkpoint.verify_all = self.snapshots.is_corrupt;
+        checkpoint.verify_all = self.snapshots.is_corrupt || self.is_dropping_copy();
+        let replaces_older = checkpoint.copies == Copies::One && self.wants_disk_space();
+        let depends_on_wal = checkpoint.copies == Copies::One
+            && self.is_sole_voter()
+            && self.store.evicted_bytes() > 0
+            && (self.snapshots.is_corrupt || self.store.has_corrupt_values());
+        self.snapshots.layout = Some((checkpoint.copies, replaces_older));
+        self.snapshots.reclaim.on_checkpoint_started();
         Some(CheckpointJob {
             checkpoint,
             at: SnapshotAt { index: applied, term },
             membership: self.raft.membership_at(applied).membership.clone(),
             is_for_growth,
+            replaces_older: replaces_older.then(|| self.store.unwritten_bytes()),
+            last_copy_after: depends_on_wal.then(|| self.log.base().0),
         })
     }
 
@@ -458,17 +504,6 @@ impl Node {
         operations.puts + operations.deletes
     }
 
-    /// A node needs no second copy of its snapshot files if another voter can repair them.
-    pub(super) fn snapshot_copies(&self) -> Copies {
-        let has_peers = self.raft.membership().voters.iter().any(|id| *id != self.raft.id());
-        match self.settings.snapshot_copies {
-            _ if self.store.level() < level::PARITY => Copies::Two,
-            Some(copies) => copies,
-            None if has_peers => Copies::One,
-            None => Copies::Two,
-        }
-    }
-
     /// Responds to the snapshot requests that are satisfied or have failed.
     pub(super) fn respond_to_snapshots(&mut self) {
         let newest = self.snapshots.newest_index();
@@ -495,8 +530,10 @@ impl Node {
     /// Replaces a shard with its compacted copy if that frees enough memory.
     fn on_compacted(&mut self, compacted: Option<CompactedShards>, output: &mut Output) {
         self.snapshots.compactions.is_running = false;
+        self.snapshots.reclaim.set_planned(0);
         let Some(mut compacted) = compacted else {
             self.snapshots.last_round.has_failed = true;
+            self.snapshots.reclaim.on_compaction_failed();
             // Out of memory: skip the remaining compactions. A snapshot needs no memory.
             self.snapshots.round.iter_mut().for_each(|round| round.left = 0);
             return;
@@ -504,42 +541,55 @@ impl Node {
         self.snapshots.compactions.freeing_ticks = FREEING_TICKS;
         compacted.force |= self.is_store_full();
         let freed = compacted.freed_bytes();
+        let copy = compacted.copy_report();
         match self.store.adopt(compacted) {
             Adoption::Adopted => {
+                self.snapshots.reclaim.on_compacted(copy, true);
+                if self.wants_disk_space() {
+                    // A snapshot that did not fit may fit now.
+                    self.snapshots.backoff.pause_ticks = 0;
+                }
                 self.snapshots.start_bytes = self.snapshots.start_bytes.saturating_sub(freed);
                 self.snapshots.last_round.store_bytes =
                     self.snapshots.last_round.store_bytes.saturating_sub(freed);
             }
             Adoption::Behind(catch_up) => {
                 self.snapshots.compactions.is_running = true;
+                self.snapshots.reclaim.set_planned(copy.disk_bytes);
                 output.catch_up = Some(*catch_up);
             }
-            Adoption::Declined => {}
+            Adoption::Declined => self.snapshots.reclaim.on_compacted(copy, false),
         }
     }
 
     /// Handles a finished checkpoint.
     pub(super) fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
-        self.store.on_checkpoint();
+        self.snapshots.reclaim.on_checkpoint(done.is_some());
         let was_rewrite =
             std::mem::take(&mut self.snapshots.checkpoint) == CheckpointState::Rewriting;
         let Some(at) = done else {
             self.snapshots.requests.has_failed = true;
+            self.tolerate_unsaved();
             let backoff = &mut self.snapshots.backoff;
             backoff.pause_ticks = RETRY_TICKS << backoff.failures.min(RETRY_DOUBLINGS);
             backoff.failures += 1;
             return;
         };
+        self.store.on_checkpoint();
         self.snapshots.backoff.failures = 0;
         let newest = self.snapshots.newest_index();
         // A checkpoint at the same index overwrites the corrupt file.
         self.snapshots.is_corrupt &= at.index < newest || !was_rewrite;
-        if at.index <= newest {
-            return;
-        }
+        // Installing a snapshot has made the checkpoint obsolete if the layout is gone.
+        let Some((copies, replaces_older)) = self.snapshots.layout.take() else { return };
+        self.disk_usage.on_snapshot(self.snapshots.retained_bytes[0], copies, at.index > newest);
         self.log.snapshot_saved(at.index, at.term);
+        if replaces_older && !self.snapshots.is_corrupt {
+            self.snapshots.older = at.index;
+        } else if at.index > newest {
+            self.snapshots.older = newest;
+        }
         self.snapshots.newest = Some(at);
-        self.snapshots.older = newest;
         self.purge_unneeded(output);
     }
 
@@ -566,6 +616,7 @@ impl Node {
             self.abandon_proposals();
             self.log.purge(at.index.next());
             self.snapshots.on_installed(at, &self.store);
+            self.disk_usage.on_snapshot(self.store.bytes(), self.snapshot_copies(), true);
         }
     }
 
@@ -583,8 +634,7 @@ impl Node {
         let copied = before.min(self.store.copied_bytes(false));
         let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
         let has_grown = bytes.saturating_sub(before) >= allowed;
-        // On a full disk, a smaller store makes the next snapshot smaller.
-        (has_grown || self.disk_space != DiskSpace::Available) && self.store.is_worth_compacting()
+        has_grown && self.store.is_worth_compacting()
             || self.is_under_pressure()
             || self.may_compact_aggressively()
             || self.has_compacted_history()
@@ -592,7 +642,8 @@ impl Node {
 
     /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
     /// the revisions since the last compaction round have been dropped from the history. Dead
-    /// values that compactions have left behind count only beyond another 25%.
+    /// values that compactions have left behind count only beyond another 25%. Many deleted keys
+    /// suffice too, however small they are, because each scan of their range has to skip them.
     fn has_compacted_history(&self) -> bool {
         let oldest = self.store.oldest().0;
         let newest = self.store.revision().0;
@@ -603,7 +654,13 @@ impl Node {
             self.store.dead_bytes() >= quarter.max(RECLAIM_BYTES_MIN)
                 && self.store.reclaimable_bytes() >= quarter + tolerated.min(quarter)
         };
-        self.snapshots.last_round.age_ticks >= RECLAIM_TICKS && is_half_compacted && is_much()
+        let slows_scans = || {
+            let keys = self.store.keys();
+            oldest - self.snapshots.last_round.oldest.0 >= newest - oldest
+                && self.store.nodes() >= keys + (keys / 4).max(RECLAIM_KEYS_MIN)
+        };
+        self.snapshots.last_round.age_ticks >= RECLAIM_TICKS
+            && (is_half_compacted && is_much() || slows_scans())
     }
 
     /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
@@ -617,10 +674,22 @@ impl Node {
     }
 
     /// Estimates how much the store can grow if it discards as much history as it may.
-    pub(super) fn store_available_bytes(&self) -> u64 {
+    pub(super) fn store_available_bytes(&self) -> StoredBytes {
         let freed = self.discardable(self.store.reclaimable_bytes());
         let max = self.arena_bytes_max_at(self.store.saved_bytes());
-        max.saturating_add(freed).saturating_sub(self.store.bytes())
+        StoredBytes(max.saturating_add(freed).saturating_sub(self.store.bytes()))
+    }
+
+    /// An upper bound on how much of its history the store has space to write again. Compression
+    /// and value files save at most as much of those values as they save in the whole store.
+    pub(super) fn restorable_bytes(&self) -> PlainBytes {
+        let (saved, exempt) = (self.store.saved_bytes(), self.exempt_bytes());
+        let freed = StoredBytes(self.discardable(self.store.reclaimable_bytes()));
+        let kept = StoredBytes(self.store.bytes()).saturating_sub(freed);
+        let memory = StoredBytes(self.arena_memory_max()) + StoredBytes(exempt);
+        let quota = self.arena_quota().unwrap_or(PlainBytes::MAX);
+        let quota = quota.saturating_sub(kept.plain(saved.saturating_sub(self.discardable(saved))));
+        memory.saturating_sub(kept).plain(saved + exempt).min(quota)
     }
 
     /// Estimates how much of `history_bytes` may be freed. With a strict retention, that is the
@@ -652,6 +721,7 @@ impl Node {
         self.snapshots.compactions.is_running
             || has_new_revisions && self.is_under_pressure()
             || self.has_compacted_to_free()
+            || self.awaits_member_compaction()
             || self.has_leftover_values()
     }
 
@@ -666,6 +736,7 @@ impl Node {
     /// Whether the last compaction of a full store left enough dead values to justify another.
     fn has_leftover_values(&self) -> bool {
         self.is_store_full()
+            && self.disk_usage.has_headroom()
             && self.store.leftover_bytes() > self.arena_bytes_max() / LEFTOVER_DIVISOR
     }
 
@@ -673,9 +744,9 @@ impl Node {
     /// everything else that [`Store::counted_bytes`] includes. The quota is converted at the
     /// store's compression ratio, and the memory limit at its ratio of total size to memory.
     pub(super) fn arena_bytes_max(&self) -> u64 {
-        let stored = u128::from(self.store.bytes());
-        let plain = stored + u128::from(self.store.saved_bytes());
-        let converted = |quota: u64| (u128::from(quota) * stored / plain) as u64;
+        let compression =
+            CompressionRatio::of(StoredBytes(self.store.bytes()), self.store.saved_bytes());
+        let converted = |quota| compression.stored(quota).0;
         let memory = match self.exempt_bytes() {
             0 => self.arena_memory_max(),
             exempt => {
@@ -686,14 +757,15 @@ impl Node {
         memory.min(self.arena_quota().map_or(u64::MAX, converted))
     }
 
-    /// The share of the quota that is left for the arenas, in plain bytes.
-    fn arena_quota(&self) -> Option<u64> {
-        self.settings.quota_bytes.map(|quota| quota.saturating_sub(self.store.overhead_bytes()))
+    /// The share of the quota that is left for the arenas.
+    fn arena_quota(&self) -> Option<PlainBytes> {
+        let overhead = PlainBytes(self.store.overhead_bytes());
+        self.settings.quota_bytes.map(|quota| quota.saturating_sub(overhead))
     }
 
     /// The limit for the arenas if they save this much, and further values are not compressed.
     fn arena_bytes_max_at(&self, saved_bytes: u64) -> u64 {
-        let quota = self.arena_quota().map_or(u64::MAX, |quota| quota.saturating_sub(saved_bytes));
+        let quota = self.arena_quota().map_or(u64::MAX, |quota| quota.stored(saved_bytes).0);
         self.arena_memory_max().saturating_add(self.exempt_bytes()).min(quota)
     }
 
@@ -731,6 +803,7 @@ const CHANGE_BYTES: u64 = 128;
 /// The minimum dead bytes that trigger a compaction of a store that is not growing, at most once
 /// per 30 seconds. Under load, growth of the store triggers compactions sooner.
 const RECLAIM_BYTES_MIN: u64 = 4 << 20;
+const RECLAIM_KEYS_MIN: u64 = 10_000;
 const RECLAIM_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const RECLAIM_DIVISOR: u64 = 4096;

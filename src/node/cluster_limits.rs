@@ -23,6 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::disk_space::{DISK_BYTES_PER_BYTE, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::RESOURCES;
@@ -42,12 +43,16 @@ pub(super) struct ClusterLimits {
     computed_for: Option<(Term, RoleKind, u64)>,
     /// The member with the least space in its store, if it has less than this node.
     store: Option<StoreLimit>,
+    /// The ticks for which another member has been limiting the store.
+    limited_ticks: u32,
     /// The last entry that may have been accepted under a higher store limit.
     limited_after: Index,
     /// The disk headroom that a quorum has, and the member of that quorum with the least.
     disk: Option<(u64, NodeId)>,
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
     disk_after_lag: Option<u64>,
+    /// Whether writes wait for a running voter to reclaim disk space, so that it keeps its reserve.
+    is_throttled: bool,
     peaks: StorePeaks,
     /// Like `peaks`, but without the values that can be read from files.
     key_peaks: StorePeaks,
@@ -130,7 +135,11 @@ impl Node {
         self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
         self.limits.key_peaks.record(self.store.applied_index(), self.store.counted_bytes_with(0));
         self.update_store_limit();
+        self.limits.limited_ticks =
+            self.limits.store.map_or(0, |_| self.limits.limited_ticks.saturating_add(input.ticks));
         self.limits.disk = self.quorum_headroom(|id| self.is_running(id), |id| self.headroom(id));
+        let is_throttled = |id: &NodeId| self.headroom(*id) == THROTTLED && self.is_running(*id);
+        self.limits.is_throttled = self.raft.membership().voters.iter().any(is_throttled);
         let followers = self.raft.followers();
         self.limits.disk_after_lag = self.headroom_after_lag(&followers);
         self.restrict(&followers, output);
@@ -188,6 +197,17 @@ impl Node {
         self.limits.store.map(|limit| limit.member)
     }
 
+    /// Whether the store is limited by a member that is as large as this node but holds much more,
+    /// probably because it has yet to make the memory compaction that this node has made.
+    pub(super) fn awaits_member_compaction(&self) -> bool {
+        let max = self.settings.store_bytes_max;
+        let report = self.store_limited_by().and_then(|id| self.report_of(id));
+        self.limits.limited_ticks < COMPACTION_TICKS
+            && report.is_some_and(|it| {
+                it.store_bytes_max >= max && it.store_bytes > self.store.counted_bytes() + max / 8
+            })
+    }
+
     /// A member whose full disk leaves no quorum with space for new data.
     pub(super) fn disks_limited_by(&self) -> Option<NodeId> {
         self.limits.disk.filter(|&(bytes, _)| bytes == 0).map(|(_, id)| id)
@@ -201,8 +221,18 @@ impl Node {
 
     /// Checks that the members have space for a write of `bytes` after the pending writes.
     pub(super) fn check_cluster_limits(&self, bytes: u64) -> Result<(), Refusal> {
+        if self.limits.is_throttled || self.disk_usage.headroom_bytes == THROTTLED {
+            return Err(Refusal::BUSY);
+        }
         if self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom) {
-            return Err(Refusal::NoSpace);
+            return Err(self.disk_refusal());
+        }
+        let is_full = |id: &NodeId| self.is_running(*id) && !self.has_disk_space(*id);
+        if self.limits.disk_after_lag == Some(0)
+            && self.raft.membership().voters.iter().any(is_full)
+        {
+            // The member that would have to replace the full one has no space to catch up.
+            return Err(self.disk_refusal());
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
@@ -214,9 +244,14 @@ impl Node {
         self.headroom(id) > 0
     }
 
+    /// Like [`Node::has_disk_space`], but false while the member is reclaiming that space.
+    pub(super) fn has_headroom(&self, id: NodeId) -> bool {
+        self.headroom(id) > THROTTLED
+    }
+
     /// Whether a member has reported that its disk has space for new data.
     pub(super) fn has_reported_space(&self, id: NodeId) -> bool {
-        self.report_of(id).is_some_and(|report| report.disk_headroom_bytes > 0)
+        self.report_of(id).is_some_and(|report| report.disk_headroom_bytes > THROTTLED)
     }
 
     /// Why a restricted member cannot be promoted or lead, and what to do about it.
@@ -239,7 +274,7 @@ impl Node {
     }
 
     /// Whether a member has reported recently. An older version is assumed to be running.
-    fn is_running(&self, id: NodeId) -> bool {
+    pub(super) fn is_running(&self, id: NodeId) -> bool {
         match self.limits.reports.get(&id) {
             Some(&(_, age)) => age < 3 * REPORT_TICKS,
             None => id == self.raft.id() || self.levels.contains_key(&id),
@@ -436,8 +471,8 @@ const AUTO_STORE_BYTES_MIN: u64 = 8 << 20;
 const CACHE_DIVISOR: u64 = 4;
 /// The maximum interval between a node's reports: 0.5 seconds.
 const REPORT_TICKS: u32 = 50;
-/// The disk space that a byte of new data may take: one in the WAL, and one in the next snapshot.
-const DISK_BYTES_PER_BYTE: u64 = 2;
+/// How long writes wait for another member's memory compaction: 15 seconds.
+const COMPACTION_TICKS: u32 = 1500;
 
 #[cfg(test)]
 mod tests {

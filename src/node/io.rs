@@ -14,6 +14,7 @@ use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, Resources, Sta
 use crate::raft::{
     Contact, DataId, ExitHint, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
+use crate::store::snapshot::Remainder;
 use crate::store::{CatchUp, Checkpoint, CompactedShards, Compaction, Store, UnusedArena};
 use crate::wal::{Batch, Ordinal, Persisted, Record};
 
@@ -64,6 +65,8 @@ pub struct Input {
     pub snapshots_sent: Vec<(NodeId, SendResult)>,
     /// Whether the newest snapshot was found corrupt while it was being read.
     pub snapshot_is_corrupt: bool,
+    /// The state of the snapshot directory after `checkpoints`, if it was measured.
+    pub remainder: Option<Remainder>,
     /// A change to the part of the log that the backup archive still needs.
     pub archive_hold: Option<ArchiveHold>,
     /// Snapshots received from a leader.
@@ -94,6 +97,8 @@ pub enum SendResult {
     Arrived(Index),
     /// The transfer failed, or the receiver was busy.
     Lost,
+    /// The receiver has no disk space. It may discard its snapshot, and fetch one from a peer.
+    NoSpace,
     /// The received data was invalid, so this node's file may be corrupt.
     Corrupt,
 }
@@ -130,6 +135,8 @@ pub enum RequestBody {
     LocalLeases { after: LeaseId },
     /// Requests a snapshot that includes every write acknowledged so far.
     Snapshot,
+    /// Frees the disk space of this node's compacted revisions. Needs no leader.
+    Defragment,
     /// Changes the membership or transfers leadership.
     Manage {
         manage: Manage,
@@ -263,4 +270,8 @@ pub struct CheckpointJob {
     pub membership: Membership,
     /// Whether heavy writes triggered the checkpoint. If so, the free disk space check is skipped.
     pub is_for_growth: bool,
+    /// If the older snapshot's disk space is wanted, the most that the checkpoint writes.
+    pub replaces_older: Option<u64>,
+    /// The base of the WAL, if the WAL may have the last copy of the values in a corrupt file.
+    pub last_copy_after: Option<Index>,
 }

@@ -91,6 +91,7 @@ impl Node {
         let is_due = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
         let expires_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
         is_due && (self.store.has_cached_writes() || expires_history())
+            || self.can_replace_second_copy()
     }
 
     /// The clock entry and history compaction that are due, if any. Sessions and history expire by

@@ -113,7 +113,7 @@ impl Node {
     /// The other voters that have not reported a full disk, in ID order.
     fn voters_with_space(&self) -> Vec<NodeId> {
         let voters = self.raft.membership().voters.iter().copied();
-        voters.filter(|&id| id != self.raft.id() && self.has_disk_space(id)).collect()
+        voters.filter(|&id| id != self.raft.id() && self.has_headroom(id)).collect()
     }
 
     /// The members as clients see them.

@@ -159,6 +159,9 @@ impl Node {
             self.on_snapshot_received(received, output);
         }
         for (message, batch) in input.messages.drain(..) {
+            if batch.as_ref().is_some_and(|batch| self.should_defer_entries(&message, batch)) {
+                continue;
+            }
             let is_chosen = matches!(message.body, raft::Body::TimeoutNow);
             self.step(Event::Receive(message), batch, output);
             if is_chosen {
@@ -167,7 +170,7 @@ impl Node {
         }
         self.take_peer_events(input, output);
         for (to, sent) in input.snapshots_sent.drain(..) {
-            let index = self.snapshots.on_sent(sent);
+            let index = self.snapshots.on_sent(sent, self.log.base().0);
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
         self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
@@ -175,10 +178,12 @@ impl Node {
         for checkpoint in input.checkpoints.drain(..) {
             self.on_checkpoint(checkpoint, output);
         }
+        input.remainder.take().into_iter().for_each(|it| self.disk_usage.on_remainder(it));
         // The corruption may have been found in a snapshot that has just been rewritten.
         self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
         let ticks = std::mem::take(&mut input.ticks);
         self.snapshots.advance(ticks);
+        self.disk_usage.advance(ticks);
         self.value_reads.advance(ticks);
         self.count_pinned_ticks(ticks);
         if std::mem::take(&mut input.was_read) {
@@ -335,7 +340,6 @@ impl Node {
     fn on_persisted(&mut self, persisted: crate::wal::Persisted, output: &mut Output) {
         self.on_disk_space(&persisted);
         self.log.on_persisted(persisted);
-        self.purge_if_disk_full(output);
         let ordinal = self.log.persisted();
         let mut durable = None;
         while self.writes.front().is_some_and(|&(_, write)| write <= ordinal) {

@@ -137,13 +137,17 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             Err(Error::Empty(options.dir))
         }
         wal::OpenOutcome::Intact(opened) => {
-            let found = load_newest(&options)?;
+            let mut found = load_newest(&options)?;
             if covered > Index(0) && self::covered(&found).0 < covered {
                 drop(opened);
                 return open_above(options, Index(0));
             }
-            let reached = self::covered(&found).0;
             let log_base = opened.recovered.base.0;
+            // An older snapshot and the WAL are preferred, because they restore lost values.
+            if self::covered(&found).0 < log_base {
+                found = accept_lost_values(&options, found)?;
+            }
+            let reached = self::covered(&found).0;
             match covers(&options.dir, reached, &found.corrupt, log_base) {
                 Err(gap) => {
                     drop(found);
@@ -183,6 +187,26 @@ fn open_intact(
 /// Loads the newest valid snapshot, and checks that this binary supports its feature level.
 fn load_newest(options: &OpenOptions) -> Result<snapshot::Recovery, Error> {
     let found = snapshots_dir(&options.disk, &options.dir).load_newest(options.store)?;
+    supported(options, found)
+}
+
+/// Replaces `found` with a newer snapshot that was skipped only because it has lost values.
+fn accept_lost_values(
+    options: &OpenOptions,
+    found: snapshot::Recovery,
+) -> Result<snapshot::Recovery, Error> {
+    if found.corrupt.is_empty() {
+        return Ok(found);
+    }
+    drop(found);
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    supported(options, dir.newest_with_lost_values(options.store)?)
+}
+
+fn supported(
+    options: &OpenOptions,
+    found: snapshot::Recovery,
+) -> Result<snapshot::Recovery, Error> {
     let needed = found.loaded.as_ref().map_or(Level::FIRST, |(store, _)| store.level());
     check_level(options, needed, &options.dir, "data directory")?;
     Ok(found)
@@ -283,11 +307,13 @@ fn ready(
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
+    let newest_bytes = newest.as_ref().map_or(0, |_| store.bytes());
+    let disk_usage = DiskUsage::new(writer.free_bytes(), newest_bytes, snapshots.older_bytes());
     let mut snapshots = Snapshots::new(newest, log_bytes, &store);
     if options.settings.retention.is_strict() {
         snapshots.assume_unreclaimed();
     }
-    let node = assemble(options.settings, raft, log, store, snapshots, next_read);
+    let node = assemble(options.settings, raft, log, store, snapshots, disk_usage, next_read);
     Ok(Opened { node, writer, notes, promise })
 }
 
@@ -311,6 +337,7 @@ fn assemble(
     log: wal::Log,
     store: Store,
     snapshots: Snapshots,
+    disk_usage: DiskUsage,
     next_read: ReadId,
 ) -> Node {
     Node {
@@ -337,7 +364,7 @@ fn assemble(
         snapshots,
         comparison: StateComparison::default(),
         disk_space: wal::DiskSpace::Available,
-        disk_usage: DiskUsage::default(),
+        disk_usage,
         limits: ClusterLimits::default(),
         archive_hold: super::ArchiveHold::default(),
         outcomes: Outcomes::default(),

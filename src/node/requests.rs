@@ -28,6 +28,7 @@ use crate::proto::limits::{
 };
 use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::range::{End, KeyRange};
+use crate::proto::size::PlainBytes;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::proto::users::AlarmKind;
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
@@ -58,7 +59,7 @@ struct PendingWrite {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Growth {
     /// The plain length of the values.
-    value_bytes: u64,
+    value_bytes: PlainBytes,
     /// Bytes of store memory, including keys and overhead.
     pub(super) store_bytes: u64,
     /// How much more memory the values would take without compression.
@@ -78,7 +79,7 @@ impl Growth {
     }
 
     pub(super) fn remove(&mut self, other: Growth) {
-        self.value_bytes -= other.value_bytes;
+        self.value_bytes.0 -= other.value_bytes.0;
         self.store_bytes -= other.store_bytes;
         self.saved_bytes -= other.saved_bytes;
     }
@@ -112,7 +113,7 @@ impl RequiredCapacity {
         let overhead = u64::from(records) * WRITE_OVERHEAD_BYTES;
         let store_bytes = staged.min(MIGRATION_BATCH_BYTES_MAX) + value_bytes + overhead;
         RequiredCapacity {
-            growth: Growth { value_bytes, store_bytes, saved_bytes: 0 },
+            growth: Growth { value_bytes: PlainBytes(value_bytes), store_bytes, saved_bytes: 0 },
             adds: true,
             deleted_keys: 0,
         }
@@ -184,6 +185,7 @@ impl Node {
                 RequestBody::Read => read(responder, ReadKind::ReadView),
                 RequestBody::Probe => read(responder, ReadKind::Probe),
                 RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
+                RequestBody::Defragment => self.defragment(responder),
             }
         }
         writes.extend(self.take_renewals());
@@ -559,8 +561,8 @@ impl Node {
             return Err(Refusal::TooLarge { limit: self.settings.value_bytes_max as u64 });
         }
         // Worst case: all pending proposals append to the same key.
-        let before = if kept { before as u64 + self.growth.value_bytes } else { 0 };
-        let value_bytes = added as u64;
+        let before = if kept { before as u64 + self.growth.value_bytes.0 } else { 0 };
+        let value_bytes = PlainBytes(added as u64);
         let store_bytes = before + (value.stored_bytes() + key.len()) as u64 + WRITE_OVERHEAD_BYTES;
         let saved_bytes = added.saturating_sub(value.stored_bytes()) as u64;
         Ok(RequiredCapacity {
@@ -597,19 +599,19 @@ impl Node {
             return Err(Refusal::BUSY);
         }
         if is_full && self.disk_space == DiskSpace::Exhausted {
-            return Err(Refusal::NoSpace);
+            return Err(self.disk_refusal());
         }
         if !adds {
             return Ok(growth);
         }
         if is_full {
-            return Err(Refusal::NoSpace);
+            return Err(self.disk_refusal());
         }
         if self.is_store_full() {
             return Err(if self.will_free_space() { Refusal::BUSY } else { Refusal::NoSpace });
         }
         if stays_leader {
-            self.check_cluster_limits(growth.value_bytes)?;
+            self.check_cluster_limits(growth.value_bytes.stored(growth.saved_bytes).0)?;
         }
         let capacity = self.store.capacity();
         if self.store.bytes() + growth.store_bytes > capacity {

@@ -21,6 +21,7 @@ use super::{CheckpointJob, CompactionJob, Node, SnapshotAt};
 use crate::lock::Mutex;
 use crate::metrics::{Metrics, WalMetrics};
 use crate::proto;
+use crate::raft::Index;
 use crate::store;
 use crate::store::snapshot::{self, Copies, SnapshotMeta};
 use crate::store::{CatchUp, CompactedShards, Pace, UnusedArena};
@@ -48,6 +49,9 @@ pub struct Reports {
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Whether a file of the newest snapshot was found corrupt.
     pub snapshot_is_corrupt: bool,
+    pub remainder: Option<snapshot::Remainder>,
+    /// The index of a snapshot from which the node must restart in order to restore lost values.
+    pub restart_from: Option<Index>,
     /// A fatal WAL error, after which nothing may be acknowledged.
     pub failure: Option<wal::Error>,
     /// Whether the sync thread sends no notification for `persisted`; see [`Threads::await_sync`].
@@ -151,6 +155,7 @@ impl Threads {
             notifier,
             spare_memory: SpareMemory::default(),
             file_check: FileCheck::default(),
+            has_pinned_files: false,
             metrics: Arc::clone(metrics),
         };
         handles.push(spawn("checkpoint", move || checkpointer.run(&queue))?);
@@ -204,11 +209,13 @@ impl Threads {
         let (dir, cluster) = (self.snapshots.clone(), self.cluster);
         let reports = self.stop(finishes_checkpoints);
         if reports.failure.is_none()
+            && reports.restart_from.is_none()
             && FileCheck::default().step(&dir)
             && let Some(mut job) = node.start_checkpoint(false)
+            && !matches!(job.last_copy_after.map(|it| dir.revert_to_intact(it)), Some(Ok(Some(_))))
         {
-            // Reading all intact files would take too long.
-            job.checkpoint.verify_all = false;
+            // Reading all intact files would take too long, unless they become the only copy.
+            job.checkpoint.verify_all = node.is_dropping_copy();
             if let Err(error) = write(job, cluster, &dir, &Pace::default(), &mut || {}) {
                 tracing::error!(%error, "the snapshot could not be rewritten");
             }
@@ -244,6 +251,7 @@ fn run_sync(
 ) {
     let mut idle_rounds = 0;
     let mut is_disk_full = false;
+    let mut written_ns = clock_ns();
     loop {
         let is_settled = idle_rounds >= IDLE_ROUNDS && !is_disk_full;
         let Some(work) = queue.take(if is_settled { IDLE * IDLE_ROUNDS } else { IDLE }) else {
@@ -261,11 +269,18 @@ fn run_sync(
                 counts.entry_bytes.add(batch.byte_len() as u64);
             }
         }
+        let is_probe_due = Duration::from_nanos(started_ns - written_ns) >= PROBE_INTERVAL;
+        if is_probe_due && !has_work {
+            writer.request_probe();
+        }
         // Time the call even without work: `idle` writes `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.started_ns.set(0);
         let ended_ns = clock_ns();
+        if has_work || is_probe_due {
+            written_ns = ended_ns;
+        }
         if has_work && !is_commit_only {
             counts.sync.observe(ended_ns.saturating_sub(started_ns), 1);
         }
@@ -304,6 +319,7 @@ struct Checkpointer {
     notifier: Notifier,
     spare_memory: SpareMemory,
     file_check: FileCheck,
+    has_pinned_files: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -322,6 +338,9 @@ impl Checkpointer {
             }
             if Duration::from_nanos(clock_ns() - worked_ns) >= SPARE_RETENTION {
                 self.spare_memory.release();
+            }
+            if self.has_pinned_files {
+                self.report_remainder();
             }
             if self.file_check.step(&self.dir) || scrubber.step(&self.dir, clock_ns()) {
                 self.report(|reports| reports.snapshot_is_corrupt = true);
@@ -365,6 +384,10 @@ impl Checkpointer {
     /// before the file is durable.
     fn checkpoint(&mut self, job: CheckpointJob, queue: &WorkQueue<Job>) {
         let started_ns = clock_ns();
+        if let Some(Ok(Some(index))) = job.last_copy_after.map(|it| self.dir.revert_to_intact(it)) {
+            tracing::warn!("restoring the values of a corrupt file from the WAL: check the disk");
+            return self.report(|reports| reports.restart_from = Some(index));
+        }
         // Remove files left by an interrupted snapshot transfer if they are no longer needed.
         if let Err(error) = self.dir.remove_unused() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
@@ -404,6 +427,17 @@ impl Checkpointer {
             tracing::error!(%error, "the snapshot at index {index} failed");
         }
         self.report(|reports| reports.checkpoints.push(written.ok()));
+        self.report_remainder();
+    }
+
+    /// Removes the files that are no longer pinned, and reports what is left.
+    fn report_remainder(&mut self) {
+        if let Err(error) = self.dir.remove_released() {
+            tracing::warn!(%error, "an unused snapshot file could not be removed");
+        }
+        let remainder = self.dir.remainder();
+        self.has_pinned_files = remainder.is_pinned;
+        self.report(|reports| reports.remainder = Some(remainder));
     }
 
     fn report(&self, add: impl FnOnce(&mut Reports)) {
@@ -424,7 +458,12 @@ pub fn write(
     pace: &Pace,
     while_waiting: &mut dyn FnMut(),
 ) -> Result<SnapshotAt, store::Error> {
-    let CheckpointJob { checkpoint, at, membership, .. } = job;
+    let CheckpointJob { checkpoint, at, membership, replaces_older, .. } = job;
+    if replaces_older.is_some_and(|bytes| bytes > dir.free_bytes()) {
+        // The checkpoint pins both copies of the files that it reuses.
+        dir.remove_older()?;
+        dir.remove_second_copies()?;
+    }
     let mut encoded = Vec::new();
     proto::encode(&membership, &mut encoded);
     let meta = SnapshotMeta { cluster, index: at.index, term: at.term, membership: encoded };
@@ -433,7 +472,8 @@ pub fn write(
     let snapshot::SnapshotInfo { bytes, new_bytes, .. } = info;
     tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
     // With one copy, the node does not count the older snapshot as available disk space.
-    let is_short = copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
+    let is_short = replaces_older.is_some()
+        || copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
     if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
         tracing::warn!(%error, "an old snapshot could not be removed");
     }
@@ -444,6 +484,8 @@ pub fn write(
 const IDLE: Duration = Duration::from_millis(100);
 /// After this many idle rounds, a WAL with enough disk space is checked this much less often.
 const IDLE_ROUNDS: u32 = 10;
+/// How often an idle node writes to its disk, so that it detects a hung disk before a client does.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
 const SNAPSHOTS_KEPT: usize = 2;
 /// The checkpoint thread has a lower priority than all others, but must not starve because it frees

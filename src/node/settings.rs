@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::proto::level::Levels;
+use crate::proto::size::PlainBytes;
 use crate::raft::Contact;
 use crate::store::snapshot::Copies;
 
@@ -22,7 +23,7 @@ pub struct Settings {
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// The same limit for the size that the store would have without compression.
-    pub quota_bytes: Option<u64>,
+    pub quota_bytes: Option<PlainBytes>,
     pub memory: MemoryLimits,
     /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,

@@ -3,8 +3,9 @@
 
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
+use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::raft::{NodeId, RoleKind, TICK_MS};
-use crate::store::OperationCounts;
+use crate::store::{DictionarySet, OperationCounts};
 use crate::wal::DiskSpace;
 
 /// The status of a node that has applied nothing and does not vote.
@@ -28,10 +29,16 @@ pub struct Stats {
     pub sessions: u64,
     /// Bytes of the store that are unused or needed only by older revisions.
     pub dead_bytes: u64,
+    /// The store's memory beyond its counted size: unsaved values, and replaced shards.
+    pub transient_bytes: u64,
     /// How much larger the store would be without compression, and with all values in memory.
     pub saved_bytes: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
-    pub store_available_bytes: u64,
+    pub store_available_bytes: StoredBytes,
+    /// An upper bound on how much of its history the store has space to write again.
+    pub restorable_bytes: PlainBytes,
+    /// The dictionaries that the store's values use.
+    pub dictionaries: DictionarySet,
     /// Whether the disk is full, so that writes that add data are rejected.
     pub is_disk_full: bool,
     /// Whether the store is full, so that writes that add data are rejected.
@@ -68,8 +75,11 @@ impl Node {
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: self.store.dead_bytes(),
+            transient_bytes: self.store.unsaved_bytes() + self.store.retired_bytes(),
             saved_bytes: self.store.saved_bytes() + self.store.uncached_bytes(),
             store_available_bytes: self.store_available_bytes(),
+            restorable_bytes: self.restorable_bytes(),
+            dictionaries: self.store.used_dictionaries(),
             is_disk_full: self.disk_space != DiskSpace::Available,
             is_store_full: self.is_store_full(),
             store_limited_by: self.store_limited_by().map(|NodeId(id)| id),

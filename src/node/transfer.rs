@@ -10,7 +10,7 @@ use super::{ReceivedSnapshot, SnapshotAt, check_membership};
 use crate::disk::{self, SpaceLimit};
 use crate::proto::peer::SnapshotHeader;
 use crate::proto::{self, Malformed};
-use crate::raft::{DataId, Index, NodeId};
+use crate::raft::{DataId, Index, NodeId, Term};
 use crate::store::{self, Incoming, snapshot};
 
 /// A snapshot that is being received. Dropping it before [`Transfer::install`] leaves no snapshot
@@ -22,7 +22,7 @@ pub struct Transfer {
 
 impl Transfer {
     /// Starts receiving the file that `header` describes, or resumes `interrupted` if that is the
-    /// same file. Only one transfer may be active per directory.
+    /// same file. A directory may have one transfer from a leader, and one for a repair (term 0).
     ///
     /// # Errors
     /// [`store::Error::Disk`] if the file cannot be created, or the disk has no space for it.
@@ -36,6 +36,7 @@ impl Transfer {
         });
         let incoming = match same {
             Some(started) => started.incoming,
+            None if header.term == Term(0) => Incoming::for_repair(dir)?,
             None => Incoming::create(dir)?,
         };
         let has_space = || header.bytes - incoming.bytes() <= dir.available_bytes();

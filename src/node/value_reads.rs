@@ -2,7 +2,8 @@
 //!
 //! The leader reads a write's values before it proposes the write. Only that write waits for the
 //! disk, and it is rejected if a value is lost. A committed entry cannot be rejected or overtaken,
-//! so applying pauses until its values have been read, or supplied by a peer.
+//! so applying pauses until its values have been read, or supplied by a peer. If no peer has them,
+//! the driver fetches a snapshot that includes [`Node::blocked_entry`].
 
 use std::collections::VecDeque;
 
@@ -33,6 +34,8 @@ pub(super) struct ValueReads {
     pause: Option<Pause>,
     /// The entry at which applying last paused, and the ticks since its first pause.
     paused_since: (Index, u32),
+    /// The entry whose values were last read, if one of them was unreadable.
+    blocked: Option<Index>,
 }
 
 /// Applying waits for the values of the entry at `index`.
@@ -77,6 +80,11 @@ impl Node {
     pub(super) fn is_stalled_by_read(&self) -> bool {
         let (index, ticks) = self.value_reads.paused_since;
         index == self.store.applied_index().next() && ticks >= STALL_TICKS
+    }
+
+    /// The next entry to apply, if it depends on an unreadable value.
+    pub fn blocked_entry(&self) -> Option<Index> {
+        self.value_reads.blocked.filter(|index| *index == self.store.applied_index().next())
     }
 
     /// Redirects the writes that wait for a job, after the loss of leadership.
@@ -126,6 +134,7 @@ impl Node {
                 Purpose::Apply(index, _) => {
                     let pause = self.value_reads.pause.as_mut();
                     let Some(pause) = pause.filter(|it| it.index == index) else { continue };
+                    self.value_reads.blocked = prepared.is_err().then_some(index);
                     pause.ticks = Some(if prepared.is_ok() { 0 } else { RETRY_TICKS });
                     pause.backlog.prepared = prepared.unwrap_or_default();
                 }

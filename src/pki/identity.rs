@@ -77,13 +77,13 @@ impl Identity {
     ///
     /// Its name is an abbreviation of `common_name` followed by a hash. That is a valid client name
     /// for nodes of all versions, but the cluster issues no certificate for it.
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "server")]
     pub(crate) fn external(cluster: &str, common_name: &str, role: Role) -> Identity {
         Identity::client(cluster, &Identity::external_name(common_name), role)
     }
 
     /// The name in the identity that [`Identity::external`] returns.
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "server")]
     pub(crate) fn external_name(common_name: &str) -> String {
         const PREFIX_CHARS_MAX: usize = 18;
         let allowed =
@@ -280,7 +280,7 @@ mod tests {
         assert_ne!(alice, Identity::node("demo-00c0ffee", "alice").principal());
     }
 
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "server")]
     #[test]
     fn any_common_name_gives_a_distinct_client_name_that_cannot_be_issued() {
         let long = "x".repeat(64);

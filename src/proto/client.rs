@@ -287,7 +287,7 @@ pub enum Manage {
     },
 }
 
-#[cfg(feature = "server")]
+#[cfg(feature = "storage")]
 impl Manage {
     /// Adds a member for the node that will start with etcd's flags and these peer URLs.
     pub(crate) fn reserve(urls: &str, is_learner: bool) -> Manage {

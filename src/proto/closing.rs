@@ -33,4 +33,6 @@ pub enum Closing {
     /// The node is waiting to join a cluster and serves no requests yet. The close reason is a
     /// nonce, by which a member that tests the node's addresses recognizes it.
     Joining = 13,
+    /// The two nodes have data of different clusters that list the same members.
+    Foreign = 14,
 }

@@ -387,7 +387,8 @@ pub enum Outcome {
     SessionUnknown,
     /// The outcome for this sequence number was already discarded. This attempt applied nothing.
     SequenceStale,
-    /// The session or its owner has too many unacknowledged outcomes; nothing was applied.
+    /// The session or its owner has too many unacknowledged outcomes, or the write was compressed
+    /// with a dictionary that has since been replaced. Nothing was applied.
     SessionFull,
     /// The value would grow beyond the limit; nothing was applied.
     TooLarge {

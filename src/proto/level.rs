@@ -70,6 +70,11 @@ pub const PAGES: Level = Level(11);
 pub const ALARMS: Level = Level(11);
 /// The first level with compressed values and their dictionaries.
 pub const COMPRESSION: Level = Level(11);
+/// The first level at which a transaction may have more than 4,096 operations per branch.
+pub const LARGE_TRANSACTIONS: Level = Level(12);
+/// The first level at which a write can use only the newest dictionary, so that a node may drop the
+/// other dictionaries.
+pub const DICTIONARY_REMOVAL: Level = Level(12);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +88,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: Level(11), needed };
+    pub const OWN: Levels = Levels { highest: Level(12), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {
@@ -127,6 +132,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(MetadataOp::SetEtcdIds(_)) => ETCD_IDS,
             Op::Users(_) => Level(1),
             Op::PutCompressed { .. } | Op::AddDictionary { .. } => COMPRESSION,
+            Op::Transact(txn) if txn.is_large() => LARGE_TRANSACTIONS,
             Op::Transact(_) if op.uses_compression() => COMPRESSION,
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

@@ -47,6 +47,7 @@ pub mod queue;
 pub mod range;
 pub mod report;
 pub mod select;
+pub mod size;
 pub mod standby;
 pub mod status;
 #[cfg(test)]

@@ -219,6 +219,13 @@ pub struct FetchKeys {
 }
 
 impl FetchKeys {
+    /// Whether this requests one key at one revision, in order to replace a lost value. A responder
+    /// without that revision sends its nearest one, which often has the same version of the key.
+    pub fn is_for_value(&self) -> bool {
+        let last = self.before.as_ref().and_then(|before| before.strip_suffix(&[0]));
+        self.oldest == self.newest && last == Some(&self.from)
+    }
+
     /// Whether the key belongs to the shard.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.before.as_deref().is_none_or(|before| key < before)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupReport;
 use super::certificate_use::ExpiringClient;
 use super::etcd_ids::EtcdIds;
+use super::size::{PlainBytes, StoredBytes};
 use super::status::Status;
 
 /// A request for a node's report.
@@ -31,7 +32,9 @@ pub struct Report {
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
-    pub store_available_bytes: Option<u64>,
+    pub store_available_bytes: Option<StoredBytes>,
+    /// An upper bound on how much of its history the store has space to write again.
+    pub restorable_bytes: Option<PlainBytes>,
     /// Set by a confined client, which gets only the status, without its statistics.
     #[serde(skip)]
     pub is_withheld: bool,
@@ -45,10 +48,14 @@ pub struct Report {
     pub events: Vec<Event>,
     /// Connected clients, those with the most connections first.
     pub clients: Vec<Client>,
+    /// The etcd connections and watches that the node has rejected since it started.
+    pub limit_rejections: LimitRejections,
     /// How the process was started; `None` from older versions.
     pub start: Option<Start>,
     /// The time since the node's last event-loop iteration.
     pub silent_ms: Option<u64>,
+    /// How long the WAL write or fsync in progress has been running; 0 if there is none.
+    pub disk_wait_ms: Option<u64>,
     /// How long the node has been without a leader; 0 if it has one.
     pub leaderless_ms: Option<u64>,
     /// How long the leader's oldest uncommitted entry has waited for a quorum; 0 if there is none.
@@ -88,12 +95,25 @@ pub struct Report {
     pub uptime_ms: Option<u64>,
     /// The node's peer address, if its machine does not have that address.
     pub lost_address: Option<String>,
+    /// The peers that have the data of another cluster with the same members: their names, or their
+    /// addresses if this cluster does not list them.
+    pub foreign_peers: Vec<String>,
     /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
     /// The node's view of the scheduled backups; `None` if there is no schedule.
     pub backup: Option<BackupReport>,
     /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
+}
+
+/// Counts of rejections, by the limit that was reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LimitRejections {
+    /// The memory for etcd clients.
+    pub client_memory: u64,
+    /// The process's limit on open files.
+    pub open_files: u64,
 }
 
 /// A certificate file that the node cannot renew itself.

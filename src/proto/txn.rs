@@ -11,6 +11,7 @@
 //! - The steps of the chosen branches run in order. [`Step::Select`] sees earlier steps' writes.
 //! - No key is written twice, so all changes share one revision.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Range;
@@ -207,12 +208,20 @@ impl<'a> Txn<'a> {
     /// # Errors
     /// The first error found.
     pub fn check(&self, max: usize) -> Result<(), TxnError> {
-        let max_total = max.saturating_mul(TXN_TOTAL_FACTOR);
+        let max_total = max.saturating_mul(TXN_TOTAL_FACTOR).min(TXN_OPERATIONS_TOTAL_MAX);
         if self.steps.iter().map(Step::operations).sum::<usize>() > max_total {
             return Err(TxnError::TooManyTotal { max: max_total });
         }
         self.check_branch(0..self.steps.len(), max, 0)?;
         self.writes_of(0..self.steps.len()).map(drop)
+    }
+
+    /// Whether the transaction exceeds what nodes below feature level 12 decode or apply.
+    pub fn is_large(&self) -> bool {
+        const BRANCH_MAX: usize = 4096;
+        let total: usize = self.steps.iter().map(Step::operations).sum();
+        total > 4 * BRANCH_MAX
+            || total > BRANCH_MAX && self.check_branch(0..self.steps.len(), BRANCH_MAX, 0).is_err()
     }
 
     /// Whether no branch contains a write.
@@ -308,10 +317,12 @@ impl<'a> Txn<'a> {
                     all.add(either)?;
                 }
                 Step::Put { key, .. } => {
-                    all.add(Writes { puts: vec![key], deletes: Vec::new() })?;
+                    all.check_put(key)?;
+                    all.puts.insert(key);
                 }
                 Step::Delete { keys, .. } => {
-                    all.add(Writes { puts: Vec::new(), deletes: vec![*keys] })?;
+                    all.check_delete(keys)?;
+                    all.add_delete(*keys);
                 }
                 Step::Select(_) => {}
             }
@@ -336,30 +347,62 @@ impl Operations for Compare<'_> {
 /// The write set of a sequence of steps.
 #[derive(Default)]
 struct Writes<'a> {
-    /// The keys that are put, sorted.
-    puts: Vec<&'a [u8]>,
-    deletes: Vec<KeyRange<'a>>,
+    puts: BTreeSet<&'a [u8]>,
+    deleted_keys: BTreeSet<&'a [u8]>,
+    /// By their starts. No range contains another, so their ends ascend too.
+    deleted_ranges: BTreeMap<&'a [u8], KeyRange<'a>>,
 }
 
 impl<'a> Writes<'a> {
     /// Adds the write set of another step. A key that is put must not be put or deleted by any
     /// other step. Deletes may overlap.
     fn add(&mut self, other: Writes<'a>) -> Result<(), TxnError> {
-        let is_put_twice = other.puts.iter().any(|key| self.puts.binary_search(key).is_ok());
-        let is_deleted = |puts: &[&[u8]], deletes: &[KeyRange<'_>]| {
-            deletes.iter().any(|range| {
-                let next = puts.partition_point(|key| *key < range.from);
-                puts.get(next).is_some_and(|key| range.contains(key))
-            })
-        };
-        let collide = is_put_twice
-            || is_deleted(&self.puts, &other.deletes)
-            || is_deleted(&other.puts, &self.deletes);
-        if collide {
-            return Err(TxnError::DuplicateKey);
-        }
+        other.puts.iter().try_for_each(|key| self.check_put(key))?;
+        other.deleted_keys.iter().try_for_each(|key| self.check_delete(&KeyRange::key(key)))?;
+        other.deleted_ranges.values().try_for_each(|range| self.check_delete(range))?;
         self.join(other);
         Ok(())
+    }
+
+    fn check_put(&self, key: &'a [u8]) -> Result<(), TxnError> {
+        let collides = self.puts.contains(key)
+            || self.deleted_keys.contains(key)
+            || self.range_before(key).is_some_and(|range| range.contains(key));
+        if collides { Err(TxnError::DuplicateKey) } else { Ok(()) }
+    }
+
+    fn check_delete(&self, range: &KeyRange<'a>) -> Result<(), TxnError> {
+        let next = self.puts.range(range.from..).next();
+        if next.is_some_and(|key| range.contains(key)) {
+            Err(TxnError::DuplicateKey)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn add_delete(&mut self, range: KeyRange<'a>) {
+        if range.to == End::One {
+            self.deleted_keys.insert(range.from);
+            return;
+        }
+        let reaches = |outer: KeyRange<'a>, inner: KeyRange<'a>| match (outer.to, inner.to) {
+            (End::Before(outer), End::Before(inner)) => outer >= inner,
+            (end, _) => end == End::Open,
+        };
+        if range.is_empty() || self.range_before(range.from).is_some_and(|it| reaches(it, range)) {
+            return;
+        }
+        while let Some((&from, &next)) = self.deleted_ranges.range(range.from..).next()
+            && reaches(range, next)
+        {
+            self.deleted_ranges.remove(from);
+        }
+        self.deleted_ranges.insert(range.from, range);
+    }
+
+    /// The last deleted range that starts at or before `key`.
+    fn range_before(&self, key: &'a [u8]) -> Option<KeyRange<'a>> {
+        self.deleted_ranges.range(..=key).next_back().map(|(_, range)| *range)
     }
 
     /// Merges two write sets, smaller into larger, so that deep nesting does not recopy many keys.
@@ -367,12 +410,9 @@ impl<'a> Writes<'a> {
         if self.puts.len() < other.puts.len() {
             std::mem::swap(&mut self.puts, &mut other.puts);
         }
-        for key in other.puts {
-            if let Err(index) = self.puts.binary_search(&key) {
-                self.puts.insert(index, key);
-            }
-        }
-        self.deletes.extend(other.deletes);
+        self.puts.extend(other.puts);
+        self.deleted_keys.extend(other.deleted_keys);
+        other.deleted_ranges.into_values().for_each(|range| self.add_delete(range));
     }
 }
 

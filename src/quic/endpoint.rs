@@ -226,7 +226,12 @@ pub(super) async fn connect(
             routes.wait_for_switch(addr).await;
             tokio::select! {
                 biased;
-                outcome = start()? => return Ok::<_, Error>(outcome),
+                outcome = start()? => {
+                    if !matches!(outcome, Err(ConnectionError::TimedOut)) {
+                        routes.on_handshake(addr);
+                    }
+                    return Ok::<_, Error>(outcome);
+                }
                 changed = routes.wait_for_new_path(addr, unreachable(addr)) => changed?,
             }
         }

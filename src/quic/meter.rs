@@ -17,7 +17,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 #[derive(Debug)]
 pub struct Meter {
     bytes: AtomicUsize,
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     parent: Option<Arc<Meter>>,
     /// Notified when capacity is freed.
     capacity_freed: Notify,
@@ -46,7 +46,7 @@ impl Meter {
     fn with(bytes_max: usize, parent: Option<Arc<Meter>>) -> Meter {
         Meter {
             bytes: AtomicUsize::new(0),
-            bytes_max,
+            bytes_max: AtomicUsize::new(bytes_max),
             parent,
             capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
@@ -58,7 +58,18 @@ impl Meter {
 
     /// The limit in bytes.
     pub fn bytes_max(&self) -> usize {
-        self.bytes_max
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit, without waking the tasks that wait for capacity.
+    pub fn set_bytes_max(&self, bytes: usize) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The lowest limit of this meter and its ancestors.
+    pub fn effective_bytes_max(&self) -> usize {
+        let inherited = self.parent.as_ref().map_or(usize::MAX, |it| it.effective_bytes_max());
+        self.bytes_max().min(inherited)
     }
 
     /// The number of buffered bytes currently counted against the limit.
@@ -89,7 +100,7 @@ impl Meter {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             // Batch the wakeups, because each one makes every waiting task recheck the limit.
             let freed = self.freed.fetch_add(bytes, Ordering::Relaxed) + bytes;
-            if freed >= self.bytes_max / STEPS {
+            if freed >= self.bytes_max() / STEPS {
                 self.notify();
             }
         }
@@ -107,8 +118,8 @@ impl Meter {
     /// The number of bytes that can still be buffered before this meter is full.
     pub fn available_bytes(&self) -> usize {
         let buffered = self.bytes();
-        let own = self.bytes_max.saturating_sub(buffered);
-        let allowance = (self.bytes_max / STEPS).saturating_sub(buffered);
+        let own = self.bytes_max().saturating_sub(buffered);
+        let allowance = (self.bytes_max() / STEPS).saturating_sub(buffered);
         self.parent.as_ref().map_or(own, |parent| own.min(parent.available_bytes().max(allowance)))
     }
 
@@ -119,14 +130,14 @@ impl Meter {
 
     /// Whether this meter or an ancestor holds at least this percentage of its limit.
     pub fn has_reached(&self, percent: usize) -> bool {
-        self.bytes().saturating_mul(100) >= self.bytes_max.saturating_mul(percent)
+        self.bytes().saturating_mul(100) >= self.bytes_max().saturating_mul(percent)
             || self.parent.as_ref().is_some_and(|parent| parent.has_reached(percent))
     }
 
     /// Whether the root meter is so far over its limit that all callers must wait to buffer more.
     pub fn is_overloaded(&self) -> bool {
         let root = self.root();
-        root.bytes() >= root.bytes_max.saturating_mul(OVERLOAD_FACTOR)
+        root.bytes() >= root.bytes_max().saturating_mul(OVERLOAD_FACTOR)
     }
 
     /// Waits until the root meter is overloaded.
@@ -148,10 +159,13 @@ impl Meter {
             return Some(self.root());
         }
         let buffered = self.bytes();
-        if buffered >= self.bytes_max {
+        if buffered >= self.bytes_max() {
             return Some(self);
         }
-        self.parent.as_deref().filter(|_| buffered >= self.bytes_max / STEPS).and_then(Meter::full)
+        self.parent
+            .as_deref()
+            .filter(|_| buffered >= self.bytes_max() / STEPS)
+            .and_then(Meter::full)
     }
 
     /// Waits until the meter is no longer full.

@@ -18,6 +18,9 @@
 #![warn(missing_docs)]
 
 mod congestion;
+#[cfg(feature = "server")]
+mod descriptors;
+mod dns;
 mod endpoint;
 #[cfg(feature = "server")]
 mod etcd_peers;
@@ -26,6 +29,7 @@ pub(crate) mod fallback;
 mod ids;
 mod meter;
 mod partial_frames;
+mod race;
 mod rate_limit;
 mod reader;
 mod resolve;
@@ -44,6 +48,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
+pub(crate) use dns::{connect_tcp, lookup};
 pub use endpoint::{
     accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
 };
@@ -59,8 +64,9 @@ pub use self::{
     ids::IdMap,
     meter::{Meter, MeterGuard},
     partial_frames::PartialFrames,
+    race::race,
     reader::{FrameReader, Progress},
-    resolve::{can_send, dial_anywhere, race, resolve},
+    resolve::{can_send, dial_anywhere, resolve},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
     tunnel::socket_over,
     upgraded::Upgraded,
@@ -70,6 +76,7 @@ pub use self::{
 
 #[cfg(feature = "server")]
 pub(crate) use self::{
+    descriptors::{Descriptor, DescriptorBudget},
     endpoint::handshake,
     etcd_peers::{EtcdPeers, Purpose},
 };

@@ -5,26 +5,16 @@
 //! to are skipped. The caller must apply the overall timeout.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::pin::{Pin, pin};
-use std::thread;
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use quinn::{Connection, Endpoint};
-use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::timeout;
 
-use super::{Error, PortKind, dial};
+use super::{Error, PortKind, dial, lookup, race};
 use crate::pki::Credentials;
 use crate::proto::address::check_resolved;
 
-/// The delay between starting two attempts, unless the earlier one fails first (RFC 8305, 8).
-const STAGGER: Duration = Duration::from_millis(250);
 /// The maximum number of addresses tried per host name.
 const ADDRESSES_MAX: usize = 16;
-/// The maximum number of concurrent DNS lookups, each of which uses a thread.
-const LOOKUPS_MAX: usize = 64;
-static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
 /// Dials a node at each of `addresses`, in order of preference. Returns the first connection and
 /// the address that succeeded.
@@ -79,74 +69,6 @@ pub(crate) async fn is_own_interface(address: &str) -> bool {
         }
     }
     !found.is_empty()
-}
-
-/// Starts a staggered attempt for each candidate. Returns the first success, and cancels the other
-/// attempts.
-///
-/// # Errors
-/// The errors of all attempts, in the order of the candidates.
-pub fn race<'a, P, T, E, F>(
-    candidates: &'a [P],
-    attempt: impl Fn(&'a P) -> F + Copy + Send + Sync + 'a,
-) -> Pin<Box<dyn Future<Output = Result<T, Vec<E>>> + Send + 'a>>
-where
-    P: Sync,
-    T: Send + 'a,
-    E: Send + 'a,
-    F: Future<Output = Result<T, E>> + Send + 'a,
-{
-    Box::pin(async move {
-        let Some((first, later)) = candidates.split_first() else { return Err(Vec::new()) };
-        let has_failed = Notify::new();
-        let mut own = pin!(async { attempt(first).await.inspect_err(|_| has_failed.notify_one()) });
-        let mut others = pin!(async {
-            if !later.is_empty() {
-                // Start the next attempt after the delay, or as soon as this one fails.
-                let _ = timeout(STAGGER, has_failed.notified()).await;
-            }
-            race(later, attempt).await
-        });
-        let (own, others) = tokio::select! {
-            won = &mut own => match won {
-                Ok(won) => return Ok(won),
-                Err(error) => (error, others.await),
-            },
-            won = &mut others => match won {
-                Ok(won) => return Ok(won),
-                Err(errors) => match own.await {
-                    Ok(won) => return Ok(won),
-                    Err(error) => (error, Err(errors)),
-                },
-            },
-        };
-        others.map_err(|errors| std::iter::once(own).chain(errors).collect())
-    })
-}
-
-/// Runs the system resolver on a detached thread, because a hung lookup cannot be canceled and must
-/// not keep the process from exiting.
-async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = address.parse() {
-        return Ok(vec![address]);
-    }
-    let permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
-    let (sender, receiver) = oneshot::channel();
-    let address = address.to_owned();
-    thread::Builder::new().name("lookup".to_owned()).spawn(move || {
-        let _permit = permit;
-        // The caller may have canceled the lookup.
-        let _ = sender.send(system_lookup(&address));
-    })?;
-    receiver.await.map_err(io::Error::other)?
-}
-
-fn system_lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
-    #[cfg(test)]
-    if let Some(found) = super::tests::resolve::lookup(address) {
-        return Ok(found);
-    }
-    address.to_socket_addrs().map(Iterator::collect)
 }
 
 /// Whether a socket at `local` can send to `addr`: the address families must match, unless the

@@ -46,7 +46,7 @@ impl Upgraded {
     ///
     /// # Errors
     /// As [`Upgraded::connect`].
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "server")]
     pub async fn accept(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         credentials: &crate::pki::Credentials,

@@ -173,6 +173,11 @@ impl Membership {
         !self.voters.is_empty() && self.data.is_empty()
     }
 
+    /// Whether the cluster is still bootstrapping, and without the data of another one.
+    pub fn starts_empty(&self) -> bool {
+        self.is_bootstrapping() && !self.bootstrap.has_origin()
+    }
+
     /// Whether this is an initial member that no leader has bound to a data directory yet.
     pub fn is_unstarted(&self, id: NodeId) -> bool {
         !self.data.contains_key(&id)

@@ -64,8 +64,9 @@ impl<'a> Roster<'a> {
     pub fn membership_of(&self, id: NodeId) -> Option<&'a Membership> {
         let all = [Some(self.latest), Some(self.committed), self.reported];
         let known = || all.into_iter().flatten().filter(|known| known.is_member(id));
-        // Prefer a membership that has the member's data directory.
-        known().find(|known| !known.is_unstarted(id)).or_else(|| known().next())
+        // Prefer a membership that has the member's data directory. The local log may end between
+        // the addition of the current leader and its first start.
+        known().find(|known| known.data.contains_key(&id)).or_else(|| known().next())
     }
 }
 
@@ -214,6 +215,16 @@ mod tests {
                 .peer_state(NodeId(4), DataId(4)),
             Removed
         );
+    }
+
+    #[test]
+    fn a_reported_binding_completes_a_reservation_in_the_log() {
+        let mut reserved = Membership { last_id: 2, ..Membership::of([NodeId(1)]) };
+        reserved.learners.insert(NodeId(2), crate::raft::Learner::default());
+        let started = Membership::of([1, 2].map(NodeId));
+        let roster = Roster { latest: &reserved, committed: &reserved, reported: Some(&started) };
+        assert_eq!(roster.peer_state(NodeId(2), DataId(2)), Voter);
+        assert_eq!(roster.peer_state(NodeId(2), DataId(7)), DataDirMismatch);
     }
 
     #[test]

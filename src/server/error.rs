@@ -92,12 +92,16 @@ pub enum Error {
          directory, then determine which node is correct"
     )]
     Contradicted { by: String, index: Index },
-    /// A received snapshot does not fit in memory alongside the current store.
-    #[error(
-        "restarting to load the snapshot at index {index}, which does not fit within store_max \
-         alongside the current store"
-    )]
+    /// A received snapshot does not fit in memory alongside the current store, or replaces lost
+    /// values.
+    #[error("restarting to load the snapshot at index {index}")]
     SnapshotNeedsRestart { index: Index },
+    /// A peer's snapshot fits on the disk only in place of this node's outdated or corrupt one.
+    #[error(
+        "the disk has no space for a peer's snapshot at index {index} next to this node's own, \
+         which is outdated or corrupt: removing this node's snapshot, and fetching a current one"
+    )]
+    SnapshotNeedsSpace { index: Index },
     /// The Raft log contains a command from a newer version.
     #[error(
         "log entry {index} requires a newer quicraft than {}: no data is lost; start the node \

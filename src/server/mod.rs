@@ -58,7 +58,9 @@ pub use lifecycle::check::check;
 pub use lifecycle::replacement::{JoinFn, JoinFuture, JoinResponse};
 pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
+pub use limits::client_memory::ClientMemory;
 pub use limits::handshakes::Handshakes;
+pub use limits::slow_work::{SlowWork, WorkClass, WorkPermit};
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
@@ -67,6 +69,7 @@ pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub use service::caller::{Caller, Encoder, RequestBatch};
 pub use service::login::Proof;
+pub use service::quorum_waits::count_quorum_waits;
 pub use service::retry::retry_until;
 pub use service::seen::{CertificateUse, SeenCertificates};
 pub use service::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
@@ -82,7 +85,6 @@ pub use settings::{
 pub use usage::clients::{ClientLoad, ClientLoads};
 pub use usage::prefixes::PrefixSampler;
 
-#[cfg(feature = "etcd")]
 pub(crate) use self::peers::standby::StandbyPort;
 pub(crate) use self::{
     admission::{AdmissionState, binding, fingerprint_of},

@@ -103,7 +103,6 @@ impl EtcdStart {
     }
 
     /// The standby that must precede [`EtcdStart::prepare`] if etcd has other members.
-    #[cfg(feature = "etcd")]
     pub fn take_standby(&mut self) -> Option<super::run::RunStandby> {
         let takeover = self.takeover.take_if(|takeover| takeover.needs_agreement)?.into();
         let file = self.new_member.take().expect("the member has been defined");
@@ -128,6 +127,7 @@ impl EtcdStart {
             None => join::check_not_running(settings).await?,
         }
         self.dir.claim()?;
+        self.dir.clear_refusal()?;
         if !self.forces {
             datadir::allow_forcing(&settings.data)?;
         } else if matches!(self.action, Action::Force | Action::TakeOver) {
@@ -147,9 +147,10 @@ impl EtcdStart {
         overview: &Overview,
     ) -> Result {
         server::check_writable(settings)?;
-        let is_restored = self.takeover.is_some() && !self.forces;
-        if is_restored || self.action == Action::Bootstrap {
-            existing_cluster::check(file, settings, is_restored).await?;
+        if self.takeover.is_some() && !self.forces {
+            existing_cluster::check_restored(file, settings).await?;
+        } else if self.action == Action::Bootstrap {
+            existing_cluster::check_empty(file, settings, &self.dir).await?;
         }
         let create_in = |dir: &Path| -> Result<Settings> {
             file.write(dir)?;

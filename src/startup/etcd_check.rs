@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::migration::{self, EtcdFiles, Imported, LoadOptions, MemberState};
+use crate::proto::size::PlainBytes;
 use crate::server::Settings;
 use crate::store::{self, Scratch};
 use crate::text::human_bytes;
@@ -96,8 +97,8 @@ fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
             "its keys and history need {needed}, and the store is limited to {max}. {advice}"
         ))
     };
-    if let Some(quota) = settings.quota_bytes.filter(|quota| imported.bytes > *quota) {
-        return exceeded(human_bytes(imported.bytes), quota, QUOTA_ADVICE);
+    if let Some(quota) = settings.quota_bytes.filter(|quota| PlainBytes(imported.bytes) > *quota) {
+        return exceeded(human_bytes(imported.bytes), quota.0, QUOTA_ADVICE);
     }
     let memory = imported.store.counted_bytes();
     if memory > settings.store_bytes_max {

@@ -1,50 +1,76 @@
 //! Keeps a new initial member of `quicraft etcd` from bootstrapping a second cluster.
 //!
 //! A majority of the initial members suffices to bootstrap, so members on empty volumes could
-//! otherwise replace a cluster that still exists. As in etcd, an unreachable member is ignored.
+//! otherwise replace a cluster that still exists. A member that cannot be dialed is ignored here,
+//! and stops the node later with its hello (`Admission::has_lost_data`).
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::error::{Error, Result};
-use crate::datadir::MemberFile;
+use crate::datadir::{EtcdDir, MemberFile};
 use crate::pki::{Credentials, Identity};
 use crate::proto::PROBE_ALPN;
 use crate::proto::peer::{StartRequest, StartResponse};
+use crate::quic::{connect_tcp, lookup};
 use crate::server::{EtcdUrl, Settings, StartClient};
 use crate::{text, tls};
 
-/// Fails if another initial member in `file` belongs to a cluster that this member must not
-/// replace. `is_restored`: the member has an etcd directory that has never run.
-pub(super) async fn check(file: &MemberFile, settings: &Settings, is_restored: bool) -> Result {
+/// Fails if a member without data must not bootstrap. The refusal is stored in `dir`, because the
+/// peer that caused it may be down at the next start.
+pub(super) async fn check_empty(file: &MemberFile, settings: &Settings, dir: &EtcdDir) -> Result {
+    let (cluster, name, members) = (file.cluster.clone(), file.name.clone(), file.members.clone());
+    let request = StartRequest::Bootstrap { cluster, name, members };
+    let why = match query_all(file, settings, &request).await? {
+        Some(why) => dir.mark_refused(&file.cluster).map(|()| why)?,
+        None if dir.is_refused(&file.cluster)? => "a peer reported it at an earlier start".into(),
+        None => return Ok(()),
+    };
+    let advice = format!(
+        "This member has no data: check --data-dir, and that its volume is mounted. If a \
+         majority has lost its data, start a surviving member with --force-new-cluster. To create \
+         an empty cluster, stop all members first, and delete {}",
+        dir.refusal_file().display()
+    );
+    Err(refusal(&why, &advice))
+}
+
+/// Fails if a member whose etcd directory has never run would replace a running cluster.
+pub(super) async fn check_restored(file: &MemberFile, settings: &Settings) -> Result {
+    let why = query_all(file, settings, &StartRequest::Restore).await?;
+    why.map_or(Ok(()), |why| Err(refusal(&why, RESTORED_ADVICE)))
+}
+
+/// The reason why another initial member in `file` rules out a bootstrap, if one does.
+async fn query_all(
+    file: &MemberFile,
+    settings: &Settings,
+    request: &StartRequest,
+) -> Result<Option<String>> {
     let MemberFile { cluster, name, secret, members, .. } = file;
     if members.len() < 2 {
-        return Ok(());
+        return Ok(None);
     }
-    let (request, advice) = if is_restored {
-        (StartRequest::Restore, RESTORED_ADVICE)
-    } else {
-        let (cluster, name, members) = (cluster.clone(), name.clone(), members.clone());
-        (StartRequest::Bootstrap { cluster, name, members }, EMPTY_ADVICE)
-    };
     let hosts = settings.etcd_member.as_ref().map_or(&[][..], |member| &member.hosts);
     let own = Credentials::self_signed(Identity::node(cluster, name), hosts, secret.as_bytes())?;
     let client = StartClient::with_credentials(settings, &own)?;
     let others = members.iter().filter(|member| member.name != *name);
     let urls = others.flat_map(|member| member.peer_address.split(','));
-    let queries = urls.map(|url| query(&client, &request, url, settings));
-    let Some(why) = join_all(queries).await.into_iter().flatten().next() else { return Ok(()) };
-    Err(Error::Refused(format!(
+    let queries = urls.map(|url| query(&client, request, url, settings));
+    Ok(join_all(queries).await.into_iter().flatten().next())
+}
+
+fn refusal(why: &str, advice: &str) -> Error {
+    Error::Refused(format!(
         "the cluster has already been bootstrapped: {why}. {advice}. To replace this member, run \
          `etcdctl member remove` and `etcdctl member add`, and start it with an empty data \
          directory and --initial-cluster-state=existing, with etcd if the cluster still runs etcd"
-    )))
+    ))
 }
 
 /// The reason why the member at `url` rules out a bootstrap, if it does.
@@ -55,6 +81,8 @@ async fn query(
     settings: &Settings,
 ) -> Option<String> {
     let parsed = EtcdUrl::parse_flag(url).ok()?;
+    // A slow name server must not make a running member look unreachable.
+    let _ = timeout(LOOKUP_TIMEOUT, lookup(&parsed.address)).await;
     let send = client.send_until_connected(request, url);
     let response = async {
         tokio::select! {
@@ -69,8 +97,7 @@ async fn query(
     // A machine that is down must not delay the start for long, but a busy member gets more time.
     let deadline = async {
         sleep(CONNECT_TIMEOUT).await;
-        if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(&parsed.address)).await, Ok(Ok(_)))
-        {
+        if matches!(timeout(CONNECT_TIMEOUT, connect_tcp(&parsed.address)).await, Ok(Ok(_))) {
             sleep(RESPONSE_TIMEOUT).await;
         }
     };
@@ -83,7 +110,7 @@ async fn query(
 
 /// Succeeds if etcd serves this peer URL.
 async fn probe_etcd(url: &EtcdUrl, settings: &Settings) -> Option<()> {
-    let tcp = TcpStream::connect(&url.address).await.ok()?;
+    let tcp = connect_tcp(&url.address).await.ok()?;
     if !url.is_https() {
         return request_members(tcp, url).await;
     }
@@ -116,10 +143,9 @@ async fn request_members(
     }
 }
 
-const EMPTY_ADVICE: &str = "This member has no data: check --data-dir, and that its volume is \
-                            mounted. To create a new cluster, stop all members first";
 const RESTORED_ADVICE: &str = "This member's data has never been part of that cluster. To restore \
                                a backup, stop all members first";
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const HEADER_BYTES_MAX: u64 = 8 << 10;

@@ -31,7 +31,6 @@ mod plan;
 mod restore;
 mod retry;
 mod run;
-#[cfg(feature = "etcd")]
 mod standby;
 mod successor;
 mod takeover;
@@ -47,10 +46,8 @@ pub use self::listeners::listen_ip;
 pub use self::native::{check, prepare};
 pub use self::notify::SystemdNotifier;
 pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
-#[cfg(feature = "etcd")]
 pub use self::restore::etcd_member::init_etcd_from_backup;
 pub use self::restore::reservation::Reservation;
 pub use self::restore::{Backup, NodeRestore, Restored, init_from_backup, restore_local_cluster};
 pub use self::run::{Launch, Prepare, RunStandby, run};
-#[cfg(feature = "etcd")]
 pub use self::standby::{Step, next_step};

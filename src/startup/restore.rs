@@ -5,7 +5,6 @@
 //! one, and no other command bootstraps in between.
 
 mod certificates;
-#[cfg(feature = "etcd")]
 pub(super) mod etcd_member;
 pub(super) mod reservation;
 

@@ -30,11 +30,15 @@ mod tests;
 use std::sync::Arc;
 
 pub use self::error::{Error, Unreadable};
-pub use self::image::compaction::{Adoption, CatchUp, CompactedShards, Compaction, UnusedArena};
+pub use self::image::compaction::{
+    Adoption, CatchUp, CompactedShards, Compaction, CopyReport, UnusedArena,
+};
+pub use self::image::disk_usage::{VALUE_FILE_BYTES, with_parity};
 pub use self::image::files::Pace;
+pub use self::image::files::pool::VALUE_DESCRIPTORS_MAX;
 pub use self::image::repair::SnapshotRepair;
 pub use self::image::repair::export::Export;
-pub use self::image::repair::lost_values::LostValue;
+pub use self::image::repair::lost_values::{CorruptExtents, LostValue};
 pub use self::image::repair::partial::{IntactKeys, PartialStore};
 pub use self::image::snapshot;
 pub use self::image::snapshot::checkpoint::Checkpoint;
@@ -44,7 +48,7 @@ pub use self::image::transfer::incoming::Incoming;
 pub use self::image::transfer::outgoing::Outgoing;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
-pub use self::keys::dictionaries::Dictionaries;
+pub use self::keys::dictionaries::{Dictionaries, DictionarySet};
 pub use self::keys::extents::ValueBytes;
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
@@ -242,6 +246,7 @@ impl Store {
             Command::Write { session, seq, acked_below, ref op } => {
                 let number = WriteId { owner, session, seq, acked_below };
                 match self.sessions.begin(index.0, number) {
+                    Ok(_) if writing.has_replaced_dictionary(op) => Outcome::SessionFull,
                     Ok(pending) => {
                         let outcome = writing.apply(op);
                         pending.finish(outcome);
@@ -251,10 +256,10 @@ impl Store {
                 }
             }
             Command::WriteOnce { id, since_index, ref op } => {
-                self.once.begin(owner, id, since_index).unwrap_or_else(|| {
+                let stale = writing.has_replaced_dictionary(op).then_some(Outcome::SessionFull);
+                self.once.begin(owner, id, since_index).or(stale).unwrap_or_else(|| {
                     let outcome = writing.apply(op);
-                    let time_ms = self.sessions.time_ms();
-                    self.once.record(index.0, time_ms, owner, id, outcome);
+                    self.once.record(index.0, self.sessions.time_ms(), owner, id, outcome);
                     outcome
                 })
             }
@@ -476,6 +481,11 @@ impl Store {
     /// How much larger [`Store::bytes`] would be without compression.
     pub fn saved_bytes(&self) -> u64 {
         self.space.saved_bytes()
+    }
+
+    /// The dictionaries of the stored values, including those that await a memory compaction.
+    pub fn used_dictionaries(&self) -> DictionarySet {
+        self.space.used_dictionaries()
     }
 
     pub fn operations(&self) -> OperationCounts {

@@ -197,7 +197,7 @@ pub fn common_name(certificate: &[u8]) -> Option<String> {
 
 /// The serial number of a certificate in hex, and the start and end of its validity period in Unix
 /// milliseconds.
-#[cfg(feature = "etcd")]
+#[cfg(feature = "server")]
 pub(crate) fn serial_and_validity(certificate: &[u8]) -> Option<(String, [u64; 2])> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let serial = parsed.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -36,7 +36,7 @@ use rustls::{
 
 #[cfg(feature = "server")]
 pub use external::ExternalKeyring;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "server")]
 pub(crate) use external::serial_and_validity;
 pub use external::{External, ExternalError, ExternalFiles, common_name};
 pub(crate) use failure::describe_sent_alert;

@@ -236,6 +236,12 @@ impl MarkFile {
         }
     }
 
+    /// Makes the next update write and fsync the commit hint, even if it has not changed.
+    pub(super) fn touch(&mut self) {
+        self.committed.get_or_insert_default();
+        self.is_hint_dirty = true;
+    }
+
     /// Applies `change`, writes the mark to the older slot, and fsyncs. Writes nothing if neither
     /// the mark nor the commit hint changed. If the overwrite fails on a full disk, the file is
     /// replaced with a new one; returns false if there is no space for that either.

@@ -71,6 +71,7 @@ use std::sync::Arc;
 pub use batch::{
     BODY_BYTES_MAX, Batch, BatchBuilder, ENTRY_HEADER_BYTES, Entry, EntryMeta, Malformed,
 };
+pub use free_space::FreeBytes;
 pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
 pub use log::{Log, MEMORY_BYTES};
 pub use membership::{membership_path, read_membership};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::active::{ActiveSegment, BUFFER_BYTES_RETAINED};
 use super::format::{Codec, HARD_BYTES, Kind, RecordHeader, encode_vote, mix, record_bytes};
-use super::free_space::FreeSpace;
+use super::free_space::{FreeBytes, FreeSpace};
 use super::mark::{Mark, MarkFile};
 use super::membership;
 use super::next_segment::{BlankSegment, NextSegment, SegmentSpec};
@@ -28,8 +28,7 @@ pub struct Persisted {
     /// All records up to this ordinal are durable.
     pub durable: Ordinal,
     pub space: DiskSpace,
-    /// The bytes of new data that the disk can take while `space` is `Available`.
-    pub headroom_bytes: u64,
+    pub free: FreeBytes,
     /// The on-disk locations of the entries of each newly durable batch.
     pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
     pub(super) opened: Vec<SegmentMap>,
@@ -218,16 +217,27 @@ impl Writer {
                 return Ok(has_changed.then(|| writer.report()));
             }
             let before = (writer.persisted, writer.reported);
+            let has_other_space = writer.free_space.measure(&writer.log_dir);
             let report = writer.write_all(Vec::new())?;
-            let has_changed =
-                !report.opened.is_empty() || before != (writer.persisted, writer.reported);
+            let has_changed = has_other_space
+                || !report.opened.is_empty()
+                || before != (writer.persisted, writer.reported);
             Ok(has_changed.then_some(report))
         })
+    }
+
+    /// Makes the next [`Writer::idle`] write to the disk and fsync, even if nothing has changed.
+    pub fn request_probe(&mut self) {
+        self.mark.touch();
     }
 
     /// The disk space reserved for recovering from a full disk.
     pub fn reserve(&self) -> &Arc<Reserve> {
         &self.reserve
+    }
+
+    pub(crate) fn free_bytes(&mut self) -> FreeBytes {
+        self.free_space.poll(&self.log_dir, &self.reserve)
     }
 
     pub(super) fn space(&mut self) -> DiskSpace {
@@ -316,7 +326,7 @@ impl Writer {
         Persisted {
             durable: self.persisted,
             space,
-            headroom_bytes: self.free_space.headroom_bytes(&self.log_dir),
+            free: self.free_bytes(),
             locations: if is_durable {
                 std::mem::take(&mut self.unsynced.locations)
             } else {
@@ -351,6 +361,7 @@ impl Writer {
                 self.last = (from.previous(), term_before);
             }
             Record::SnapMark { index, term } => {
+                self.free_space.invalidate();
                 if self.write(Kind::SnapMark, 0, (index, term), &[])?.is_none() {
                     return Ok(false);
                 }

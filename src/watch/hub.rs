@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use super::ranges::{Keys, Ranges};
+use super::scans::Scans;
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
@@ -20,6 +21,7 @@ pub struct Hub {
     /// The mutex ignores poisoning: a panic can leave only the range tree inconsistent, and the
     /// tree's assertions detect that.
     state: Mutex<State>,
+    pub(super) scans: Scans,
 }
 
 #[derive(Debug)]
@@ -48,7 +50,7 @@ impl Hub {
     pub fn new(seed: u64) -> Hub {
         let state =
             State { ranges: Ranges::new(seed), subscriptions: Vec::new(), revision: Revision(0) };
-        Hub { state: Mutex::new(state) }
+        Hub { state: Mutex::new(state), scans: Scans::default() }
     }
 
     /// Advances the hub to store revision `at`, and notifies each waiting watcher whose keys have

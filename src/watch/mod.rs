@@ -15,6 +15,7 @@
 
 mod hub;
 mod ranges;
+mod scans;
 #[cfg(test)]
 mod tests;
 mod watcher;

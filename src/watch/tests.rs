@@ -387,6 +387,32 @@ fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
 }
 
 #[test]
+fn lagging_watches_on_many_keys_share_one_scan_of_the_other_changes() {
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
+    let mut world = World::new();
+    let puts = |prefix: u8, count| -> Vec<_> {
+        (0..count).map(|key| (vec![prefix, key], Some(Vec::new()))).collect()
+    };
+    world.change(&puts(b'a', 100));
+    world.change(&puts(b'b', 100));
+    for number in 0..600 {
+        let rare = puts(b'a' + u8::from(number % 2 == 0), u8::from(number % 5 == 0));
+        world.change(&[rare, puts(b'h', if number < 300 { 60 } else { 1 })].concat());
+    }
+    hub.advance(&world.store.reader(), world.store.revision());
+    let reads = |keys| read_all(&mut client(&hub, &notifier, keys, ChangeKinds::All), &world).0;
+    for keys in [[&b"a"[..], b"b"], [b"b", b"c"]] {
+        assert_eq!([reads(keys), reads(keys)], [3, 1]);
+    }
+    // A watch that reads up to an older revision must not report the rest of a shared scan.
+    let mut behind = client(&hub, &notifier, [b"a", b"b"], ChangeKinds::All);
+    assert!(behind.read(&world, Revision(300)));
+    assert_eq!(behind.until, Revision(300));
+    assert_eq!(read_all(&mut behind, &world).0, 1);
+}
+
+#[test]
 fn the_hub_reports_the_lag_of_the_slowest_watcher() {
     let hub = Arc::new(Hub::new(5));
     let notifier = Arc::new(Notifier::default());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::hub::{Hub, Notifier, Subscription};
 use super::ranges::Keys;
+use super::scans;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
 use crate::proto::limits::VALUE_BYTES_CEILING;
@@ -111,9 +112,9 @@ impl Watcher {
                 return Err(Compacted { oldest: reader.oldest() });
             };
             match self.revisions(reader, at) {
-                Some(revisions) => {
+                Some((revisions, until)) => {
                     let revisions = revisions.into_iter();
-                    self.gather(RevisionChanges { changes, revisions, at: None }, at)
+                    self.gather(RevisionChanges { changes, revisions, at: None }, until)
                 }
                 None => self.gather(changes.after(self.cursor.consumed), at),
             }
@@ -198,16 +199,32 @@ impl Watcher {
         ChangeBatch { changes, until, is_fragment, ends_fragments, more: true }
     }
 
-    /// The revisions that changed the watched keys, if they can be found cheaply. This saves a
-    /// watch on a rarely changed key from scanning all changes of a busy store.
-    fn revisions(&self, reader: &Reader, at: Revision) -> Option<Vec<Revision>> {
+    /// The next revisions that changed the watched keys, and the revision up to which that list is
+    /// complete. This saves a watch on rarely changed keys from scanning a busy store's changes.
+    fn revisions(&self, reader: &Reader, at: Revision) -> Option<(Vec<Revision>, Revision)> {
         let WatchCursor { revision, consumed } = self.cursor;
         let distance = at.0 - revision.0;
         if consumed > 0 || distance < SEARCH_LAG_MIN {
             return None;
         }
         let steps = (distance / STEP_COST).min(SEARCH_STEPS_MAX) as usize;
-        reader.revisions_of(&self.keys.range(), revision, at, steps)
+        let scans = &self.hub.scans;
+        if scans.find(&self.keys, revision).is_none()
+            && let Some(found) = reader.revisions_of(&self.keys.range(), revision, at, steps)
+        {
+            return Some((found, at));
+        }
+        let (mut found, mut next, mut has_scanned) = (Vec::new(), revision, false);
+        while next <= at && !has_scanned && found.len() < scans::REVISIONS_MAX {
+            let scan = scans.find(&self.keys, next).unwrap_or_else(|| {
+                has_scanned = true;
+                scans.scan(reader, &self.keys, next, at, STEPS_MAX)
+            });
+            let Some(revisions) = &scan.revisions else { break };
+            found.extend(revisions.iter().filter(|it| (next..=at).contains(it)));
+            next = scan.span.end;
+        }
+        (next > revision).then(|| (found, Revision(next.0 - 1).min(at)))
     }
 
     fn bytes(&self, change: &Change<'_>) -> usize {

@@ -9,6 +9,8 @@ mod merging;
 mod model;
 mod recovery;
 mod retention;
+#[path = "../sim/rng.rs"]
+mod rng;
 #[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]
 #[path = "../harness/s3.rs"]
 mod s3;

@@ -15,6 +15,7 @@ use quicraft::raft::Index;
 use quicraft::store::Store;
 
 use crate::fixture::{Cluster, HOUR_MS, LATER_MS, RECOVERY, Storage, rows};
+use crate::rng::Rng;
 
 /// The state after one log entry.
 struct State {
@@ -26,7 +27,7 @@ struct State {
 }
 
 struct Model {
-    random: u64,
+    rng: Rng,
     storage: Storage,
     target: Target,
     cluster: Cluster,
@@ -46,14 +47,10 @@ impl Model {
         let (storage, target) = Storage::directory();
         let cluster = Cluster::backed_up(1, &target);
         let (states, corrupt, outcomes) = Default::default();
-        let mut model = Model { random: seed, storage, target, cluster, states, corrupt, outcomes };
+        let rng = Rng::new(seed);
+        let mut model = Model { rng, storage, target, cluster, states, corrupt, outcomes };
         model.record();
         model
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) % bound
     }
 
     fn record(&mut self) {
@@ -69,10 +66,10 @@ impl Model {
     }
 
     fn write(&mut self) {
-        self.cluster.now_ms += self.below(HOUR_MS / 40) * 10;
+        self.cluster.now_ms += self.rng.below(HOUR_MS / 40) * 10;
         let index = self.cluster.index();
         let name = "app".to_owned();
-        match self.below(8) {
+        match self.rng.below(8) {
             0 => self.cluster.write(Op::GrantLease { id: LeaseId(index), ttl_s: 60 }),
             1 if self.cluster.store.users().roles.is_empty() => {
                 self.cluster.write(Op::Users(MetadataOp::AddRole { name }));
@@ -93,7 +90,7 @@ impl Model {
 
     /// The clock of an uploader, which is up to 30 minutes off and never equals a requested time.
     fn uploader_ms(&mut self) -> u64 {
-        self.cluster.now_ms + self.below(HOUR_MS / 10) * 10 + 3 - HOUR_MS / 2
+        self.cluster.now_ms + self.rng.below(HOUR_MS / 10) * 10 + 3 - HOUR_MS / 2
     }
 
     fn upload(&mut self, first: u64, last: u64) {
@@ -106,12 +103,12 @@ impl Model {
     fn step(&mut self) {
         self.write();
         let (timeline, target) = (self.cluster.timeline.clone(), self.target.clone());
-        match self.below(40) {
+        match self.rng.below(40) {
             0..5 => {
                 let (snapshot, time_ms) = (self.cluster.snapshot(), self.uploader_ms());
                 target.upload_backup(&timeline, time_ms, None, &mut &snapshot[..]).unwrap();
             }
-            5 => self.cluster.now_ms -= self.below(HOUR_MS / 10) * 10,
+            5 => self.cluster.now_ms -= self.rng.below(HOUR_MS / 10) * 10,
             6 => self.outage(),
             // A restart forgets the progress.
             7 | 8 => {
@@ -146,15 +143,15 @@ impl Model {
         (0..3).for_each(|_| self.write());
         assert!(!self.cluster.archive(&self.target).unwrap_err().affects_one_object());
         fs::rename(away, mounted).unwrap();
-        if self.below(2) == 0 {
+        if self.rng.below(2) == 0 {
             self.cluster.archived = self.cluster.index();
         }
     }
 
     fn damage(&mut self) {
         let keys = self.storage.find("");
-        let key = &keys[self.below(keys.len() as u64) as usize];
-        if self.below(3) == 0 && self.corrupt.insert(key.clone()) {
+        let key = &keys[self.rng.below(keys.len() as u64) as usize];
+        if self.rng.below(3) == 0 && self.corrupt.insert(key.clone()) {
             self.storage.flip_bit(key);
         } else {
             self.storage.delete(key);
@@ -162,7 +159,7 @@ impl Model {
     }
 
     fn prune(&mut self) {
-        let retention = Retention { hourly: 2, daily: self.below(6) as u32, monthly: 0 };
+        let retention = Retention { hourly: 2, daily: self.rng.below(6) as u32, monthly: 0 };
         let before = self.restorable();
         self.target.prune(&self.cluster.timeline, retention, LATER_MS).unwrap();
         let after = self.restorable();
@@ -278,11 +275,11 @@ impl Model {
         assert!(is_listed == is_refused || !self.corrupt.is_empty());
         assert!(!is_refused || latest.is_none());
         for _ in 0..8 {
-            let index = self.cluster.index() - self.below(self.states.len() as u64);
+            let index = self.cluster.index() - self.rng.below(self.states.len() as u64);
             let State { revision, stamp_ms, .. } = self.states[&index];
             self.check_revision(revision, &restorable);
             self.check_withdrawals(revision, is_refused);
-            let time_ms = stamp_ms + self.below(2) * self.below(60_000) * 10;
+            let time_ms = stamp_ms + self.rng.below(2) * self.rng.below(60_000) * 10;
             self.check_time(time_ms, &restorable);
         }
     }

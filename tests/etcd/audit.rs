@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use tokio::net::TcpStream;
 
 use crate::harness::audit::matches;
-use crate::harness::backups::printed;
+use crate::harness::backups::{printed, restore_target};
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until, web};
 use crate::rpc::Connection;
 use crate::server::free_address;
@@ -95,7 +95,7 @@ async fn create_token(cluster: &Cluster, arguments: &str) -> (String, String) {
 
 #[tokio::test]
 async fn tokens_certificates_and_denials_are_audited_on_the_native_and_enrollment_ports() {
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     // The token that a node prints on its first start.
     cluster.until_audited(json!({"action": "token.create", "client": null, "node": "n1"})).await;
     let login = format!("login {} --certs app --token", cluster.endpoint(0));
@@ -141,7 +141,7 @@ async fn tokens_certificates_and_denials_are_audited_on_the_native_and_enrollmen
 #[tokio::test]
 async fn the_denials_of_a_confined_client_are_audited_on_the_native_port_and_the_status_page() {
     let http = free_address();
-    let cluster = Cluster::start_with(1, &format!("http_listen = \"{http}\"")).await;
+    let cluster = Cluster::builder().settings(&format!("http_listen = \"{http}\"")).start().await;
     for command in ["cert client app", "client grant app --prefix app/"] {
         run(&cluster, command).await;
     }
@@ -181,7 +181,7 @@ async fn the_denials_of_a_confined_client_are_audited_on_the_native_port_and_the
 async fn maintenance_backups_and_the_status_page_are_audited_at_any_log_level() {
     let http = free_address();
     let settings = format!("http_listen = \"{http}\"\nlog_level = \"warn\"\nlog_format = \"json\"");
-    let cluster = Cluster::start_with(1, &settings).await;
+    let cluster = Cluster::builder().settings(&settings).start().await;
     for command in ["log-level n1 off --for 1h", "put key planted-value", "compact 2"] {
         run(&cluster, command).await;
     }
@@ -215,7 +215,7 @@ async fn maintenance_backups_and_the_status_page_are_audited_at_any_log_level() 
 
     // Both the backup file and the archive carry the earlier records to a new cluster.
     for source in [cluster.path("saved.snap").to_str().unwrap(), &target] {
-        let restored = Cluster::restored(source, &[]).await.unwrap();
+        let restored = restore_target(source, &[]).await.unwrap();
         restored.until_audited(json!({"action": "log-level.set"})).await;
         restored.until_audited(json!({"action": "cluster.restore", "target": "revision 2"})).await;
     }
@@ -270,7 +270,7 @@ const ETCD_ACTIONS: &[[&str; 4]] = &[
 async fn users_logins_and_maintenance_are_audited_on_the_etcd_port_and_its_json_gateway() {
     let address = free_address();
     let settings = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"");
-    let cluster = Cluster::start_with(1, &settings).await;
+    let cluster = Cluster::builder().settings(&settings).start().await;
     let mut etcd = connect(address).await;
     for [method, request, ..] in ETCD_ACTIONS {
         call(&mut etcd, method, request).await;

@@ -18,7 +18,7 @@ async fn call(connection: &mut Connection, method: &str, request: &str) {
 
 #[tokio::test]
 async fn a_write_through_any_node_records_its_etcd_user() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let addresses = [free_address(), free_address(), free_address()];
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);

@@ -66,7 +66,7 @@ impl Fixture {
     async fn start(mode: Mode) -> Fixture {
         let (etcd, http) = (free_address(), free_address());
         let extra = format!("etcd_listen = \"{etcd}\"\nhttp_listen = \"{http}\"\n");
-        let cluster = Cluster::start_by(Bootstrap::Tokens, 1, &extra).await;
+        let cluster = Cluster::builder().mode(Bootstrap::Tokens).settings(&extra).start().await;
         let admin = Connection::from_stream(tls(&cluster, etcd, "client", "h2").await).await;
         let mut fixture = Fixture { cluster, etcd, http, admin };
         for id in 1..=FOREIGN_LEASES {

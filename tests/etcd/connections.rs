@@ -71,7 +71,7 @@ impl Frames {
 async fn a_node_that_stops_serves_a_put_that_was_in_flight() {
     let address = free_address();
     let settings = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n");
-    let mut cluster = Cluster::start_with(1, &settings).await;
+    let mut cluster = Cluster::builder().settings(&settings).start().await;
     let mut client = Frames::open(address).await;
     client.call(1, "/etcdserverpb.Watch/Watch", b"\x0a\x03\x0a\x01k", &[]).await;
     client.next(DATA, 1).await;

@@ -192,7 +192,7 @@ async fn start(cluster: &mut Cluster) -> Vec<SocketAddr> {
 #[tokio::test]
 async fn the_common_name_is_the_etcd_user_on_every_node() {
     const NAME: &str = "system:node:Host_1.example";
-    let mut cluster = Cluster::prepare(3, FILES);
+    let mut cluster = Cluster::builder().size(3).settings(FILES).prepare();
     let ca = Ca::install(&cluster);
     let addresses = start(&mut cluster).await;
     let mut root = connect(addresses[0], &ca.issue("root", |_| {})).await;
@@ -227,7 +227,7 @@ async fn the_common_name_is_the_etcd_user_on_every_node() {
 async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_replaced() {
     const NAME: &str = "app\"}\n\x1b[2J";
     const DAY: Duration = Duration::from_secs(86_400);
-    let mut cluster = Cluster::prepare(1, FILES);
+    let mut cluster = Cluster::builder().settings(FILES).prepare();
     let ca = Ca::install(&cluster);
     let address = start(&mut cluster).await[0];
     let old = ca.issue(NAME, |params| {
@@ -263,7 +263,7 @@ async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_repl
 
 #[tokio::test]
 async fn the_client_list_follows_the_external_files() {
-    let mut cluster = Cluster::prepare(1, &format!("{FILES}etcd_crl = \"crl\""));
+    let mut cluster = Cluster::builder().settings(&format!("{FILES}etcd_crl = \"crl\"")).prepare();
     let ca = Ca::install(&cluster);
     fs::write(cluster.path("crl"), ca.revoke(1)).unwrap();
     let address = start(&mut cluster).await[0];
@@ -286,7 +286,7 @@ async fn the_client_list_follows_the_external_files() {
 
 #[tokio::test]
 async fn a_confinement_applies_to_the_common_name() {
-    let mut cluster = Cluster::prepare(1, FILES);
+    let mut cluster = Cluster::builder().settings(FILES).prepare();
     let ca = Ca::install(&cluster);
     let address = start(&mut cluster).await[0];
     let mut app = connect(address, &ca.issue("app", |_| {})).await;
@@ -305,7 +305,8 @@ async fn a_confinement_applies_to_the_common_name() {
 
 #[tokio::test]
 async fn external_and_cluster_identities_are_never_confused() {
-    let mut cluster = Cluster::prepare(1, &format!("{FILES}etcd_role = \"readwrite\""));
+    let mut cluster =
+        Cluster::builder().settings(&format!("{FILES}etcd_role = \"readwrite\"")).prepare();
     let ca = Ca::install(&cluster);
     let certs = cluster.path("certs");
     let authority = Authority::load(&certs).unwrap();
@@ -336,7 +337,8 @@ async fn external_and_cluster_identities_are_never_confused() {
 
 #[tokio::test]
 async fn rotated_files_are_reloaded_and_a_revoked_client_is_disconnected() {
-    let mut cluster = Cluster::prepare(1, &format!("{FILES}etcd_crl = \"crl.der\""));
+    let mut cluster =
+        Cluster::builder().settings(&format!("{FILES}etcd_crl = \"crl.der\"")).prepare();
     let old = Ca::install(&cluster);
     fs::write(cluster.path("crl.der"), old.revoke(1)).unwrap();
     let address = start(&mut cluster).await[0];
@@ -370,7 +372,7 @@ async fn names_and_tls_versions_can_be_restricted_on_the_etcd_and_metrics_ports(
         "{FILES}etcd_allowed_names = \"a,b\"\netcd_allowed_hosts = \"app.example\"\n\
          etcd_tls_min = \"1.3\"\netcd_metrics_listen = \"https://{metrics}\""
     );
-    let mut cluster = Cluster::prepare(1, &settings);
+    let mut cluster = Cluster::builder().settings(&settings).prepare();
     let ca = Ca::install(&cluster);
     for address in [start(&mut cluster).await[0], metrics] {
         assert!(is_served(address, &ca.issue("b", |_| {}), &TLS13).await);
@@ -387,7 +389,7 @@ async fn names_and_tls_versions_can_be_restricted_on_the_etcd_and_metrics_ports(
 async fn certificates_with_the_defaults_of_openssl_are_accepted() {
     let dir = Path::new("tests/etcd/openssl");
     let read = |cert: &str, key: &str| Pem::read(&dir.join(cert), &dir.join(key));
-    let mut cluster = Cluster::prepare(1, FILES);
+    let mut cluster = Cluster::builder().settings(FILES).prepare();
     let self_signed = read("ca.crt", "ca.key");
     self_signed.install(&cluster);
     fs::write(cluster.path("ca.pem"), &self_signed.0).unwrap();
@@ -407,7 +409,7 @@ async fn certificates_with_the_defaults_of_openssl_are_accepted() {
 
 #[test]
 fn an_unusable_file_stops_the_start_with_its_name() {
-    let cluster = Cluster::prepare(1, FILES);
+    let cluster = Cluster::builder().settings(FILES).prepare();
     let ca = Ca::install(&cluster);
     fs::write(cluster.path("server.key"), ca.issue("other", |_| {}).1).unwrap();
     for flags in [&[][..], &["--check"][..]] {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 
+use crate::harness::values::incompressible_text;
 use crate::harness::web::{get, send_head};
 use crate::harness::{Cluster, until};
 use crate::rpc::Connection;
@@ -50,7 +51,7 @@ async fn a_node_opens_only_the_listeners_that_it_was_given() {
          etcd_metrics_listen = \"http://{metrics}\"",
         plain.port()
     );
-    let mut cluster = Cluster::prepare(1, &settings);
+    let mut cluster = Cluster::builder().settings(&settings).prepare();
     cluster.spawn_with(0, &["--client-listen", "off"]);
     until_healthy(metrics).await;
     let tcp = [plain, secure, metrics].map(|address| ("tcp", address.port()));
@@ -76,7 +77,7 @@ async fn a_node_opens_only_the_listeners_that_it_was_given() {
 
 #[tokio::test]
 async fn other_members_return_the_advertised_urls_as_they_were_given() {
-    let mut cluster = Cluster::prepare(2, "etcd_tls = \"off\"");
+    let mut cluster = Cluster::builder().size(2).settings("etcd_tls = \"off\"").prepare();
     let addresses = [free_address(), free_address()];
     let advertise = ["--etcd-advertise", "http://0.0.0.0:2379,https://DB.example:443"];
     cluster.spawn_with(0, &["--etcd-listen", &addresses[0].to_string()]);
@@ -97,12 +98,14 @@ async fn unlimited_history_fills_the_store_until_it_is_compacted() {
         "store_max = \"4MiB\"\nhistory_revisions = \"unlimited\"\nhistory_age = \"unlimited\"";
     let server = Server::start_node_with(settings).await;
     let mut client = Connection::open(server.address).await;
-    let put = format!("key: \"k\" value: \"{}\"", "v".repeat(32 << 10));
+    // The parser recurses for each character outside ASCII, so 32 KiB need many adjacent literals.
+    let literal = |_| format!("\"{}\" ", incompressible_text(256));
+    let put = || format!("key: \"k\" value: {}", (0..128).map(literal).collect::<String>());
     let mut last = String::new();
     for _ in 0..2 {
         let mut count = 0;
         loop {
-            let response = call(&mut client, "KV/Put", &put).await;
+            let response = call(&mut client, "KV/Put", &put()).await;
             if response.starts_with("error") {
                 assert_eq!(response, "error 8: etcdserver: mvcc: database space exceeded\n");
                 break;
@@ -128,7 +131,7 @@ async fn a_single_node_starts_without_an_election_timeout_and_writes_little() {
     let settings = format!(
         "segment = \"auto\"\nelection_timeout = \"1m\"\netcd_listen = \"http://{address}\""
     );
-    let mut cluster = Cluster::prepare_empty(1, &settings);
+    let mut cluster = Cluster::builder().settings(&settings).configure();
     for start in ["first start", "restart"] {
         cluster.spawn_with(0, &["--init-or-join"]);
         until_healthy(address).await;

@@ -5,8 +5,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod audit;
+mod client_memory;
 mod confinement;
 mod connections;
+mod descriptors;
 mod external;
 mod faults;
 #[path = "../harness/mod.rs"]
@@ -17,9 +19,6 @@ mod metrics;
 mod migrate;
 mod permissions;
 mod restart;
-#[allow(dead_code, reason = "only the simulator uses every method")]
-#[path = "../sim/rng.rs"]
-mod rng;
 #[allow(dead_code, reason = "shared with main.rs")]
 mod rpc;
 #[allow(dead_code, reason = "shared with main.rs")]

@@ -10,6 +10,7 @@
 mod authors;
 mod blocking;
 mod browsers;
+mod bursts;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
@@ -18,9 +19,7 @@ mod json;
 mod listeners;
 mod random;
 mod replay;
-#[allow(dead_code, reason = "only the simulator uses every method")]
-#[path = "../sim/rng.rs"]
-mod rng;
+mod round_trips;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod rpc;
 #[allow(dead_code, reason = "shared with long.rs")]

@@ -1,5 +1,6 @@
 //! Responses that are larger than the node's buffers are streamed from the store, or rejected.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::DynamicMessage;
 
 use crate::harness::web;
@@ -55,26 +56,25 @@ async fn large_responses_are_not_buffered_and_arrive_intact() {
 }
 
 #[tokio::test]
-async fn a_json_response_that_does_not_fit_is_rejected_before_the_write() {
-    let (server, mut client) = populate().await;
+async fn a_json_response_beyond_the_working_memory_is_streamed() {
+    let (server, _client) = populate().await;
     let post = |path: &str, body: &str| {
         let head = format!("content-length: {}\r\nconnection: close\r\n", body.len());
-        let request = format!("POST /v3/kv/{path} HTTP/1.1\r\nhost: h\r\n{head}\r\n{body}");
+        let request = format!("POST /v3/kv/{path} HTTP/1.0\r\nhost: h\r\n{head}\r\n{body}");
         web::send(server.address, &request).unwrap()
     };
     let all = r#""key": "aw==", "range_end": "bA==""#;
     let delete = format!(r#"{{{all}, "prev_kv": true}}"#);
     let txn = format!(r#"{{"success": [{{"request_delete_range": {delete}}}]}}"#);
-    for (path, body) in [("range", &format!("{{{all}}}")), ("deleterange", &delete), ("txn", &txn)]
-    {
-        let response = post(path, body);
-        assert_eq!(response.code, 429, "{path}");
-        assert!(response.body.contains("the response is too large"), "{}", response.body);
+    let value = BASE64_STANDARD.encode("v".repeat(VALUE_BYTES));
+    for (path, body, list) in [
+        ("range", &format!("{{{all}}}"), "/kvs"),
+        ("txn", &txn, "/responses/0/response_delete_range/prev_kvs"),
+    ] {
+        let response: serde_json::Value = serde_json::from_str(&post(path, body).body).unwrap();
+        let rows = response.pointer(list).unwrap().as_array().unwrap();
+        assert_eq!(rows.iter().filter(|row| row["value"] == value).count(), ROWS, "{path}");
     }
-    let counted = client.call("KV/Range", &format!("{ALL} count_only: true")).await.unwrap();
-    assert!(counted.contains(&format!("count:{ROWS}")), "{counted}");
-    let page = post("range", &format!(r#"{{{all}, "limit": 20}}"#));
-    assert!(page.code == 200 && page.body.len() > 20 * VALUE_BYTES, "{}", page.head);
 }
 
 #[tokio::test]

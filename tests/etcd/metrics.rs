@@ -55,7 +55,7 @@ const REQUIRED: &[(&str, &str, &[&str])] = &[
 #[tokio::test]
 async fn the_metrics_of_etcd_dashboards_and_alerts_are_exposed() {
     let address = free_address();
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     (1..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;

@@ -22,7 +22,7 @@ struct Side {
 
 impl Side {
     async fn start(nodes: usize, settings: &str) -> Side {
-        let mut cluster = Cluster::prepare(nodes, settings);
+        let mut cluster = Cluster::builder().size(nodes).settings(settings).prepare();
         let etcd = free_address();
         cluster.spawn_with(0, &["--etcd-listen", &etcd.to_string()]);
         (1..nodes).for_each(|i| cluster.spawn(i));

@@ -1,7 +1,6 @@
 //! etcd user permissions, including checks that etcd 3.5.1 lacked and later versions added.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tokio::net::TcpStream;
 
@@ -44,7 +43,7 @@ async fn enable_auth(address: SocketAddr) -> Connection {
 async fn auth_is_enforced_from_the_first_request_after_a_restart() {
     let address = free_address();
     let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n");
-    let mut cluster = Cluster::start_with(1, &extra).await;
+    let mut cluster = Cluster::builder().settings(&extra).start().await;
     enable_auth(address).await;
     cluster.kill9(0);
     cluster.spawn(0);
@@ -56,7 +55,7 @@ async fn auth_is_enforced_from_the_first_request_after_a_restart() {
 
 #[tokio::test]
 async fn a_node_authorizes_with_the_current_users_after_a_partition() {
-    let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
+    let mut cluster = Cluster::builder().size(3).relay().start().await;
     let addresses = [free_address(), free_address()];
     for (i, address) in addresses.into_iter().enumerate() {
         cluster.kill9(i);

@@ -10,8 +10,8 @@ use prost_reflect::{DynamicMessage, Value};
 use tokio::time::timeout;
 
 use crate::generator::{Generator, KEYS, TTL_STEP_S};
+use crate::harness::rng::Rng;
 use crate::harness::{WAIT_TIMEOUT, until};
-use crate::rng::Rng;
 use crate::rpc::{Connection, ResponseStream, text};
 use crate::server::Server;
 

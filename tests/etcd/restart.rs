@@ -17,7 +17,7 @@ pub(crate) fn revision(response: &str) -> u64 {
 
 #[tokio::test]
 async fn a_restarted_node_serves_reads_only_after_catching_up() {
-    let mut cluster = Cluster::prepare(3, "etcd_tls = \"off\"\n");
+    let mut cluster = Cluster::builder().size(3).settings("etcd_tls = \"off\"\n").prepare();
     let address = free_address();
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string()]);
     (1..3).for_each(|i| cluster.spawn(i));
@@ -55,7 +55,7 @@ async fn a_restarted_node_serves_reads_only_after_catching_up() {
 
 #[tokio::test]
 async fn a_restarted_node_catches_up_without_requests_and_then_serves_reads_alone() {
-    let mut cluster = Cluster::prepare(3, "etcd_tls = \"off\"\n");
+    let mut cluster = Cluster::builder().size(3).settings("etcd_tls = \"off\"\n").prepare();
     let addresses = [free_address(), free_address(), free_address()];
     let listen = addresses.map(|address| format!("--etcd-listen={address}"));
     (0..3).for_each(|i| cluster.spawn_with(i, &[&listen[i]]));

@@ -1,11 +1,9 @@
-//! The server under test: a Quicraft node, or the etcd binary in the environment variable `ETCD`.
+//! The server under test: a Quicraft node, or a real etcd whose responses are being recorded.
 
 use std::ffi::OsStr;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
 
-use tempfile::TempDir;
-
+use crate::harness::drop_in::DropIn;
 pub(crate) use crate::harness::web::free_address;
 use crate::harness::{Cluster, floods, until};
 
@@ -17,12 +15,13 @@ pub(crate) struct Server {
 
 enum Process {
     Node(Cluster),
-    Etcd(Child, #[expect(dead_code, reason = "keeps the data directory alive")] TempDir),
+    Etcd(#[expect(dead_code, reason = "keeps etcd running")] DropIn),
 }
 
 impl Server {
+    /// Starts a node, or the binary in `ETCD` if `UPDATE_GOLDENFILES` is also set.
     pub(crate) async fn start() -> Server {
-        match std::env::var_os("ETCD") {
+        match std::env::var_os("UPDATE_GOLDENFILES").and(std::env::var_os("ETCD")) {
             None => Server::start_node().await,
             Some(program) => Server::start_etcd(&program).await,
         }
@@ -35,22 +34,14 @@ impl Server {
     pub(crate) async fn start_node_with(settings: &str) -> Server {
         let address = free_address();
         let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n{settings}");
-        let process = Process::Node(Cluster::start_with(1, &extra).await);
+        let process = Process::Node(Cluster::builder().settings(&extra).start().await);
         Server::ready(address, process).await
     }
 
     pub(crate) async fn start_etcd(program: &OsStr) -> Server {
-        let address = free_address();
-        let dir = tempfile::tempdir().unwrap();
-        let [client, peer] = [address, free_address()].map(|at| format!("http://{at}"));
-        let mut command = Command::new(program);
-        command.arg("--data-dir").arg(dir.path());
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &format!("default={peer}")]);
-        let silent = command.stdout(Stdio::null()).stderr(Stdio::null());
-        let process = Process::Etcd(silent.spawn().unwrap(), dir);
-        Server::ready(address, process).await
+        let mut etcd = DropIn::new("default");
+        etcd.start(program);
+        Server::ready(etcd.client, Process::Etcd(etcd)).await
     }
 
     async fn ready(address: SocketAddr, process: Process) -> Server {
@@ -76,15 +67,6 @@ impl Server {
         match &self.process {
             Process::Node(cluster) => floods::memory(cluster, 0),
             Process::Etcd(..) => unreachable!("not a Quicraft node"),
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if let Process::Etcd(child, _) = self {
-            let _ = child.kill();
-            let _ = child.wait();
         }
     }
 }

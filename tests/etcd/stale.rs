@@ -38,7 +38,7 @@ const FALLBACK_AFTER: Duration = Duration::from_millis(900);
 
 #[tokio::test]
 async fn every_header_includes_the_writes_that_a_new_leader_has_acknowledged() {
-    let mut cluster = Cluster::prepare(3, "etcd_tls = \"off\"\n");
+    let mut cluster = Cluster::builder().size(3).settings("etcd_tls = \"off\"\n").prepare();
     let addresses = [free_address(), free_address(), free_address()];
     (0..3).for_each(|i| cluster.spawn_with(i, &[&format!("--etcd-listen={}", addresses[i])]));
     for _ in 0..3 {

@@ -1,81 +1,58 @@
 //! `quicraft etcd` on a data directory of etcd.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use tempfile::TempDir;
 use tokio::net::TcpStream;
 
+use crate::harness::drop_in::DropIn;
 use crate::harness::etcd_dir::{EtcdDir, publish_request, put_request};
 use crate::harness::joiner::run_until_exit;
-use crate::harness::programs::ChildGuard;
 use crate::harness::{QUICRAFT, clear_env, until};
 use crate::rpc::call_when_available;
 use crate::server::free_address;
 
-struct Member {
-    root: TempDir,
-    client: SocketAddr,
-    peer_url: String,
-    is_forced: bool,
+fn member_with(data: &EtcdDir) -> DropIn {
+    let member = DropIn::new("default");
+    data.write(&member.data());
+    member
 }
 
-impl Member {
-    fn new() -> Member {
-        let peer_url = format!("http://{}", free_address());
-        let root = tempfile::tempdir().unwrap();
-        Member { root, client: free_address(), peer_url, is_forced: false }
-    }
-
-    fn with(data: &EtcdDir) -> Member {
-        let member = Member::new();
-        data.write(&member.path(""));
-        member
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.root.path().join("data").join(name)
+impl DropIn {
+    fn file(&self, name: &str) -> PathBuf {
+        self.data().join(name)
     }
 
     /// A command line without `--name` and `--initial-cluster`, as is usual after a restore.
-    fn command(&self) -> Command {
-        let client = format!("http://{}", self.client);
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.args(["etcd", "--listen-peer-urls", &self.peer_url, "--data-dir"]);
-        command.arg(self.path("")).stdin(Stdio::null());
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(self.is_forced.then_some("--force-new-cluster"));
+    fn takeover_command(&self) -> Command {
+        let mut command = self.minimal_command(QUICRAFT);
+        command.arg("--data-dir").arg(self.data()).args(&self.flags);
         command
     }
 
-    fn start(&self) -> ChildGuard {
-        ChildGuard::start(&mut self.command())
+    fn take_over(&mut self) {
+        self.spawn(&mut self.takeover_command());
     }
 
     /// Returns the error of a start that must fail without changing the directory.
     fn refusal(&self) -> String {
-        let count = || fs::read_dir(self.path("")).unwrap().count();
+        let count = || fs::read_dir(self.data()).unwrap().count();
         let before = count();
-        let output = run_until_exit(&mut self.command());
+        let output = run_until_exit(&mut self.takeover_command());
         assert_eq!((output.status.code(), count()), (Some(1), before), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     }
 
-    async fn call(&self, method: &str, request: &str) -> String {
-        call_when_available(self.client, method, request).await
-    }
-
     async fn expect(&self, method: &str, request: &str, part: &str) {
-        let response = self.call(method, request).await;
+        let response = call_when_available(self.client, method, request).await;
         assert!(response.contains(part), "{method} {request}: {response}");
     }
 
     fn etcd_files(&self, dir: &str) -> [Vec<u8>; 2] {
         let files = ["snap/db", "wal/0000000000000000-0000000000000000.wal"];
-        files.map(|file| fs::read(self.path(dir).join(file)).unwrap())
+        files.map(|file| fs::read(self.file(dir).join(file)).unwrap())
     }
 }
 
@@ -87,35 +64,35 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     let mut data = EtcdDir::stopped();
     // etcd 3.4 does not count these entries as applied.
     data.requests.extend([Vec::new(), publish_request()]);
-    let member = Member::with(&data);
+    let mut member = member_with(&data);
     let files = member.etcd_files("member");
-    let process = member.start();
+    member.take_over();
     member.expect("KV/Range", r#"key: "a""#, "header{revision:5}").await;
     member.expect("KV/Range", r#"key: "a" revision: 3"#, r#"value:"old""#).await;
     member.expect("KV/Range", r#"key: "a" revision: 2"#, "has been compacted").await;
     member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
     member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
     member.expect("KV/Txn", CREATE, "header{revision:6}").await;
-    drop(process);
-    let process = member.start();
+    member.kill9();
+    member.take_over();
     member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
-    drop(process);
+    member.kill9();
     assert!(member.etcd_files("member/etcd.outdated") == files);
     assert!(
         member.etcd_files("member").iter().all(|it| it.starts_with(b"# This is not etcd data"))
     );
 
     // The node's own data is lost, so etcd's would bring back an old state.
-    fs::rename(member.path("member/quicraft"), member.path("lost")).unwrap();
+    fs::rename(member.file("member/quicraft"), member.file("lost")).unwrap();
     assert!(member.refusal().contains("has lost its WAL"));
-    fs::rename(member.path("lost"), member.path("member/quicraft")).unwrap();
+    fs::rename(member.file("lost"), member.file("member/quicraft")).unwrap();
 
     // etcd's files are copied over the placeholders.
-    EtcdDir { applied: 5, ..data }.write(&member.path(""));
+    EtcdDir { applied: 5, ..data }.write(&member.data());
     let error = member.refusal();
     let command = error.split('`').find(|part| part.starts_with("mv ")).expect(&error);
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
-    let _process = member.start();
+    member.take_over();
     member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
 }
 
@@ -127,12 +104,12 @@ fn a_running_etcd_is_checked_with_its_flags() {
         (false, "--max-request-bytes=4", "too low to rewrite 1 key"),
         (false, "--election-timeout=1", "election-timeout"),
     ] {
-        let member = Member::with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
-        let database = File::open(member.path("member/snap/db")).unwrap();
+        let member = member_with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
+        let database = File::open(member.file("member/snap/db")).unwrap();
         database.lock().unwrap();
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
-        command.args(["migrate", "check", "--", flag, "--data-dir"]).arg(member.path(""));
+        command.args(["migrate", "check", "--", flag, "--data-dir"]).arg(member.data());
         let output = command.output().unwrap();
         assert!(crate::harness::backups::printed(&output).contains(expected), "{output:?}");
         assert_eq!(output.status.success(), expected.contains(" key"));
@@ -143,20 +120,20 @@ fn a_running_etcd_is_checked_with_its_flags() {
 async fn a_killed_etcd_is_taken_over_with_the_writes_in_its_wal() {
     let mut data = EtcdDir::stopped();
     data.requests.extend([put_request(), put_request()]);
-    let member = Member::with(&data);
-    let _process = member.start();
+    let mut member = member_with(&data);
+    member.take_over();
     member.expect("KV/Range", r#"key: "a""#, "mod_revision:7").await;
 }
 
 #[tokio::test]
 async fn the_members_that_restored_one_snapshot_form_a_cluster() {
-    let all = [Member::new(), Member::new(), Member::new()];
+    let mut all = DropIn::cluster::<3>();
     let listed = (1..).zip(&all).map(|(n, member)| (format!("cp{n}"), member.peer_url.clone()));
     let listed: Vec<_> = listed.collect();
     for (own, member) in all.iter().enumerate() {
-        EtcdDir::restored(&listed, own).write(&member.path(""));
+        EtcdDir::restored(&listed, own).write(&member.data());
     }
-    let _processes = all.each_ref().map(Member::start);
+    all.iter_mut().for_each(DropIn::take_over);
     all[0].expect("KV/Txn", CREATE, "header{revision:6}").await;
     for member in &all {
         member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
@@ -169,23 +146,25 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
     let address = free_address();
     let mut data = EtcdDir::stopped();
     data.members.push(("other".to_owned(), format!("http://{address}")));
-    let mut member = Member { is_forced: true, ..Member::with(&data) };
+    let mut member = member_with(&data);
+    member.flags.push("--force-new-cluster".to_owned());
     let files = member.etcd_files("member");
     let other = TcpListener::bind(address).unwrap();
     assert!(member.refusal().contains("another member is reachable"));
     drop(other);
     // A child that another test is spawning holds a copy of the socket until its `exec`.
     until("the closed listener", async || TcpStream::connect(address).await.err()).await;
-    let process = member.start();
+    member.take_over();
     member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
     member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
     member.expect("KV/Txn", CREATE, "TxnResponse").await;
-    drop(process);
-    for is_forced in [true, false] {
-        member.is_forced = is_forced;
-        let _process = member.start();
+    for flags in [member.flags.clone(), Vec::new()] {
+        member.kill9();
+        member.flags = flags;
+        member.take_over();
         member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
     }
+    member.kill9();
     assert!(member.etcd_files("member/etcd.outdated") == files);
 }
 
@@ -193,18 +172,18 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
 fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     let stopped = EtcdDir::stopped();
     let removed = EtcdDir { own: 1, ..stopped.clone() };
-    assert!(Member::with(&removed).refusal().contains("a cluster with other members"));
+    assert!(member_with(&removed).refusal().contains("a cluster with other members"));
 
     let fenced = EtcdDir { has_corrupt_alarm: true, ..stopped.clone() };
-    assert!(Member::with(&fenced).refusal().contains("a CORRUPT alarm"));
+    assert!(member_with(&fenced).refusal().contains("a CORRUPT alarm"));
 
-    let member = Member::with(&stopped);
-    let database = File::open(member.path("member/snap/db")).unwrap();
+    let member = member_with(&stopped);
+    let database = File::open(member.file("member/snap/db")).unwrap();
     database.lock().unwrap();
     assert!(member.refusal().contains("etcd is still running"));
     database.unlock().unwrap();
 
-    let wal = member.path("member/wal/0000000000000000-0000000000000000.wal");
+    let wal = member.file("member/wal/0000000000000000-0000000000000000.wal");
     let [_, bytes] = member.etcd_files("member");
     fs::write(&wal, [&bytes[..99], &[!bytes[99]], &bytes[100..]].concat()).unwrap();
     assert!(member.refusal().contains("a record is corrupt"));

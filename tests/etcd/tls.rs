@@ -30,7 +30,7 @@ async fn dial(
 
 #[tokio::test]
 async fn every_node_accepts_requests_with_the_permissions_of_the_certificate() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let addresses = [free_address(), free_address(), free_address()];
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string()]);
@@ -78,7 +78,7 @@ async fn assert_urls(admin: &mut Connection, addresses: &[Option<SocketAddr>]) {
 
 #[tokio::test]
 async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_configuration() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let addresses = [free_address(), free_address(), free_address()];
     let listen = |i: usize| ["--etcd-listen".to_owned(), addresses[i].to_string()];
     for i in 0..3 {
@@ -100,7 +100,7 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
 
     // A cluster restored from a backup must not advertise the URLs of the original cluster.
     assert!(cluster.cli(&["snapshot", "save", "old.snap"]).status.success());
-    let mut second = Cluster::prepare_empty(3, "");
+    let mut second = Cluster::builder().size(3).configure();
     let snapshot = cluster.path("old.snap").to_str().unwrap().to_owned();
     let restored = second.cli(&["snapshot", "restore", &snapshot, "--config", "n1.toml"]);
     assert!(restored.status.success(), "{restored:?}");
@@ -115,7 +115,7 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
 
 #[tokio::test]
 async fn a_member_can_be_removed_through_a_follower() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let addresses = [free_address(), free_address(), free_address()];
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string()]);
@@ -139,7 +139,8 @@ async fn a_member_can_be_removed_through_a_follower() {
 #[tokio::test]
 async fn a_certificate_without_a_matching_user_is_denied() {
     let address = free_address();
-    let cluster = Cluster::start_with(1, &format!("etcd_listen = \"{address}\"\n")).await;
+    let cluster =
+        Cluster::builder().settings(&format!("etcd_listen = \"{address}\"\n")).start().await;
     let mut client = Connection::from_stream(dial(&cluster, address, "client", "h2").await).await;
     for (method, request) in [
         ("Auth/UserAdd", "name: \"root\" password: \"r\""),
@@ -162,7 +163,7 @@ async fn a_certificate_without_a_matching_user_is_denied() {
 async fn http_1_is_served_on_the_same_port() {
     let address = free_address();
     let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"server\"\n");
-    let cluster = Cluster::start_with(1, &extra).await;
+    let cluster = Cluster::builder().settings(&extra).start().await;
     for (path, expected) in [
         ("/version", "{\"etcdserver\":\"3.7."),
         ("/health", "{\"health\":\"true\",\"reason\":\"\"}"),

@@ -1,5 +1,6 @@
 //! `quicraft migrate to-etcd`. The ignored tests start the binary in the variable `ETCD` on the
-//! result, and `tests/compat/run to-etcd` runs them with each etcd version.
+//! result. `.ci/run` runs them with Debian's etcd, and `tests/compat/run to-etcd` with each
+//! etcd version.
 
 use std::fs;
 use std::path::PathBuf;

@@ -17,7 +17,7 @@ const ANONYMOUS: &str = "anybody@127.0.0.1";
 
 /// Starts a cluster whose nodes all have an etcd port.
 async fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>) {
-    let mut cluster = Cluster::prepare(nodes, "");
+    let mut cluster = Cluster::builder().size(nodes).prepare();
     let addresses: Vec<SocketAddr> = (0..nodes).map(|_| free_address()).collect();
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value as Json;
 
-use super::{Cluster, START_ATTEMPTS, until};
+use super::{Cluster, until};
 
 /// Standard output and standard error of a command.
 pub fn printed(output: &Output) -> String {
@@ -67,21 +67,14 @@ impl Cluster {
         })
         .await
     }
+}
 
-    /// Restores a target into a new single-node cluster, or returns the error message.
-    pub async fn restored(target: &str, flags: &[&str]) -> Result<Cluster, String> {
-        for _ in 0..START_ATTEMPTS {
-            let mut cluster = Cluster::prepare_empty(1, "segment = \"64KiB\"");
-            let restore = ["snapshot", "restore", target, "--config", "n1.toml"];
-            let output = cluster.cli(&[&restore, flags].concat());
-            if !output.status.success() {
-                return Err(printed(&output));
-            }
-            cluster.spawn(0);
-            if cluster.leader_or_exit().await {
-                return Ok(cluster);
-            }
-        }
-        panic!("no cluster started in {START_ATTEMPTS} attempts");
-    }
+/// Restores a target into a new single-node cluster, or returns the error message.
+pub async fn restore_target(target: &str, flags: &[&str]) -> Result<Cluster, String> {
+    let restore = |cluster: &Cluster| {
+        let args = ["snapshot", "restore", target, "--config", "n1.toml"];
+        let output = cluster.cli(&[&args, flags].concat());
+        if output.status.success() { Ok(()) } else { Err(printed(&output)) }
+    };
+    Cluster::builder().settings("segment = \"64KiB\"").start_from(restore).await
 }

@@ -41,7 +41,6 @@ macro_rules! test_each_mode {
             use $crate::harness::bootstrap::test_with;
             test_with!($(#[$attribute])* configuration, $name, Configuration);
             test_with!($(#[$attribute])* tokens, $name, Tokens);
-            #[cfg(feature = "etcd")]
             test_with!($(#[$attribute])* etcd_flags, $name, EtcdFlags);
         }
     )+};
@@ -55,7 +54,6 @@ macro_rules! test_native_and_etcd {
         mod $name {
             use $crate::harness::bootstrap::test_with;
             test_with!(configuration, $name, Configuration);
-            #[cfg(feature = "etcd")]
             test_with!(etcd_flags, $name, EtcdFlags);
         }
     )+};
@@ -75,46 +73,6 @@ macro_rules! test_with {
 pub(crate) use {test_each_bootstrap, test_each_mode, test_native_and_etcd, test_with};
 
 impl Cluster {
-    /// Creates a cluster of `n` voters with `extra` settings, and waits for convergence. Without
-    /// etcd's flags, the first node has `n1.toml` and `data/n1`, and `certs` has the admin
-    /// client's certificate and `ca.key`.
-    pub async fn start_by(bootstrap: Bootstrap, n: usize, extra: &str) -> Cluster {
-        if bootstrap == Bootstrap::Configuration {
-            return Cluster::start_with(n, extra).await;
-        }
-        let mut cluster = Cluster::without_files(bootstrap, n, extra);
-        cluster.create().await;
-        cluster
-    }
-
-    /// Creates and starts the nodes of a cluster from [`Cluster::without_files`].
-    pub async fn create(&mut self) {
-        if self.bootstrap == Bootstrap::Configuration {
-            super::create_certs(&self.path("certs"), self.len());
-            self.write_configs();
-            for i in 0..self.len() {
-                assert!(self.node_command(i).arg("--init").status().unwrap().success());
-            }
-            (0..self.len()).for_each(|i| self.spawn(i));
-        } else if self.bootstrap == Bootstrap::EtcdFlags {
-            (0..self.len()).for_each(|i| self.spawn(i));
-        } else {
-            for i in 0..self.len() {
-                let mut flags = if i == 0 { vec!["--new".to_owned()] } else { self.token().await };
-                flags.extend(self.first_start_flags(i, &self.extra));
-                if !self.extra.contains("segment =") {
-                    flags.extend(["--segment", "4MiB"].map(str::to_owned));
-                }
-                let certs = certs_name(self.bootstrap, &format!("n{}", i + 1));
-                flags.extend(["--certs".to_owned(), certs]);
-                self.spawn_with(i, &flags.iter().map(|flag| &**flag).collect::<Vec<_>>());
-                self.until_voters(i + 1).await;
-            }
-        }
-        // `member list` shows a voter before its joint membership is complete.
-        self.converge().await;
-    }
-
     /// The certificate directory of the node with this name.
     pub fn certs_of(&self, name: &str) -> PathBuf {
         self.path(&certs_name(self.bootstrap, name))

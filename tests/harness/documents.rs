@@ -8,17 +8,14 @@
 //! A `console sample` block shows the output of an unhealthy cluster. Its commands run against a
 //! healthy cluster, and only the first line of each output must match.
 
-use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use super::poll::Poll;
-use super::ports::is_free;
 use super::{IS_OPTIMIZED, QUICRAFT, WAIT_TIMEOUT, clear_env};
 
 pub const START: &str = "cargo run --release -- cluster";
-const NODES: u16 = 3;
 
 /// Returns the lines of every fenced code block tagged with `language`.
 pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
@@ -29,73 +26,6 @@ pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
         blocks.push(lines.by_ref().take_while(|line| *line != "```").collect());
     }
     blocks
-}
-
-/// A `quicraft cluster` process, which is shut down gracefully on drop.
-pub struct Supervisor(Child);
-
-impl Supervisor {
-    /// Starts the cluster for the first time, on free ports.
-    pub fn start(dir: &Path) -> Self {
-        Self::spawn(dir, Some(base_port()))
-    }
-
-    /// Restarts the cluster with the existing data in `dir`.
-    pub fn restart(dir: &Path) -> Self {
-        Self::spawn(dir, None)
-    }
-
-    fn spawn(dir: &Path, base_port: Option<u16>) -> Self {
-        let words: Vec<_> = START.split(' ').skip_while(|word| *word != "--").skip(1).collect();
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.args(words);
-        if let Some(port) = base_port {
-            command.env("QUICRAFT_BASE_PORT", port.to_string());
-        }
-        let out = fs::File::create(dir.join("cluster.out")).unwrap();
-        let err = out.try_clone().unwrap();
-        Self(command.current_dir(dir).stdin(Stdio::null()).stdout(out).stderr(err).spawn().unwrap())
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.0.id()
-    }
-
-    /// The process IDs of the nodes.
-    pub fn nodes(&self) -> Vec<u32> {
-        let parent = format!("\nPPid:\t{}\n", self.pid());
-        let is_child = |pid: &u32| {
-            fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| it.contains(&parent))
-        };
-        let all = fs::read_dir("/proc").unwrap().flatten();
-        all.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(is_child).collect()
-    }
-
-    pub fn stop(&mut self) -> Option<i32> {
-        let pid = rustix::process::Pid::from_child(&self.0);
-        rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-        self.0.wait().unwrap().code()
-    }
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        if let Ok(None) = self.0.try_wait() {
-            self.stop();
-        }
-    }
-}
-
-/// A base port for which all of a cluster's client and peer ports are free.
-fn base_port() -> u16 {
-    // This range does not overlap the ports of other tests.
-    for base in (13_000 + (std::process::id() as u16 % 5) * 300..14_800).step_by(300) {
-        if (0..NODES).flat_map(|i| [base + i, base + 100 + i]).all(is_free) {
-            return base;
-        }
-    }
-    panic!("no free ports");
 }
 
 /// A shell command that runs in `dir` with the built `quicraft` on its `PATH`.

@@ -1,29 +1,32 @@
 //! A server that is started with etcd's flags, and accessed through the JSON gateway: the current
 //! build, an earlier release, or etcd itself.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-use super::programs::ChildGuard;
 use super::web::{self, free_address};
-use super::{clear_env, until};
+use super::{Process, clear_env, until};
 
-/// One member, whose flags are the same for every start. Dropping it kills its process.
+/// One member, with its own directory and ports. Dropping it kills its process.
 pub struct DropIn {
-    child: Option<ChildGuard>,
+    /// The latest process, which may have exited.
+    process: Option<Process>,
     root: TempDir,
-    name: String,
+    pub name: String,
     pub client: SocketAddr,
+    /// The advertised peer URLs, separated by commas. The member listens on the first.
     pub peer_url: String,
     pub initial_cluster: String,
+    /// Additional flags for every start.
+    pub flags: Vec<String>,
     /// Additional environment variables.
     pub env: Vec<(&'static str, String)>,
     /// The etcd auth token that requests carry.
@@ -31,26 +34,46 @@ pub struct DropIn {
 }
 
 impl DropIn {
-    /// Prepares the initial members of a cluster.
-    pub fn cluster<const N: usize>() -> [DropIn; N] {
-        let peers: [_; N] =
-            std::array::from_fn(|i| (format!("n{}", i + 1), format!("http://{}", free_address())));
-        let initial_cluster = peers.each_ref().map(|(name, url)| format!("{name}={url}")).join(",");
-        peers.map(|(name, peer_url)| DropIn {
-            child: None,
+    /// Prepares a member whose initial cluster contains only itself.
+    pub fn new(name: &str) -> DropIn {
+        let peer_url = format!("http://{}", free_address());
+        DropIn {
+            process: None,
             root: tempfile::tempdir().unwrap(),
-            name,
+            name: name.to_owned(),
             client: free_address(),
+            initial_cluster: format!("{name}={peer_url}"),
             peer_url,
-            initial_cluster: initial_cluster.clone(),
+            flags: Vec::new(),
             env: Vec::new(),
             token: None,
-        })
+        }
+    }
+
+    /// Prepares the initial members of a cluster.
+    pub fn cluster<const N: usize>() -> [DropIn; N] {
+        let members: [_; N] = std::array::from_fn(|i| DropIn::new(&format!("n{}", i + 1)));
+        let all = members.each_ref().map(|member| &*member.initial_cluster).join(",");
+        members.map(|member| DropIn { initial_cluster: all.clone(), ..member })
+    }
+
+    /// Resolves a path in the member's working directory.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    pub fn peer_urls(&self) -> Vec<&str> {
+        self.peer_url.split(',').collect()
+    }
+
+    /// The port of the first peer URL.
+    pub fn peer_port(&self) -> u16 {
+        self.peer_urls()[0].rsplit_once(':').unwrap().1.parse().unwrap()
     }
 
     /// The `--data-dir`.
     pub fn data(&self) -> PathBuf {
-        self.root.path().join("data")
+        self.path("data")
     }
 
     /// Starts `binary`, which is etcd if that is its file name, and Quicraft otherwise.
@@ -60,54 +83,86 @@ impl DropIn {
 
     /// Like [`DropIn::start`], but lets `adjust` change the command.
     pub fn start_with(&mut self, binary: impl AsRef<Path>, adjust: impl FnOnce(&mut Command)) {
-        assert!(self.child.is_none(), "{} is already running", self.name);
-        let (client, peer) = (format!("http://{}", self.client), &self.peer_url);
+        let mut command = self.minimal_command(binary);
+        command.env("QUICRAFT_SEGMENT", "64KiB").env("QUICRAFT_SNAPSHOT_AFTER", "512KiB");
+        command.args(["--name", &self.name, "--initial-cluster", &self.initial_cluster]);
+        command.args(["--initial-advertise-peer-urls", &self.peer_url]);
+        adjust(command.args(&self.flags).envs(self.env.clone()));
+        self.spawn(&mut command);
+    }
+
+    /// A command with only the data directory, the client URL and the peer listen URL.
+    pub fn minimal_command(&self, binary: impl AsRef<Path>) -> Command {
+        let client = format!("http://{}", self.client);
         let mut command = Command::new(binary.as_ref());
         clear_env(&mut command);
-        command.env("QUICRAFT_SEGMENT", "64KiB").env("QUICRAFT_SNAPSHOT_AFTER", "512KiB");
-        command.envs(self.env.clone());
         command.args((!binary.as_ref().ends_with("etcd")).then_some("etcd"));
-        command.args(["--data-dir=data", "--name", &self.name]);
+        command.args(["--data-dir=data", "--listen-peer-urls", self.peer_urls()[0]]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
-        command.args(["--initial-cluster", &self.initial_cluster]);
-        let log = File::create(self.root.path().join("log")).unwrap();
-        command.current_dir(self.root.path()).stdin(Stdio::null()).stderr(log);
-        adjust(&mut command);
-        self.child = Some(ChildGuard(command.spawn().unwrap()));
+        command.current_dir(self.root.path()).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs any command as this member, with an empty log.
+    pub fn spawn(&mut self, command: &mut Command) {
+        assert!(!self.is_running(), "{} is already running", self.name);
+        fs::write(self.path("log"), "").unwrap();
+        self.process = Some(Process::spawn(command, &self.path("log")));
         self.token = None;
     }
 
+    pub fn is_running(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| process.try_exit().is_none())
+    }
+
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the member is not running").0.id()
+        self.process.as_ref().expect("the member was not started").pid()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        self.process.as_ref().expect("the member was not started").signal(signal);
+    }
+
+    /// Kills the process with SIGKILL, if it is running.
+    pub fn kill9(&mut self) {
+        self.process.iter_mut().for_each(Process::kill9);
     }
 
     /// Sends a signal, and waits for the process to exit.
-    pub async fn stop(&mut self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child.as_ref().unwrap().0), signal).unwrap();
-        self.exit().await;
+    pub async fn stop(&mut self, signal: Signal) -> ExitStatus {
+        self.signal(signal);
+        self.exit().await
     }
 
     /// Waits for the process to exit.
-    pub async fn exit(&mut self) {
-        let mut child = self.child.take().expect("the member is not running");
-        until("the exit", async || child.0.try_wait().unwrap()).await;
+    pub async fn exit(&mut self) -> ExitStatus {
+        self.process.as_mut().expect("the member was not started").exit().await
     }
 
-    /// What the last process has written to standard error.
+    /// What the latest process has written to standard error.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.root.path().join("log")).unwrap_or_default()
+        self.process.as_ref().map(Process::log).unwrap_or_default()
+    }
+
+    /// Waits until the log contains `text`.
+    pub async fn logs(&self, text: &str) {
+        until(text, async || self.log().contains(text).then_some(())).await;
+    }
+
+    /// The text of an HTTP request to the JSON gateway.
+    pub fn request(&self, path: &str, body: &Json) -> String {
+        let body = body.to_string();
+        let token = self.token.iter().map(|token| format!("authorization: {token}\r\n"));
+        format!(
+            "POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\n{}content-length: {}\r\n\r\n{body}",
+            token.collect::<String>(),
+            body.len()
+        )
     }
 
     /// Sends a request until the member is available. Returns the response, or the error message.
     pub async fn try_call(&self, path: &str, body: &Json) -> Result<Json, String> {
-        let body = body.to_string();
-        let token = self.token.iter().map(|token| format!("authorization: {token}\r\n"));
-        let request = format!(
-            "POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\n{}content-length: {}\r\n\r\n{body}",
-            token.collect::<String>(),
-            body.len()
-        );
+        let request = self.request(path, body);
         let send = || web::send(self.client, &request);
         let response =
             until(path, async || send().filter(|it| ![429, 503, 504].contains(&it.code))).await;
@@ -205,17 +260,6 @@ impl DropIn {
     pub async fn ids(&self) -> Json {
         let header = &self.call("kv/range", json!({"key": "AA=="})).await["header"];
         json!({"cluster_id": header["cluster_id"], "member_id": header["member_id"]})
-    }
-}
-
-impl Drop for DropIn {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<_> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(20)..].join("\n");
-            eprintln!("--- last lines of {}\n{last}", self.name);
-        }
     }
 }
 

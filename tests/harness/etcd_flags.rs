@@ -77,12 +77,14 @@ impl Cluster {
             ]);
         }
         for (key, value) in settings.parse::<toml::Table>().unwrap() {
-            let value = value.as_str().unwrap();
+            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let millis = || humantime::parse_duration(&value).unwrap().as_millis();
             let number = |unit| value.strip_suffix(unit).unwrap().parse::<u64>().unwrap();
             match &*key {
                 "data" => words.push(format!("--data-dir={value}")),
                 "http_listen" => words.push(format!("--listen-metrics-urls=http://{value}")),
-                "election_timeout" => words.push(format!("--election-timeout={}000", number("s"))),
+                "election_timeout" => words.push(format!("--election-timeout={}", millis())),
+                "heartbeat" => words.push(format!("--heartbeat-interval={}", millis())),
                 "store_max" => words.push(format!("--quota-backend-bytes={}", number("MiB") << 20)),
                 _ => words.insert(0, format!("QUICRAFT_{}={value}", key.to_uppercase())),
             }
@@ -92,8 +94,7 @@ impl Cluster {
 
     /// The URL at which its peers reach node `i`.
     pub fn peer_url(&self, i: usize) -> String {
-        let port = self.relay.as_ref().map_or(self.ports[i].1, |relay| relay.front_ports[i]);
-        format!("https://127.0.0.1:{port}")
+        format!("https://{}", self.advertised_peer(i))
     }
 
     fn client_url(&self, i: usize) -> String {

@@ -15,6 +15,7 @@ use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use tokio::task::JoinHandle;
 
 use super::Cluster;
+use super::rng::Rng;
 
 /// A misbehaving client with a read-only certificate.
 pub struct HostileClient {
@@ -198,14 +199,10 @@ impl Drop for DatagramFlood {
 
 /// Generates random datagrams. Some resemble QUIC Initial packets, and some 1-RTT packets.
 pub fn garbage(count: u64) -> Vec<Vec<u8>> {
-    let mut state = 1_u64;
-    let mut byte = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 56) as u8
-    };
+    let mut rng = Rng::new(1);
     (0..count)
         .map(|number| {
-            let mut datagram: Vec<u8> = (0..1200).map(|_| byte()).collect();
+            let mut datagram = rng.bytes(1200);
             match number % 3 {
                 // A long header with QUIC version 1 and an 8-byte connection ID.
                 0 => datagram[..6].copy_from_slice(&[0xC0, 0, 0, 0, 1, 8]),

@@ -1,13 +1,13 @@
 //! An additional node that joins a test cluster.
 
-use std::fs::{self, File};
-use std::process::{Child, Command, Output, Stdio};
+use std::fs::{self};
+use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use quicraft::pki::{Authority, Issue};
 
 use super::bootstrap::certs_name;
-use super::{Bootstrap, Cluster, POLL, QUICRAFT, WAIT_TIMEOUT, clear_env, free_ports, until};
+use super::{Bootstrap, Cluster, POLL, Process, WAIT_TIMEOUT, clear_env, free_ports};
 
 /// Runs a node that is expected to exit, and returns its output. A node that is still running after
 /// the timeout is killed, so that the test fails instead of hanging.
@@ -26,7 +26,7 @@ pub fn run_until_exit(command: &mut Command) -> Output {
 pub struct Joiner<'a> {
     cluster: &'a Cluster,
     name: &'static str,
-    child: Option<Child>,
+    process: Option<Process>,
     /// The node's client port and peer port.
     pub ports: (u16, u16),
 }
@@ -39,7 +39,7 @@ impl<'a> Joiner<'a> {
             let authority = Authority::load(&cluster.path("certs")).unwrap();
             authority.issue_node(name, &["127.0.0.1".to_owned()], Issue::default()).unwrap();
         }
-        let mut joiner = Joiner { cluster, name, child: None, ports: (0, 0) };
+        let mut joiner = Joiner { cluster, name, process: None, ports: (0, 0) };
         joiner.configure(free_ports(1)[0]);
         joiner
     }
@@ -58,7 +58,7 @@ impl<'a> Joiner<'a> {
 
     /// Builds the `quicraft node` command for this node.
     pub fn command(&self, flags: &[&str]) -> Command {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(&self.cluster.binary);
         clear_env(&mut command);
         command.args(["node", "--config", &format!("{}.toml", self.name)]).args(flags);
         let is_enrolled = self.cluster.certs_of(self.name).exists();
@@ -72,36 +72,17 @@ impl<'a> Joiner<'a> {
     /// Starts the node, appending its standard error to its log file.
     pub fn spawn(&mut self, flags: &[&str]) {
         let log = self.cluster.path(&format!("{}.log", self.name));
-        let log = File::options().create(true).append(true).open(log).unwrap();
-        self.child = Some(self.command(flags).stderr(log).spawn().unwrap());
+        self.process = Some(Process::spawn(&mut self.command(flags), &log));
     }
 
     /// Kills the node with SIGKILL.
     pub fn kill9(&mut self) {
-        let mut child = self.child.take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.process.as_mut().unwrap().kill9();
     }
 
     /// Waits for the node to exit. Returns its exit code and its logs.
     pub async fn wait(&mut self) -> (Option<i32>, String) {
-        let child = self.child.as_mut().unwrap();
-        let status = until("the node's exit", async || child.try_wait().unwrap()).await;
-        self.child = None;
-        let log = self.cluster.path(&format!("{}.log", self.name));
-        (status.code(), fs::read_to_string(log).unwrap())
-    }
-}
-
-impl Drop for Joiner<'_> {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        if std::thread::panicking() {
-            let log = self.cluster.path(&format!("{}.log", self.name));
-            eprintln!("--- {}\n{}", self.name, fs::read_to_string(log).unwrap_or_default());
-        }
+        let process = self.process.as_mut().unwrap();
+        (process.exit().await.code(), process.log())
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use quicraft::client::Client;
 use tokio::time::sleep;
 
+use super::values::incompressible;
 use super::{Cluster, until};
 
 /// Partitions a follower for `duration` while a client writes. Returns the time from the end of
@@ -20,7 +21,7 @@ pub async fn partition_follower(
     relay.isolate(node, true);
     let end = Instant::now() + duration;
     while Instant::now() < end {
-        client.put("key", vec![7; 20_000]).await.unwrap();
+        client.put("key", incompressible(20_000)).await.unwrap();
         sleep(Duration::from_millis(20)).await;
     }
     let other = client.status(if node == 0 { 2 } else { 1 }).await.unwrap();
@@ -39,7 +40,7 @@ pub async fn partition_follower(
 /// Writes large values until the future is dropped.
 pub async fn write_forever(client: Client) -> ! {
     loop {
-        client.put("load", vec![1; 100_000]).await.unwrap();
+        client.put("load", incompressible(100_000)).await.unwrap();
         sleep(Duration::from_millis(5)).await;
     }
 }

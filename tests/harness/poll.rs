@@ -4,6 +4,18 @@ use std::time::{Duration, Instant};
 
 use super::{POLL, WAIT_TIMEOUT};
 
+/// Polls `probe` until it returns a value. On timeout, panics with `what` in the message.
+pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let mut poll = Poll::start();
+    loop {
+        if let Some(found) = probe().await {
+            return found;
+        }
+        assert!(!poll.has_timed_out(), "{what}: timed out");
+        tokio::time::sleep(poll.next_pause()).await;
+    }
+}
+
 /// Adapts to the duration of each attempt. Many attempts start a process or connect to every node,
 /// and repeating them without a pause would starve the nodes of CPU time.
 pub(super) struct Poll {

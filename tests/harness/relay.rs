@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
+use super::rng::Rng;
+
 /// A running relay. Dropping it stops its threads.
 pub struct Relay {
     state: Arc<State>,
@@ -126,9 +128,7 @@ impl State {
     /// Decides pseudo-randomly whether to drop the next packet.
     fn should_drop(&self) -> bool {
         let number = self.packets.fetch_add(1, Ordering::Relaxed);
-        let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
-        let roll = (mixed.wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32) % 100;
-        roll < self.loss_percent.load(Ordering::Relaxed)
+        Rng::new(number).below(100) < self.loss_percent.load(Ordering::Relaxed)
     }
 }
 

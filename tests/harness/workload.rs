@@ -10,6 +10,7 @@ use quicraft::client::{Client, ScanRequest};
 use tokio::task::JoinHandle;
 
 use super::Cluster;
+use super::values::{compressible, incompressible};
 
 /// Each client appends a unique token to its own key once per this many puts.
 const APPEND_EVERY: u64 = 10;
@@ -18,7 +19,7 @@ const APPEND_EVERY: u64 = 10;
 #[derive(Default)]
 pub struct History {
     /// The key and value of each put, and whether the put was acknowledged.
-    puts: Vec<(String, String, bool)>,
+    puts: Vec<(String, Vec<u8>, bool)>,
     /// Tokens that were appended to the client's own key, in order, and whether each was
     /// acknowledged.
     tokens: Vec<(String, bool)>,
@@ -58,18 +59,23 @@ impl Workload {
         Self { tasks, stop, acknowledged }
     }
 
+    /// The number of puts that have been acknowledged.
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
     /// Waits until `puts` more puts have been acknowledged.
     pub async fn wait_for_more(&self, puts: u64) {
-        self.wait_for_total(self.acknowledged.load(Ordering::Relaxed) + puts).await;
+        self.wait_for_total(self.acknowledged() + puts).await;
     }
 
     /// Waits until `puts` puts in total have been acknowledged. Times out only if progress stops.
     pub async fn wait_for_total(&self, puts: u64) {
-        let mut seen = self.acknowledged.load(Ordering::Relaxed);
+        let mut seen = self.acknowledged();
         while seen < puts {
             let before = seen;
             seen = super::until("workload progress", async || {
-                Some(self.acknowledged.load(Ordering::Relaxed)).filter(|&now| now > before)
+                Some(self.acknowledged()).filter(|&now| now > before)
             })
             .await;
         }
@@ -103,7 +109,7 @@ async fn write(
             break;
         }
         let key = format!("key/{c}/{k:08}");
-        let value = format!("value {k} of {c}");
+        let value = value(c, k);
         let acked = client.put(&key, &value).await.is_ok();
         acknowledged.fetch_add(u64::from(acked), Ordering::Relaxed);
         history.puts.push((key, value, acked));
@@ -114,6 +120,18 @@ async fn write(
         }
     }
     history
+}
+
+/// Client `c`'s value for put `k`. Eviction starts at 96 bytes, and compression at 512.
+fn value(c: u64, k: u64) -> Vec<u8> {
+    let seed = (c << 32 | k) as usize;
+    match (k % 8, k % 256) {
+        (_, 50) => compressible(seed, 20_000).into(),
+        (_, 100) => incompressible(10_000),
+        (1 | 5, _) => compressible(seed, 512 + seed % 500).into(),
+        (3, _) => incompressible(90 + 37 * seed % 700),
+        _ => format!("value {k} of {c}").into(),
+    }
 }
 
 /// Checks the cluster's data against the recorded writes. Returns the number of acknowledged puts.
@@ -127,7 +145,7 @@ pub async fn check(cluster: &mut Cluster, histories: &[History]) -> usize {
     for (key, value, acked) in histories.iter().flat_map(|history| &history.puts) {
         match rows.get(key.as_bytes()) {
             Some(found) => {
-                assert_eq!(found, value.as_bytes(), "wrong value for {key}");
+                assert!(found == value, "wrong value for {key}");
                 known += 1;
             }
             None => assert!(!acked, "acknowledged, but lost: {key}"),

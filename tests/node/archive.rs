@@ -125,7 +125,7 @@ fn nothing_is_retained_on_a_small_disk_or_without_an_active_schedule() {
     let cases: [fn(&mut Archived); 3] = [
         |test| test.hold(ArchiveHold::Nothing),
         |test| assert_eq!(test.cluster.write(test.leader, &set_schedule(2, false)), Outcome::Done),
-        |test| test.restart_with_capacity(11 * SNAPSHOT_LOG_BYTES),
+        |test| test.restart_with_capacity(15 * SNAPSHOT_LOG_BYTES),
     ];
     for (number, case) in cases.into_iter().enumerate() {
         let mut test = Archived::start();

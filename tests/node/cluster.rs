@@ -179,7 +179,7 @@ impl Cluster {
                 has_leases: false,
             },
             settings: Settings {
-                quota_bytes: self.quota_bytes,
+                quota_bytes: self.quota_bytes.map(quicraft::proto::size::PlainBytes),
                 name: format!("n{}", node + 1),
                 cluster: "test".to_owned(),
                 configured: std::collections::BTreeMap::new(),

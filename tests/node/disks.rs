@@ -57,9 +57,9 @@ impl Cluster {
     }
 
     /// Lets the sync threads do their idle work, then runs the cluster.
-    fn idle(&mut self) {
+    pub(crate) fn idle(&mut self) {
         for cell in &mut self.cells {
-            let (_, writer) = cell.running.as_mut().unwrap();
+            let Some((_, writer)) = &mut cell.running else { continue };
             cell.input.persisted.extend(writer.idle().unwrap());
         }
         self.run(100);
@@ -240,7 +240,7 @@ fn a_snapshot_too_large_for_the_disk_is_rejected_up_front() {
 
 #[test]
 #[ignore = "long tier"]
-fn a_disk_full_of_old_values_recovers_automatically() {
+fn old_values_are_reclaimed_before_they_fill_the_disk() {
     let mut cluster = Cluster::new(3);
     for cell in &cluster.cells {
         cell.disk.set_capacity(Some(cell.disk.used_bytes() + (2 << 20)));
@@ -248,7 +248,6 @@ fn a_disk_full_of_old_values_recovers_automatically() {
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let value = "x".repeat(8 << 10);
-    let mut refused = 0;
     for seq in 1..2000 {
         let leader = cluster.elect();
         let op = match seq % 20 {
@@ -256,14 +255,8 @@ fn a_disk_full_of_old_values_recovers_automatically() {
             0 => Op::Compact { revision: cluster.status(leader).revision },
             _ => Op::Put { key: b"key", value: value.as_bytes() },
         };
-        let request =
-            cluster.send_write(leader, &Command::Write { session, seq, acked_below: 0, op });
-        if cluster.wait(leader, request) == Response::Refused(Refusal::NoSpace) {
-            refused += 1;
-            cluster.idle();
-        }
+        cluster.write(leader, &Command::Write { session, seq, acked_below: 0, op });
     }
-    assert!((1..200).contains(&refused), "{refused} writes were rejected");
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Load {
     }
 }
 
-fn restart(cluster: &mut Cluster, node: usize) {
+pub(crate) fn restart(cluster: &mut Cluster, node: usize) {
     cluster.crash(node);
     cluster.start(node);
     let others = (1..=cluster.cells.len() as u64).filter(|id| *id != node as u64 + 1);

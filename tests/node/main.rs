@@ -14,6 +14,7 @@ mod maintenance;
 mod memory;
 mod newer;
 mod open_errors;
+mod reclaim;
 mod repair;
 mod responses;
 mod restore;

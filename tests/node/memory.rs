@@ -138,6 +138,23 @@ fn a_store_above_a_lowered_limit_opens_and_is_emptied_in_ranges_that_fit() {
 }
 
 #[test]
+fn many_deleted_keys_are_removed_although_they_use_little_memory() {
+    let mut cluster = Cluster::with_limits(1, u64::MAX, 64 * STORE_MAX);
+    let mut writer = Writer::new(&mut cluster);
+    writer.fill(&mut cluster, 10_100);
+    writer.delete(&mut cluster, b"l").unwrap();
+    writer.write(&mut cluster, Op::Put { key: b"a", value: b"1" }).unwrap();
+    let scan_is_long = |cluster: &Cluster| {
+        cluster.cells[0].running.as_ref().unwrap().0.reader().has_many([KeyRange::ALL], 1000)
+    };
+    assert!(scan_is_long(&cluster));
+    let revision = cluster.status(0).revision;
+    writer.write(&mut cluster, Op::Compact { revision }).unwrap();
+    cluster.run(3100);
+    assert!(!scan_is_long(&cluster));
+}
+
+#[test]
 fn one_transaction_cannot_multiply_the_store() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 8 * STORE_MAX);
     let mut writer = Writer::new(&mut cluster);

@@ -46,6 +46,7 @@ pub(crate) fn checkpoint(cell: &mut TestNode, job: CheckpointJob, lost: Lost) {
             let dir = dir.with_reserve(writer.reserve());
             let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ());
             cell.input.checkpoints.push(written.ok());
+            cell.input.remainder = Some(dir.remainder());
         }
     }
 }

@@ -10,7 +10,7 @@ use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
 use quicraft::store::{Unreadable, corruption};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, disk};
 use crate::put;
 use crate::responses::Response;
 
@@ -136,6 +136,35 @@ fn an_unreadable_value_is_an_error_on_the_leader_and_is_retried_on_a_follower() 
     assert!(cluster.status(follower).revision < cluster.status(leader).revision);
     invert_files(&cluster, follower);
     cluster.expect_equal_states();
+}
+
+#[test]
+fn a_restart_and_a_salvage_stop_at_the_entry_that_needs_a_lost_value() {
+    let (mut cluster, leader, session) = evicted();
+    let follower = (leader + 1) % 3;
+    // The WAL must no longer have the first values.
+    for seq in 7..=21 {
+        cluster.write(leader, &put(session, seq, "later", &"w".repeat(OLD.len())));
+    }
+    cluster.write(leader, &update(session));
+    let entry = cluster.status(leader).applied_index;
+    cluster.expect_equal_states();
+    cluster.crash(follower);
+    let cell = &cluster.cells[follower];
+    for path in cell.disk.files() {
+        if cell.disk.dump(&path).unwrap().starts_with(OLD) {
+            cell.disk.remove(&path).unwrap();
+        }
+    }
+    let found = quicraft::node::salvage_intact(&disk(&cell.disk), &cell.dir).unwrap();
+    assert_eq!(found.loss.unwrap(), format!("entry {entry} depends on lost data"));
+    assert!(
+        found.store.reader().get(b"later", found.store.revision()).unwrap().value.read().is_ok()
+    );
+    cluster.start(follower);
+    cluster.run(30);
+    let (node, _) = cluster.cells[follower].running.as_ref().unwrap();
+    assert_eq!(node.blocked_entry().unwrap().0, entry);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Instant;
 use libtest_mimic::{Completion, Trial};
 
 use crate::harness::joiner::Joiner;
+use crate::harness::values::incompressible;
 use crate::harness::workload::{self, Workload};
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use crate::mounts::run;
@@ -70,12 +71,12 @@ async fn under_load() {
         load.wait_for_more(20).await;
         println!("one way: {is_one_way}; writes resumed after {:?}", blocked.elapsed());
         until_on_tcp(&cluster, 3).await;
-        client.put("large", vec![1; 500_000]).await.unwrap();
+        client.put("large", incompressible(500_000)).await.unwrap();
         set_rule("accept");
         until_on_tcp(&cluster, 0).await;
         // Datagrams have grown beyond the MTU while they used TCP.
         let returned = Instant::now();
-        client.put("large", vec![2; 500_000]).await.unwrap();
+        client.put("large", incompressible(500_000)).await.unwrap();
         println!("a large put after the return to UDP took {:?}", returned.elapsed());
     }
     client.delete("large").await.unwrap();
@@ -87,10 +88,11 @@ async fn under_load() {
 async fn from_the_start() {
     set_rule("meta l4proto udp reject");
     let settings = "segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\nelection_timeout = \"2s\"\n";
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 2, settings).await;
+    let mut cluster =
+        Cluster::builder().size(2).mode(Bootstrap::Tokens).settings(settings).start().await;
     let client = cluster.client().await;
     for key in 0..60 {
-        client.put(format!("key{}", key % 20), vec![key; 100_000]).await.unwrap();
+        client.put(format!("key{}", key % 20), incompressible(100_000)).await.unwrap();
     }
     let term = cluster.converge().await.term;
     set_mtu("1200");

@@ -37,8 +37,6 @@ impl Cgroup {
 
     /// Makes the command's processes start in this cgroup.
     pub(crate) fn confine(&self, command: &mut Command) {
-        // The tests fill the memory, which values that move to files would never do.
-        command.env("QUICRAFT_VALUE_CACHE", "128GiB");
         let mut processes =
             File::options().write(true).open(self.dir.join("cgroup.procs")).unwrap();
         // SAFETY: the closure only calls `write`, which is async-signal-safe.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quicraft::client::{Client, Error};
 
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, until};
 use crate::mounts::{BTRFS, EXT4, FileSystem, LARGE_BLOCKS, Mount, fill, run};
 
@@ -22,7 +23,8 @@ struct SingleNode {
 
 impl SingleNode {
     async fn start(fs_type: &FileSystem, log_io: &str) -> SingleNode {
-        let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{log_io}"));
+        let mut cluster =
+            Cluster::builder().settings(&format!("segment = \"1MiB\"\n{log_io}")).prepare();
         let disk = Mount::under(&cluster, 0, fs_type);
         cluster.spawn(0);
         cluster.leader().await;
@@ -32,7 +34,7 @@ impl SingleNode {
 
     async fn put(&mut self) -> Result<(), Error> {
         let key = format!("key{}", self.keys.len());
-        self.client.put(&key, vec![b'v'; 50_000]).await?;
+        self.client.put(&key, incompressible(50_000)).await?;
         self.keys.push(key);
         Ok(())
     }
@@ -135,7 +137,7 @@ pub(crate) async fn filled_by_the_wal(log_io: &str) {
 /// Makes a follower fall behind while another program fills its disk, so that no snapshot fits.
 pub(crate) async fn no_space_for_snapshot(log_io: &str) {
     let settings = "segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\nelection_timeout = \"1s\"\n";
-    let mut cluster = Cluster::prepare(3, &format!("{settings}{log_io}"));
+    let mut cluster = Cluster::builder().size(3).settings(&format!("{settings}{log_io}")).prepare();
     let disk = Mount::under(&cluster, 2, &EXT4);
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
@@ -149,7 +151,7 @@ pub(crate) async fn no_space_for_snapshot(log_io: &str) {
     for batch in [0..150, 150..200] {
         let before = client.status(leader_id).await.unwrap().last_log_index;
         for key in batch {
-            client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
+            client.put(format!("key{key}"), incompressible(100_000)).await.unwrap();
         }
         until("a new snapshot", async || {
             client.status(leader_id).await.ok().filter(|status| status.snapshot_index > before)

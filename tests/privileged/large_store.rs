@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,6 +18,7 @@ use serde_json::json;
 use crate::cgroup::Cgroup;
 use crate::harness::backups::printed;
 use crate::harness::drop_in::DropIn;
+use crate::harness::values::incompressible;
 use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env, until, web};
 
 const MEMORY_BYTES: u64 = 160 << 20;
@@ -115,8 +117,12 @@ fn export_with_a_corrupt_file(group: &Cgroup, data: &Path) {
     assert!((KEYS / 2..KEYS).contains(&exported), "{exported} keys");
 }
 
-fn encoded_value(key: usize) -> String {
-    format!("{key:04}").repeat(VALUE_BYTES / 3)
+/// Encoding is slow without optimization, so the values are overlapping slices of one text.
+fn encoded_value(key: usize) -> &'static str {
+    const STRIDE: usize = 48 << 10;
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| BASE64.encode(incompressible(KEYS * STRIDE + VALUE_BYTES)));
+    &TEXT[key * STRIDE / 3 * 4..][..VALUE_BYTES / 3 * 4]
 }
 
 /// Starts the member, and reads a value from each of its files.
@@ -139,8 +145,8 @@ fn output(group: &Cgroup, dir: &Path, line: &str) -> Output {
 /// Runs the command in the cgroup with the default sizes, and without a temporary directory.
 fn confine(group: &Cgroup, command: &mut Command) {
     group.confine(command);
-    for name in ["QUICRAFT_VALUE_CACHE", "QUICRAFT_SEGMENT", "QUICRAFT_SNAPSHOT_AFTER"] {
+    for name in ["QUICRAFT_SEGMENT", "QUICRAFT_SNAPSHOT_AFTER"] {
         command.env_remove(name);
     }
-    command.env("QUICRAFT_COMPRESSION", "off").env("TMPDIR", "/nowhere");
+    command.env("TMPDIR", "/nowhere");
 }

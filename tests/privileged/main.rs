@@ -12,13 +12,11 @@ mod cgroup;
 mod full_disk;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod hung_disks;
 mod large_store;
 mod memory;
 mod mounts;
 mod power_cuts;
-#[allow(dead_code, reason = "only the simulator uses every method")]
-#[path = "../sim/rng.rs"]
-mod rng;
 #[allow(dead_code, reason = "shared with the tests of the etcd API")]
 #[path = "../etcd/rpc.rs"]
 mod rpc;
@@ -31,6 +29,8 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use full_disk::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
+use harness::storage::SMALL_CACHE;
+use harness::values::incompressible;
 use harness::workload::{self, Workload};
 use harness::{Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Arguments, Completion, Trial};
@@ -62,6 +62,7 @@ fn main() -> ExitCode {
     add("full_disk_of_the_leader", Some(&EXT4), |log_io| Box::pin(full_leader_disk(log_io)));
     add("writeback_errors", Some(&EXT4), |log_io| Box::pin(writeback_errors(log_io)));
     add("slow_disk", Some(&EXT4), |log_io| Box::pin(slow_disk(log_io)));
+    add("hung_disks", Some(&EXT4), |io| Box::pin(hung_disks::health_follows_the_quorum(io)));
     add("filled_by_the_wal", Some(&EXT4), |log_io| Box::pin(filled_by_the_wal(log_io)));
     add("no_space_for_a_snapshot", Some(&EXT4), |log_io| Box::pin(no_space_for_snapshot(log_io)));
     add("filled_followers", Some(&TMPFS), |log_io| Box::pin(filled_followers(log_io)));
@@ -99,35 +100,47 @@ fn trial(
     })
 }
 
+/// Starts a workload, and waits until every node has evicted some of its compressed values.
+async fn start_evicting_load(cluster: &Cluster) -> Workload {
+    cluster.add_dictionary().await;
+    let load = Workload::start(cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
+    cluster.until_evicted().await;
+    load
+}
+
 /// Kills and restarts nodes under load.
 async fn kills(log_io: &str) {
     for nodes in [1, 3] {
-        let mut cluster = Cluster::start_with(
-            nodes,
-            &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"),
-        )
-        .await;
-        let load = Workload::start(&cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
+        let mut cluster = Cluster::builder()
+            .size(nodes)
+            .settings(&format!("segment = \"256KiB\"\n{SMALL_CACHE}{log_io}"))
+            .start()
+            .await;
+        let load = start_evicting_load(&cluster).await;
+        let before = load.acknowledged();
         for kill in 0..KILLS / 2 {
-            load.wait_for_total(20 * (kill as u64 + 1)).await;
+            load.wait_for_total(before + 20 * (kill as u64 + 1)).await;
             cluster.kill9(kill % nodes);
             cluster.spawn(kill % nodes);
         }
         load.stop();
         workload::check(&mut cluster, &load.finish().await).await;
+        cluster.until_evicted().await;
     }
 }
 
 /// Simulates repeated power cuts on a single node's file system under load.
 async fn power_cuts(log_io: &str) {
-    let mut cluster =
-        Cluster::prepare(1, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"));
+    let mut cluster = Cluster::builder()
+        .settings(&format!("segment = \"256KiB\"\n{SMALL_CACHE}{log_io}"))
+        .prepare();
     let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;
-    let load = Workload::start(&cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
+    let load = start_evicting_load(&cluster).await;
+    let before = load.acknowledged();
     for cut in 0..POWER_CUTS {
-        load.wait_for_total(20 * (cut as u64 + 1)).await;
+        load.wait_for_total(before + 20 * (cut as u64 + 1)).await;
         disk.cut_power();
         if cluster.is_running(0) {
             cluster.kill9(0);
@@ -138,6 +151,7 @@ async fn power_cuts(log_io: &str) {
     }
     load.stop();
     workload::check(&mut cluster, &load.finish().await).await;
+    cluster.until_evicted().await;
     cluster.kill9(0);
 }
 
@@ -146,7 +160,7 @@ async fn full_leader_disk(log_io: &str) {
     // The election timeout must exceed a slow fsync, because it also limits the leadership
     // transfer, which is retried only after a minute.
     let settings = format!("segment = \"1MiB\"\nelection_timeout = \"2s\"\n{log_io}");
-    let mut cluster = Cluster::prepare(3, &settings);
+    let mut cluster = Cluster::builder().size(3).settings(&settings).prepare();
     let mut disks = Vec::new();
     for i in 0..3 {
         disks.push(Mount::under(&cluster, i, &EXT4));
@@ -159,7 +173,7 @@ async fn full_leader_disk(log_io: &str) {
     let mut acknowledged = Vec::new();
     let mut put = async |client: &Client| {
         let key = keys.next().unwrap();
-        client.put(&key, vec![b'v'; 100_000]).await.map(|_| acknowledged.push(key))
+        client.put(&key, incompressible(100_000)).await.map(|_| acknowledged.push(key))
     };
     put(&client).await.unwrap();
     // The cluster stays available when the leader's disk is full.
@@ -196,7 +210,8 @@ async fn full_leader_disk(log_io: &str) {
 
 /// Makes the device under a single node's file system fail during page cache writeback.
 async fn writeback_errors(log_io: &str) {
-    let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{log_io}"));
+    let mut cluster =
+        Cluster::builder().settings(&format!("segment = \"1MiB\"\n{log_io}")).prepare();
     let backing = cluster.path("backing");
     fs::create_dir(&backing).unwrap();
     let resize = |size| {
@@ -214,7 +229,7 @@ async fn writeback_errors(log_io: &str) {
     cluster.leader().await;
     let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(5)).await;
     let mut acknowledged = 0;
-    while client.put(format!("key{}", acknowledged + 1), vec![b'v'; 100_000]).await.is_ok() {
+    while client.put(format!("key{}", acknowledged + 1), incompressible(100_000)).await.is_ok() {
         acknowledged += 1;
         assert!(acknowledged < 1000, "the device did not fail");
     }
@@ -243,7 +258,7 @@ async fn writeback_errors(log_io: &str) {
 
 /// Freezes a single node's disk for 330 ms of every second. The logs must report the slow disk.
 async fn slow_disk(log_io: &str) {
-    let mut cluster = Cluster::prepare(1, log_io);
+    let mut cluster = Cluster::builder().settings(log_io).prepare();
     let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;

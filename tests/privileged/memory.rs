@@ -4,9 +4,9 @@
 //!
 //! `TEST_MEMORY` sets the limit of each cgroup (default `256MiB`), and `SEED` the random kills.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,12 +21,15 @@ use tokio::task::JoinSet;
 
 use crate::cgroup::Cgroup;
 use crate::harness::joiner::Joiner;
-use crate::harness::{Cluster, IS_OPTIMIZED, QUICRAFT, clear_env, web};
-use crate::rng::Rng;
+use crate::harness::rng::Rng;
+use crate::harness::values::incompressible_text;
+use crate::harness::{Cluster, IS_OPTIMIZED, Process, QUICRAFT, clear_env, web};
 use crate::rpc::Connection;
 
 /// The range of all keys that the test writes, in protobuf text format.
 const ALL: &str = r#"key: "k/" range_end: "k0""#;
+/// The `value_cache` of the steps that fill the store, which evicted values would never do.
+const ALL_VALUES: &str = "128GiB";
 const LARGE_VALUE_BYTES: u64 = 100_000;
 /// Large values fill the rest of a store that holds more tiny keys than this.
 const TINY_KEYS_MAX: u64 = 6_000_000;
@@ -63,7 +66,8 @@ pub(crate) fn trial() -> Trial {
 /// A node process in its cgroup.
 struct Node {
     command: Command,
-    child: Option<Child>,
+    log: PathBuf,
+    process: Option<Process>,
     endpoint: String,
     etcd: SocketAddr,
     /// The most anonymous memory seen since the last step.
@@ -72,7 +76,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(mut command: Command, log: File, endpoint: String, group: Cgroup) -> Node {
+    fn new(mut command: Command, log: PathBuf, endpoint: String, group: Cgroup) -> Node {
         let etcd = web::free_address();
         command.args([
             "--segment",
@@ -82,7 +86,7 @@ impl Node {
             "--etcd-listen",
             &etcd.to_string(),
         ]);
-        command.stdout(Stdio::null()).stderr(log);
+        command.stdout(Stdio::null());
         group.confine(&mut command);
         let peak = Arc::<AtomicU64>::default();
         let (seen, gauge) = (Arc::clone(&peak), group.memory_gauge());
@@ -92,30 +96,21 @@ impl Node {
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
-        Node { command, child: None, endpoint, etcd, peak, group }
+        Node { command, log, process: None, endpoint, etcd, peak, group }
     }
 
     fn start(&mut self) {
-        self.child = Some(self.command.spawn().unwrap());
+        self.process = Some(Process::spawn(&mut self.command, &self.log));
     }
 
     fn check(&mut self) {
         assert_eq!(self.group.oom_kills(), 0, "the node at {} was OOM-killed", self.endpoint);
-        let exited = self.child.as_mut().and_then(|child| child.try_wait().unwrap());
+        let exited = self.process.as_mut().and_then(Process::try_exit);
         assert_eq!(exited, None, "the node at {} exited", self.endpoint);
     }
 
     fn kill9(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill9();
+        self.process = None;
     }
 }
 
@@ -129,8 +124,8 @@ struct Torture {
 
 impl Torture {
     fn new([first, second]: [Cgroup; 2], bytes: u64, seed: u64) -> Torture {
-        let cluster = Cluster::prepare(1, "");
-        let log = |name| File::create(cluster.path(name)).unwrap();
+        let cluster = Cluster::builder().prepare();
+        let log = |name| cluster.path(name);
         let first = Node::new(cluster.node_command(0), log("n1.log"), cluster.endpoint(0), first);
         let second = {
             let joiner = Joiner::prepare(&cluster, "n2");
@@ -144,6 +139,7 @@ impl Torture {
 
     async fn run(mut self) {
         let large_keys = self.store_bytes_max / LARGE_VALUE_BYTES;
+        self.set_value_cache(ALL_VALUES);
         self.nodes[0].start();
         self.settle("start").await;
         self.import("k/tiny/", TINY_KEYS_MAX.min(self.store_bytes_max / 64), 1);
@@ -153,6 +149,7 @@ impl Torture {
         self.back_up().await;
         self.nodes[1].start();
         self.settle("join a member").await;
+        self.set_value_cache("auto");
         self.delete_everything().await;
 
         let keys = (large_keys / 5 * 4).min(OVERWRITTEN_BYTES_MAX / LARGE_VALUE_BYTES);
@@ -161,6 +158,9 @@ impl Torture {
         }
         self.settle("overwrite").await;
         self.watch_from_the_oldest_revision().await;
+        self.set_value_cache(ALL_VALUES);
+        self.restart_all();
+        self.settle("load the evicted values").await;
         self.fill(2 * large_keys);
         self.settle("fill with large values").await;
         self.read_everything().await;
@@ -194,9 +194,22 @@ impl Torture {
         }
     }
 
+    /// Takes effect when a node is next started.
+    fn set_value_cache(&mut self, size: &str) {
+        self.nodes.iter_mut().for_each(|node| _ = node.command.env("QUICRAFT_VALUE_CACHE", size));
+    }
+
+    fn restart_all(&mut self) {
+        for node in &mut self.nodes {
+            node.check();
+            node.kill9();
+            node.start();
+        }
+    }
+
     /// Kills and restarts one of the running nodes.
     fn kill_at_random(&mut self) {
-        let running = self.nodes.iter().filter(|node| node.child.is_some()).count();
+        let running = self.nodes.iter().filter(|node| node.process.is_some()).count();
         let node = &mut self.nodes[self.rng.below(running as u64) as usize];
         node.check();
         node.kill9();
@@ -211,10 +224,11 @@ impl Torture {
         let written = Arc::<AtomicU64>::default();
         let (progress, prefix) = (Arc::clone(&written), prefix.to_owned());
         let feeder = std::thread::spawn(move || {
-            let value = "v".repeat(value_bytes as usize);
             // The command exits once the store is full.
             let _ = (0..keys).try_for_each(|key| {
                 progress.store(key, Ordering::Relaxed);
+                let value =
+                    if value_bytes == 1 { "v" } else { incompressible_text(value_bytes as usize) };
                 writeln!(input, r#"{{"key":"{prefix}{key:08}","value":"{value}"}}"#)
             });
         });
@@ -253,7 +267,7 @@ impl Torture {
     }
 
     async fn common_status(&self) -> Option<Status> {
-        let running: Vec<_> = self.nodes.iter().filter(|node| node.child.is_some()).collect();
+        let running: Vec<_> = self.nodes.iter().filter(|node| node.process.is_some()).collect();
         let endpoints = running.iter().map(|node| node.endpoint.clone());
         let client = quicraft::client::Client::builder().endpoints(endpoints);
         let client = client.certs(self.cluster.path("certs"), "client").connect().await.ok()?;
@@ -288,9 +302,11 @@ impl Torture {
         }
         let body = r#"{"key": "ay8=", "range_end": "azA="}"#;
         let head = format!("content-length: {}\r\nconnection: close\r\n", body.len());
-        let request = format!("POST /v3/kv/range HTTP/1.1\r\nhost: h\r\n{head}\r\n{body}");
-        let response = web::send(etcd, &request).unwrap();
-        assert!(response.body.contains("request fewer keys"), "{}", response.body);
+        let request = format!("POST /v3/kv/range HTTP/1.0\r\nhost: h\r\n{head}\r\n{body}");
+        let mut stream = std::net::TcpStream::connect(etcd).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        let json_bytes = std::io::copy(&mut stream, &mut std::io::sink()).unwrap();
+        assert!(is_too_large || json_bytes > bytes, "{json_bytes} bytes of JSON");
         assert!(self.wait_for(&mut scan), "the scan failed");
         self.settle("read everything").await;
     }
@@ -326,11 +342,7 @@ impl Torture {
             let error = events.error();
             assert!(error.starts_with(&format!("error {UNAVAILABLE}:")), "{error}");
         }
-        for node in &mut self.nodes {
-            node.check();
-            node.kill9();
-            node.start();
-        }
+        self.restart_all();
         assert_eq!(self.settle("delete everything").await.keys, 0);
         self.succeed(&["put", "k/new", "1"]);
     }

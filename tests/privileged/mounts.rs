@@ -28,6 +28,10 @@ const fn file_system(
 }
 
 pub(crate) const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
+/// An ext4 with space for one node and a few snapshots.
+#[allow(dead_code, reason = "only the system test uses it")]
+pub(crate) const MEDIUM_EXT4: FileSystem =
+    file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096"], 400);
 /// An ext4 with space for three nodes with default settings.
 pub(crate) const LARGE_EXT4: FileSystem = FileSystem { mebibytes: 4096, ..EXT4 };
 /// An ext4 with all its metadata in the first `EXT4_METADATA_SIZE` bytes of the device.

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use crate::harness::Cluster;
-use crate::harness::documents::{Supervisor, run_until};
+use crate::harness::documents::run_until;
 use crate::harness::mapped_wal::assert_appends_are_mapped;
+use crate::harness::supervisor::Supervisor;
+use crate::harness::values::seeded;
 use crate::mounts::{BTRFS, LARGE_EXT4, Mount, run};
 
 /// The README's first command writes through the map, and loses no put when all nodes are killed or
@@ -26,16 +26,13 @@ pub(crate) async fn quick_start() {
     put("mapped");
     assert_appends_are_mapped(&supervisor.nodes(), async || put("mapped")).await;
     put("killed");
-    kill(supervisor);
-    // Unmounting waits until all nodes have exited.
-    disk.unmount();
-    disk.mount();
+    supervisor.kill().await;
 
     let supervisor = Supervisor::restart(&dir);
     check("killed");
     put("cut");
     disk.cut_power();
-    kill(supervisor);
+    supervisor.kill().await;
     disk.unmount();
     disk.mount();
 
@@ -43,25 +40,17 @@ pub(crate) async fn quick_start() {
     ["mapped", "killed", "cut"].into_iter().for_each(check);
 }
 
-/// Kills the nodes before their supervisor, whose exit would shut them down gracefully.
-fn kill(supervisor: Supervisor) {
-    let signal =
-        |pid: u32, signal| kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
-    signal(supervisor.pid(), Signal::STOP);
-    supervisor.nodes().into_iter().for_each(|node| signal(node, Signal::KILL));
-    signal(supervisor.pid(), Signal::KILL);
-}
-
 /// Cuts the power before btrfs commits its first transaction, so that mounting must replay its log.
 pub(crate) async fn btrfs(log_io: &str) {
-    let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{log_io}"));
+    let mut cluster =
+        Cluster::builder().settings(&format!("segment = \"1MiB\"\n{log_io}")).prepare();
     let [image, copy] = ["image", "copy"].map(|name| cluster.path(name));
     let disk = Mount::with_image(&cluster, 0, &BTRFS, &image);
     cluster.spawn(0);
     let client = cluster.client().await;
-    let value = vec![b'v'; 10_000];
+    let value = |key| seeded(key, 10_000);
     for key in 0..10 {
-        client.put(key.to_string(), &value).await.unwrap();
+        client.put(key.to_string(), value(key)).await.unwrap();
     }
     cluster.kill9(0);
     // Most kernels cannot shut btrfs down, but a copy of its device is what a power cut leaves.
@@ -72,7 +61,7 @@ pub(crate) async fn btrfs(log_io: &str) {
     cluster.spawn(0);
     let client = cluster.client().await;
     for key in 0..10 {
-        assert_eq!(client.get(key.to_string()).await.unwrap().unwrap().bytes, value);
+        assert_eq!(client.get(key.to_string()).await.unwrap().unwrap().bytes, value(key));
     }
     cluster.kill9(0);
 }

@@ -2,13 +2,14 @@
 
 use quicraft::client::{Error, Manage};
 
+use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
 use crate::mounts::{Mount, TMPFS};
 
 /// Fills the disks of both followers. Deletes, compaction and a member removal must still succeed.
 pub(crate) async fn filled_followers(log_io: &str) {
     let settings = format!("segment = \"1MiB\"\nelection_timeout = \"1s\"\n{log_io}");
-    let mut cluster = Cluster::prepare(3, &settings);
+    let mut cluster = Cluster::builder().size(3).settings(&settings).prepare();
     let disks = [1, 2].map(|i| Mount::under(&cluster, i, &TMPFS));
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.converge().await;
@@ -18,8 +19,7 @@ pub(crate) async fn filled_followers(log_io: &str) {
     })
     .await;
     let client = cluster.client().await;
-    // Snapshots store equal data only once, so each key gets a different value.
-    let value = |key: usize| format!("{key:05}").repeat(100_000);
+    let value = |key: usize| seeded(key, 500_000);
     let mut keys = 0;
     // Each snapshot may free some space after a rejection, so the disks fill up in several steps.
     let mut is_full = false;

@@ -1,36 +1,23 @@
 //! A client accepts the response to a node-specific request only from that node, not from another
 //! node that has taken over its address.
 
-use std::fs::{self, File};
-use std::process::{Child, Command, Stdio};
+use std::fs::{self};
+use std::process::Stdio;
 
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
+use crate::harness::{Cluster, Process, WAIT_TIMEOUT, until};
 use quicraft::client::{Client, Consistency, Error, ScanRequest};
 use quicraft::pki::{Authority, Issue};
 
-/// A node process that is killed on drop.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts a node that takes over the addresses of node 4 and joins the cluster as `name`.
-fn spawn_successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Node {
+fn spawn_successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
     let config = fs::read_to_string(cluster.path("n4.toml")).unwrap();
     let settings = config.split("[[members]]").next().unwrap();
     let text =
         settings.replace("\"n4\"", &format!("\"{name}\"")).replace("data/n4", "data/successor");
     fs::write(cluster.path("successor.toml"), text).unwrap();
-    let log = File::create(cluster.path("successor.log")).unwrap();
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
+    let mut command = cluster.command();
     command.args(["node", "--config", "successor.toml", "--join", &cluster.endpoint(0)]);
-    command.args(flags).current_dir(cluster.path("")).stdin(Stdio::null());
-    Node(command.stderr(log).spawn().unwrap())
+    Process::spawn(command.args(flags).stdin(Stdio::null()), &cluster.path("successor.log"))
 }
 
 /// Sends each kind of node-specific request to node 4 and returns the errors.
@@ -60,12 +47,8 @@ async fn a_new_node_at_the_same_address_is_not_mistaken_for_the_old_one() {
     assert!(cluster.cli(&["member", "remove", "n4"]).status.success());
     let authority = Authority::load(&cluster.path("certs")).unwrap();
     authority.issue_node("n5", &["127.0.0.1".to_owned()], Issue::default()).unwrap();
-    let _n5 = spawn_successor(&cluster, "n5", &[]);
-    let log = cluster.path("successor.log");
-    until("n5 is ready", async || {
-        fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
-    })
-    .await;
+    let successor = spawn_successor(&cluster, "n5", &[]);
+    until("n5 is ready", async || successor.log().contains("ready: ").then_some(())).await;
 
     for error in request_errors(&client).await {
         // The client learns at some point that node 4 is no longer a member.
@@ -84,12 +67,9 @@ async fn a_rejoined_node_with_the_same_name_is_not_mistaken_for_the_old_one() {
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
     cluster.kill9(3);
-    let _n4 = spawn_successor(&cluster, "n4", &["--rejoin"]);
-    let log = cluster.path("successor.log");
-    until("the successor is ready", async || {
-        fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
-    })
-    .await;
+    let successor = spawn_successor(&cluster, "n4", &["--rejoin"]);
+    until("the successor is ready", async || successor.log().contains("ready: ").then_some(()))
+        .await;
 
     for error in request_errors(&client).await {
         let text = error.to_string();

@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Stdio;
 
 use quicraft::pki::Credentials;
 
-use crate::harness::documents::{run, run_until, shell};
+use crate::harness::documents::{run, run_until};
 use crate::harness::web;
 use crate::join_tokens::{Machines, Node, voters};
 
@@ -28,15 +27,12 @@ fn memberships(dump: &str) -> usize {
 
 /// Shuts a node down gracefully.
 pub(crate) fn stop(node: &mut Node) {
-    let pid = rustix::process::Pid::from_child(&node.process);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-    node.process.wait().unwrap();
+    node.process.signal(rustix::process::Signal::TERM);
+    node.process.wait();
 }
 
 fn start_again(node: &mut Node) {
-    let log = fs::File::options().append(true).open(node.dir.join("log")).unwrap();
-    let mut command = shell(&node.dir, "exec quicraft node");
-    node.process = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    node.restart("exec quicraft node");
 }
 
 /// Restarts a node after replacing text in its `node.toml`.
@@ -135,9 +131,7 @@ fn a_node_whose_machine_lost_its_address_says_so() {
     // Each command has a network namespace of its own, with only the loopback interface.
     let isolated = |line: &str| format!("exec unshare -n sh -c 'ip link set lo up; {line}'");
     let new = "exec quicraft node --new --host 10.0.0.1 --segment 4MiB";
-    let log = fs::File::create(dir.join("log")).unwrap();
-    let process = shell(&dir, &isolated(new)).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-    let mut node = Node { process, dir, next: String::new() };
+    let mut node = Node::spawn(&dir, &isolated(new));
     run_until(&node.dir, "cat log", |log| log.contains("does not have the address 10.0.0.1:7101"));
     stop(&mut node);
     let (ok, output) = run(&node.dir, &isolated("quicraft node --peer-listen 10.0.0.1:7101"));

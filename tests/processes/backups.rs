@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use quicraft::pki::{Authority, Issue, Role};
 use serde_json::Value as Json;
 
-use crate::harness::backups::printed;
+use crate::harness::backups::{printed, restore_target};
 use crate::harness::s3::{FakeS3, Fault};
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, until};
 
 /// All files below a directory.
@@ -120,8 +120,7 @@ async fn only_an_administrator_enables_backups_and_only_to_a_target_that_all_nod
     crate::harness::clear_env(&mut node);
     node.arg("node").arg("--config").arg(cluster.path("n2.toml"));
     node.arg("--data").arg(cluster.path("data/n2")).arg("--certs").arg(cluster.path("certs"));
-    let node = node.current_dir(cluster.path("machine2")).stderr(Stdio::null()).spawn();
-    cluster.adopt(1, node.unwrap());
+    cluster.spawn_command(1, node.current_dir(cluster.path("machine2")));
     let unshared = ["backup", "enable", "/proc/self/cwd/backups"];
     fails(&cluster, &unshared, 4, "backups were not enabled: n2").await;
     assert_eq!(cluster.backup(&["status"]).await["enabled"], false);
@@ -131,13 +130,16 @@ async fn only_an_administrator_enables_backups_and_only_to_a_target_that_all_nod
     fs::create_dir(cluster.path("single")).unwrap();
     let taken = cluster.backup(&["now", "--to", "single", "--name", "app"]).await;
     assert_eq!(taken["revision"], revision);
-    let restored = Cluster::restored(cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
+    let restored = restore_target(cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"value");
 }
 
 #[tokio::test]
 async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes() {
-    let cluster = Cluster::start_with(1, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+    let cluster = Cluster::builder()
+        .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
+        .start()
+        .await;
     let target = cluster.enable_backups(&[]).await;
     let client = cluster.client().await;
     let unmount = || {
@@ -164,7 +166,7 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     cluster.until_backups("an error", has_error).await;
     until("a gap", async || {
         for _ in 0..20 {
-            client.put("key", [b'b'; 32 << 10]).await.unwrap();
+            client.put("key", incompressible(32 << 10)).await.unwrap();
         }
         (cluster.backup(&["status"]).await["gap"] == true).then_some(())
     })
@@ -180,9 +182,8 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     assert!(printed(&cluster.cli(&["backup", "list"])).contains("gap: entries "));
     assert!(cluster.backup(&["verify"]).await["closed_gaps"][0].is_string());
 
-    let at = async |revision: u64| {
-        Cluster::restored(&target, &["--revision", &revision.to_string()]).await
-    };
+    let at =
+        async |revision: u64| restore_target(&target, &["--revision", &revision.to_string()]).await;
     assert_eq!(value(&at(early).await.unwrap(), "key").await.unwrap(), [b'a'; 8 << 10]);
     let error = at(missing).await.err().unwrap();
     assert!(error.contains("gap"), "{error}");
@@ -190,13 +191,13 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     // The restored cluster inherits the schedule, and must not write to the target on its own.
     drop(client);
     let before = files(&target);
-    let restored = Cluster::restored(&target, &[]).await.unwrap();
+    let restored = restore_target(&target, &[]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"after the gap");
     restored.client().await.put("key", "restored").await.unwrap();
     restored.until_finding("backups_suspended").await;
     fails(&restored, &["backup", "now"], 4, "backups are not enabled").await;
     assert_eq!(files(&target), before);
-    let again = Cluster::prepare_empty(1, "");
+    let again = Cluster::builder().configure();
     let note = printed(&again.cli(&["snapshot", "restore", &target, "--config", "n1.toml"]));
     assert!(note.contains(&format!("run `quicraft backup enable '{target}'`")), "{note}");
     restored.backup(&["enable", &target]).await;
@@ -207,10 +208,8 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
 #[tokio::test]
 async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere() {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::prepare(1, "log_level = \"debug\"");
-    let log = fs::File::create(cluster.path("n1.log")).unwrap();
-    let node = cluster.node_command(0).envs(s3.env()).stderr(log).spawn().unwrap();
-    cluster.adopt(0, node);
+    let mut cluster = Cluster::builder().settings("log_level = \"debug\"").prepare();
+    cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     cluster.backup(&["enable", &s3.url("prod")]).await;
     cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
 
@@ -256,19 +255,14 @@ async fn an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory() {
     assert!(files(&target).is_empty());
     cluster.backup(&["enable", &target]).await;
     until("a backup after enabling again", has_backup).await;
-    assert_eq!(
-        value(&Cluster::restored(&target, &[]).await.unwrap(), "key").await.unwrap(),
-        b"value"
-    );
+    assert_eq!(value(&restore_target(&target, &[]).await.unwrap(), "key").await.unwrap(), b"value");
 }
 
 #[tokio::test]
 async fn an_idle_cluster_refills_an_emptied_bucket() {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::prepare(1, "");
-    let log = fs::File::create(cluster.path("n1.log")).unwrap();
-    let node = cluster.node_command(0).envs(s3.env()).stderr(log).spawn().unwrap();
-    cluster.adopt(0, node);
+    let mut cluster = Cluster::builder().prepare();
+    cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     cluster.backup(&["enable", &s3.url("prod"), "--every", "1s"]).await;
     let first = cluster.until_backups("a backup", |it| it["last_backup"].is_object()).await;
     s3.clear();
@@ -302,13 +296,16 @@ async fn the_uploader_merges_old_segments() {
     cluster.backup(&["now"]).await;
     let is_merged = || !oldest.exists() && !with_suffix(&target, "pack").is_empty();
     until("a pack", async || is_merged().then_some(())).await;
-    let restored = Cluster::restored(&target, &["--revision", &revision.to_string()]).await;
+    let restored = restore_target(&target, &["--revision", &revision.to_string()]).await;
     assert_eq!(value(&restored.unwrap(), "key").await.unwrap(), b"merged");
 }
 
 #[tokio::test]
 async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
-    let cluster = Cluster::start_with(1, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+    let cluster = Cluster::builder()
+        .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
+        .start()
+        .await;
     let target = cluster.enable_backups(&[]).await;
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
@@ -324,13 +321,13 @@ async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
     assert_eq!(lose_all_but_the_last("2h").await["backups"], 1);
 
     until("a purged WAL", async || {
-        client.put("filler", [0; 16 << 10]).await.unwrap();
+        client.put("filler", incompressible(16 << 10)).await.unwrap();
         (cluster.log(0).matches("snapshot at index").count() > 8).then_some(())
     })
     .await;
     cluster.until_archived().await;
     assert!(lose_all_but_the_last("3h").await["backups"].as_u64() > Some(1));
-    let restored = Cluster::restored(&target, &[]).await.unwrap();
+    let restored = restore_target(&target, &[]).await.unwrap();
     assert_eq!(value(&restored, "last").await.unwrap(), b"3h");
 }
 
@@ -338,7 +335,7 @@ async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
 async fn stopping_and_disabling_archive_the_last_writes() {
     let mut cluster = Cluster::start(1).await;
     let target = cluster.enable_backups(&[]).await;
-    let latest = async || value(&Cluster::restored(&target, &[]).await.unwrap(), "key").await;
+    let latest = async || value(&restore_target(&target, &[]).await.unwrap(), "key").await;
     cluster.client().await.put("key", "stopped").await.unwrap();
     cluster.term(0).await;
     assert_eq!(latest().await.unwrap(), b"stopped");
@@ -367,7 +364,7 @@ async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete() {
     let time = line.split('\t').nth(1).unwrap();
     client.delete("key").await.unwrap();
     cluster.until_archived().await;
-    let restored = Cluster::restored(&target, &["--at", time]).await.unwrap();
+    let restored = restore_target(&target, &["--at", time]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"wanted");
     let output = cluster.cli(&["undelete", "--prefix", "key", "--at", time, "--yes"]);
     assert_eq!(value(&cluster, "key").await.as_deref(), Some(&b"wanted"[..]), "{output:?}");
@@ -376,9 +373,8 @@ async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete() {
 #[tokio::test]
 async fn a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept() {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::prepare(1, "");
-    let node = cluster.node_command(0).envs(s3.env()).stderr(Stdio::null()).spawn().unwrap();
-    cluster.adopt(0, node);
+    let mut cluster = Cluster::builder().prepare();
+    cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     let url = s3.url("prod");
     let flags = ["--every", "5h", "--keep-hourly", "0", "--keep-daily", "0"];
     cluster.backup(&[&["enable", &url], &flags[..]].concat()).await;

@@ -77,7 +77,7 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
 
 #[tokio::test]
 async fn a_run_with_only_errors_fails() {
-    let cluster = Cluster::start_with(1, "value_max = 100").await;
+    let cluster = Cluster::builder().settings("value_max = 100").start().await;
     let too_long = ["--no-load", "--keys", "9", "--value-size", "101"];
     let output = cluster.cli(
         &[&["bench", "put"], &too_long[..], &["--duration", "1s", "--warmup", "100ms"]].concat(),

@@ -13,8 +13,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[tokio::test]
 async fn a_node_renews_an_invalid_certificate_at_startup_without_an_operator() {
-    let mut cluster =
-        Cluster::start_by(Bootstrap::Tokens, 1, "certificate_life = \"14days\"").await;
+    let mut cluster = Cluster::builder()
+        .mode(Bootstrap::Tokens)
+        .settings("certificate_life = \"14days\"")
+        .start()
+        .await;
     let certs = cluster.path("certs");
     let now = SystemTime::now();
     for issued_at in [now + DAY * 365, now - DAY * 2] {
@@ -31,7 +34,7 @@ async fn a_node_renews_an_invalid_certificate_at_startup_without_an_operator() {
 
 #[tokio::test]
 async fn a_ca_rotation_names_the_member_that_is_down() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(Bootstrap::Tokens).start().await;
     cluster.term(2).await;
     cluster.leader().await;
     let status = fails(&cluster, "quicraft ca status --timeout 3s", "n3 is not reachable");

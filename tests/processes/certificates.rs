@@ -1,16 +1,15 @@
 //! Certificates in a running cluster: expiry warnings, renewal without a restart, and closing of
 //! connections whose certificate has expired.
 
-use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::fs::{self};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::harness::ports::free_port;
 use crate::harness::short_lived::{replace, shorten};
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// A short certificate lifetime that still lets a busy machine start a cluster.
@@ -31,7 +30,7 @@ async fn wait_for_log(cluster: &Cluster, node: usize, text: &str) {
 
 #[tokio::test]
 async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let certs = cluster.path("certs");
     shorten(&certs, "n2", SHORT);
     let expiry = shorten(&certs, "n3", SHORT);
@@ -182,31 +181,23 @@ async fn removing_a_ca_closes_the_connections_that_depend_on_it() {
 
 #[tokio::test]
 async fn sighup_does_not_stop_a_joining_node() {
-    let cluster = Cluster::prepare_empty(1, "");
-    let log = cluster.path("n1.log");
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(["node", "--config", "n1.toml", "--join", "127.0.0.1:9"]);
-    command.current_dir(cluster.path("")).stdin(Stdio::null());
-    let mut child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
+    let mut cluster = Cluster::builder().configure();
+    cluster.spawn_with(0, &["--join", "127.0.0.1:9"]);
     until("the first join attempt", async || {
-        fs::read_to_string(&log).unwrap().contains("not yet joined").then_some(())
+        cluster.log(0).contains("not yet joined").then_some(())
     })
     .await;
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(1) {
-        kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
-        assert!(child.try_wait().unwrap().is_none(), "the node exited on SIGHUP");
+        cluster.signal(0, Signal::HUP);
+        assert!(cluster.is_running(0), "the node exited on SIGHUP");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-    let _ = child.kill();
-    child.wait().unwrap();
 }
 
 #[tokio::test]
 async fn an_expired_ca_next_to_a_valid_one_only_causes_a_warning() {
-    let mut cluster = Cluster::prepare(1, "");
+    let mut cluster = Cluster::builder().prepare();
     let path = cluster.path("certs/ca.crt");
     let good = fs::read_to_string(&path).unwrap();
     let uri = "quicraft://test-00c0ffee/ca".to_owned();
@@ -238,7 +229,7 @@ async fn an_expired_ca_next_to_a_valid_one_only_causes_a_warning() {
 #[tokio::test]
 async fn a_reverse_link_is_closed_when_the_certificate_of_its_sender_expires() {
     // n2 cannot be dialed, so its only connection is the one that it has dialed to n1.
-    let mut cluster = Cluster::prepare_empty(2, "");
+    let mut cluster = Cluster::builder().size(2).configure();
     let listed = format!("peer = \"{}\"", cluster.peer_endpoint(1));
     let unused = format!("peer = \"127.0.0.1:{}\"", free_port());
     for node in 0..2 {

@@ -6,16 +6,17 @@
 //! `QUICRAFT_LINES_SEED=N`.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::UdpSocket;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{QUICRAFT, clear_env, create_certs, free_ports};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::harness::rng::Rng;
+use crate::harness::{Process, QUICRAFT, clear_env, create_certs, free_ports};
+use rustix::process::Signal;
 
 /// All valid exit codes, from `EXIT_CODES` in the CLI and from `quicraft node`.
 const CODES: [i32; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 74, 75, 76, 77, 130];
@@ -34,7 +35,7 @@ fn no_command_line_causes_a_panic_or_hang() {
     let given = given.map(|seed| seed.parse().expect("the seed should be a number"));
     let seed = given.unwrap_or(1);
     println!("QUICRAFT_LINES_SEED={seed}");
-    let mut rng = Rng(seed);
+    let mut rng = Rng::new(seed);
 
     let mut commands = Vec::new();
     find_commands(&[], &mut commands);
@@ -97,31 +98,16 @@ fn find_commands(path: &[String], found: &mut Vec<CommandSpec>) {
     }
 }
 
-/// A seeded pseudorandom generator (SplitMix64).
-struct Rng(u64);
-
 impl Rng {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
-    }
-
     fn one_in(&mut self, times: usize) -> bool {
-        self.below(times) == 0
-    }
-
-    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())]
+        self.index(times) == 0
     }
 
     fn line(&mut self, command: &CommandSpec) -> Vec<OsString> {
         let mut line: Vec<OsString> = command.path.iter().map(OsString::from).collect();
         let mut add_timeout = command.flags.iter().any(|(name, _)| name == "--timeout");
-        for _ in 0..self.below(4) {
-            let Some((flag, has_value)) = command.flags.get(self.below(command.flags.len())) else {
+        for _ in 0..self.index(4) {
+            let Some((flag, has_value)) = command.flags.get(self.index(command.flags.len())) else {
                 break;
             };
             add_timeout &= flag != "--timeout";
@@ -203,20 +189,20 @@ impl Rng {
             "ü\u{202e}".as_bytes(),
             b"@\xff",
         ];
-        match self.below(10) {
-            0..4 => self.pick(&NUMBERS).into(),
-            4..8 => self.pick(&WORDS).into(),
-            8 => OsString::from_vec(self.pick(&BYTES).to_vec()),
-            _ => OsString::from_vec(vec![b'a' + self.below(26) as u8; 1 + self.below(100_000)]),
+        match self.index(10) {
+            0..4 => self.choose(&NUMBERS).into(),
+            4..8 => self.choose(&WORDS).into(),
+            8 => OsString::from_vec(self.choose(&BYTES).to_vec()),
+            _ => OsString::from_vec(vec![b'a' + self.index(26) as u8; 1 + self.index(100_000)]),
         }
     }
 
     /// Picks shell redirections for stdin, stdout and stderr. An empty string means no redirection.
     fn descriptors(&mut self) -> [&'static str; 3] {
         [
-            self.pick(&["", "", "<&-", "</dev/zero", "<."]),
-            self.pick(&["", "", ">&-", ">/dev/full", "| true"]),
-            self.pick(&["", "", "", "2>&-", "2>/dev/full"]),
+            self.choose(&["", "", "<&-", "</dev/zero", "<."]),
+            self.choose(&["", "", ">&-", ">/dev/full", "| true"]),
+            self.choose(&["", "", "", "2>&-", "2>/dev/full"]),
         ]
     }
 }
@@ -272,57 +258,39 @@ impl Sandbox {
             .env("QUICRAFT_ENDPOINTS", self.silent.local_addr().unwrap().to_string())
             .env("QUICRAFT_BASE_PORT", self.base_port.to_string())
             .stdin(Stdio::null())
-            .stdout(out)
-            .stderr(File::create(&errors).unwrap());
-        let mut running = ChildGuard(command.spawn().unwrap());
+            .stdout(out);
+        fs::write(&errors, "").unwrap();
+        let mut running = Process::spawn(&mut command, &errors);
         let is_server = line.first().is_some_and(|word| word == "node" || word == "cluster");
-        let status = running.wait(is_server);
-        (status, read_lossy(&errors))
+        let status = wait(&mut running, is_server);
+        (status, running.log())
     }
 }
 
-fn read_lossy(path: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap()).into_owned()
-}
-
-/// A child process that is killed on drop.
-struct ChildGuard(Child);
-
-impl ChildGuard {
-    /// Waits for the process to exit. A server is sent SIGTERM after `RUN_TIME`.
-    fn wait(&mut self, is_server: bool) -> ExitStatus {
-        let started = Instant::now();
-        let mut signaled = !is_server;
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return status;
-            }
-            if !signaled && started.elapsed() > RUN_TIME {
-                kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
-                signaled = true;
-            }
-            // Report a hung or runaway process as killed, before it starves other tests of memory.
-            if started.elapsed() > EXIT_TIMEOUT || self.memory_bytes() > MEMORY_BYTES_MAX {
-                return ExitStatus::from_raw(Signal::KILL.as_raw());
-            }
-            std::thread::sleep(Duration::from_millis(2));
+/// Waits for the process to exit. A server is sent SIGTERM after `RUN_TIME`.
+fn wait(process: &mut Process, is_server: bool) -> ExitStatus {
+    let started = Instant::now();
+    let mut signaled = !is_server;
+    loop {
+        if let Some(status) = process.try_exit() {
+            return status;
         }
+        if !signaled && started.elapsed() > RUN_TIME {
+            process.signal(Signal::TERM);
+            signaled = true;
+        }
+        // Report a hung or runaway process as killed, before it starves other tests of memory.
+        if started.elapsed() > EXIT_TIMEOUT || memory_bytes(process) > MEMORY_BYTES_MAX {
+            return ExitStatus::from_raw(Signal::KILL.as_raw());
+        }
+        std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-impl ChildGuard {
-    /// Returns the resident memory of the process, or 0 if it has exited.
-    fn memory_bytes(&self) -> u64 {
-        let text = fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap_or_default();
-        let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
-    }
-}
-
-impl Drop for ChildGuard {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Returns the resident memory of the process, or 0 if it has exited.
+fn memory_bytes(process: &Process) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    kib.unwrap_or(0) * 1024
 }

@@ -137,7 +137,7 @@ async fn an_etcd_client_fails_no_request_with_the_sidecar_and_is_reported_withou
     let lifetimes: f64 = std::env::var("LIFETIMES").map_or(1.5, |count| count.parse().unwrap());
     let address = free_address();
     let settings = format!("certificate_life = \"30s\"\netcd_listen = \"{address}\"");
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, &settings).await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).settings(&settings).start().await;
     let admin = cluster.path("");
     let stop = Arc::new(AtomicBool::new(false));
     let app = enroll(&cluster, "app", "app");
@@ -204,7 +204,7 @@ fn until_listed(cluster: &Cluster, expected: &[(&str, bool)]) -> String {
 
 #[tokio::test]
 async fn the_list_has_the_clients_of_all_nodes_and_survives_restarts() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(Bootstrap::Tokens).start().await;
     let admin = cluster.path("");
     enroll(&cluster, "unused", "unused --prefix billing/");
     assert!(run(&admin, "quicraft cert client offline --role readonly").0);
@@ -242,7 +242,7 @@ async fn the_list_has_the_clients_of_all_nodes_and_survives_restarts() {
 
 #[tokio::test]
 async fn the_sidecar_survives_an_outage_follows_a_new_ca_and_exits_when_it_cannot_renew() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let mut cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     let admin = cluster.path("");
     let app = enroll(&cluster, "app", "app --prefix app/");
     let certs = app.join("certs");

@@ -1,10 +1,15 @@
-//! Compression in running clusters, which the other tests turn off.
+//! Compression in running clusters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
 
-use quicraft::client::{Client, Error, ScanRequest, prefix};
+use quicraft::client::{Client, Error, ScanRequest, Txn, key, prefix};
 use tokio::task::JoinSet;
 
+use crate::harness::backups::{printed, restore_target};
+use crate::harness::values::seeded;
 use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
@@ -17,14 +22,13 @@ const VALUE_BYTES: usize = 30_000;
 
 /// A value that compresses well only with a dictionary of its kind.
 fn value(kind: u8, number: usize) -> Vec<u8> {
-    let mut value = vec![0; VALUE_BYTES];
-    blake3::Hasher::new().update(&[kind]).finalize_xof().fill(&mut value);
+    let mut value = seeded(kind.into(), VALUE_BYTES);
     value[..20].copy_from_slice(format!("value number {number:07}").as_bytes());
     value
 }
 
 async fn start(bootstrap: Bootstrap, nodes: usize, settings: &str) -> Cluster {
-    Cluster::start_by(bootstrap, nodes, &format!("{settings}compression = \"zstd\"\n")).await
+    Cluster::builder().size(nodes).mode(bootstrap).settings(settings).start().await
 }
 
 /// Writes values of one kind until they take little space in the log. Returns the last revision.
@@ -77,7 +81,7 @@ async fn values_survive_dictionary_changes_kills_and_restores(bootstrap: Bootstr
 
     cluster.until_archived().await;
     for (revision, expected) in [(first, first_rows), (last, rows)] {
-        let restored = Cluster::restored(&target, &["--revision", &revision.to_string()]).await;
+        let restored = restore_target(&target, &["--revision", &revision.to_string()]).await;
         assert!(read(&restored.unwrap()).await == expected, "revision {revision}");
     }
 }
@@ -104,4 +108,81 @@ async fn capacity_mib(bootstrap: Bootstrap) -> usize {
 async fn the_quota_counts_plain_bytes_and_store_max_counts_stored_bytes() {
     assert_eq!(capacity_mib(Bootstrap::EtcdFlags).await, 48);
     assert_eq!(capacity_mib(Bootstrap::Configuration).await, 96);
+}
+
+#[tokio::test]
+async fn undelete_restores_compressed_values_whose_plain_size_exceeds_store_max() {
+    let cluster = start(Bootstrap::Configuration, 1, "store_max = \"20MiB\"\n").await;
+    cluster.add_dictionary().await;
+    let client = cluster.client().await;
+    let mut revision = 0;
+    for number in 0..21 {
+        revision = client.put(format!("k/{number}"), vec![b'v'; 1 << 20]).await.unwrap();
+    }
+    client.delete_keys(prefix("k/")).await.unwrap();
+    let done = cluster.cli(&["undelete", "--prefix", "k/", "--at", &revision.to_string(), "--yes"]);
+    assert!(printed(&done).contains("21 keys restored"), "{done:?}");
+}
+
+fn password(number: usize) -> String {
+    blake3::hash(&number.to_le_bytes()).to_hex()[..24].to_owned()
+}
+
+fn secret(number: usize) -> String {
+    static POLICY: LazyLock<String> =
+        LazyLock::new(|| (0..32).map(|it| password(usize::MAX - it)).collect());
+    format!(r#"{{"user":"user{number}","password":"{}","policy":"{}"}}"#, password(number), *POLICY)
+}
+
+/// The most clear-text passwords and compressed values in any backup at a path.
+fn count_secrets(path: &Path, passwords: &BTreeSet<Vec<u8>>) -> [usize; 2] {
+    if let Ok(entries) = fs::read_dir(path) {
+        let counts = entries.map(|it| count_secrets(&it.unwrap().path(), passwords));
+        return counts.fold([0; 2], |max, it| [max[0].max(it[0]), max[1].max(it[1])]);
+    }
+    let bytes = if path.extension() == Some("snap".as_ref()) {
+        fs::read(path).unwrap()
+    } else {
+        Vec::new()
+    };
+    let (mut counts, mut rest) = ([0; 2], &bytes[..]);
+    while let [_, tail @ ..] = rest {
+        match rest {
+            [b'0'..=b'f', b'0'..=b'f', b'0'..=b'f', ..] => {
+                counts[0] += usize::from(rest.get(..24).is_some_and(|it| passwords.contains(it)));
+            }
+            // The start of a zstd frame with a dictionary.
+            [0x28, 0xb5, 0x2f, 0xfd, 0x61, 1, ..] => counts[1] += 1,
+            _ => {}
+        }
+        rest = tail;
+    }
+    counts
+}
+
+#[tokio::test]
+async fn no_deleted_password_is_in_a_backup_after_a_compaction() {
+    let cluster = start(Bootstrap::Configuration, 1, "").await;
+    let client = cluster.client().await;
+    for first in (0..12_000).step_by(100) {
+        if first == 11_000 {
+            let is_trained = || cluster.log(0).contains("added compression dictionary 0");
+            until("a dictionary", async || is_trained().then_some(())).await;
+        }
+        let puts = (first..first + 100).map(|it| key(format!("secret/{it}")).put(secret(it)));
+        client.transact(&puts.fold(Txn::new(), Txn::then)).await.unwrap();
+    }
+    let passwords = (0..12_000).map(|it| password(it).into_bytes()).collect();
+    client.put("kept", secret(12_000)).await.unwrap();
+    // The last deletion frees too little for a memory compaction.
+    for file in ["first.snap", "second.snap", "third.snap"] {
+        client.put("secret/compressed", secret(0)).await.unwrap();
+        client.put("secret/plain", password(1)).await.unwrap();
+        let deleted = client.delete_keys(prefix("secret/")).await.unwrap();
+        client.compact(deleted.revision).await.unwrap();
+        assert!(cluster.cli(&["snapshot", "save", file]).status.success());
+        assert_eq!(count_secrets(&cluster.path(file), &passwords), [0, 1], "{file}");
+    }
+    let target = cluster.enable_backups(&[]).await;
+    assert_eq!(count_secrets(Path::new(&target), &passwords), [0, 1]);
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use tokio::task::JoinSet;
 
 use crate::harness::joiner::Joiner;
+use crate::harness::values::incompressible;
 use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
 use crate::members::wait_for;
 use quicraft::client::{Client, RoleName};
@@ -90,7 +91,7 @@ fn corrupt_third(cluster: &Cluster, i: usize) {
 
 async fn repair_disjoint_corruption(bootstrap: Bootstrap, extra: &str) {
     let extra = format!("segment = \"64KiB\"\n{extra}");
-    let mut cluster = Cluster::start_by(bootstrap, 3, &extra).await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(&extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -118,7 +119,7 @@ async fn three_nodes_without_memory_mapped_wals_repair_each_other() {
 
 async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::start_by(bootstrap, 3, extra).await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(2);
@@ -155,7 +156,7 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Boo
 
 async fn a_node_recovers_from_files_corrupted_while_it_runs(bootstrap: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::start_by(bootstrap, 3, extra).await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     let leader = cluster.leader().await;
@@ -185,7 +186,8 @@ async fn a_node_recovers_from_files_corrupted_while_it_runs(bootstrap: Bootstrap
 }
 
 async fn a_repairing_node_reports_its_state_and_serves_no_reads(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 3, "segment = \"64KiB\"\n").await;
+    let mut cluster =
+        Cluster::builder().size(3).mode(bootstrap).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -212,7 +214,8 @@ async fn a_repairing_node_reports_its_state_and_serves_no_reads(bootstrap: Boots
 async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command(
     bootstrap: Bootstrap,
 ) {
-    let mut cluster = Cluster::start_by(bootstrap, 1, "segment = \"64KiB\"\n").await;
+    let mut cluster =
+        Cluster::builder().mode(bootstrap).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(0);
@@ -245,7 +248,7 @@ async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_comm
 
 #[tokio::test]
 async fn offline_tools_dump_verify_and_salvage_a_wal() {
-    let mut cluster = Cluster::start_with(1, "segment = \"64KiB\"\n").await;
+    let mut cluster = Cluster::builder().settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     let busy = cluster.cli(&["log", "verify", "data/n1"]);
@@ -295,14 +298,15 @@ async fn offline_tools_dump_verify_and_salvage_a_wal() {
 
 #[tokio::test]
 async fn truncating_a_mapped_segment_stops_the_node_with_an_error() {
-    let mut cluster =
-        Cluster::start_with(1, "segment = \"64KiB\"\nlog_io = \"map\"\nlog_format = \"json\"\n")
-            .await;
+    let mut cluster = Cluster::builder()
+        .settings("segment = \"64KiB\"\nlog_io = \"map\"\nlog_format = \"json\"\n")
+        .start()
+        .await;
     let client = cluster.client().await;
     client.put("k", "v").await.unwrap();
     let active = files(&cluster, 0, "wal").pop().unwrap();
     fs::File::options().write(true).open(active).unwrap().set_len(4096).unwrap();
-    let writer = tokio::spawn(async move { client.put("k", "w".repeat(9000)).await });
+    let writer = tokio::spawn(async move { client.put("k", incompressible(9000)).await });
     let status = cluster.exit(0).await;
     writer.abort();
     assert_eq!(status.code(), Some(75), "{}", cluster.log(0));
@@ -325,7 +329,7 @@ async fn with_corrupt_keys(bootstrap: Bootstrap, extra: &str) -> (Cluster, Clien
 /// Starts a cluster and writes until the last node has purged its first WAL segment.
 async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
-    let cluster = Cluster::start_by(bootstrap, nodes, &extra).await;
+    let cluster = Cluster::builder().size(nodes).mode(bootstrap).settings(&extra).start().await;
     let client = cluster.client().await;
     let first = files(&cluster, nodes - 1, "wal").remove(0);
     until("the first WAL segment is purged", async || {
@@ -415,7 +419,7 @@ async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
     let extra = "store_max = \"12MiB\"\n";
     let (mut cluster, client) = with_purged_wal(Bootstrap::Configuration, 3, extra).await;
     // The versions of one key cannot be split, so the first shard needs several messages.
-    let put = async || client.put("a", vec![7; 200 << 10]).await.ok();
+    let put = async || client.put("a", incompressible(200 << 10)).await.ok();
     for _ in 0..27 {
         until("a put", async || put().await).await;
     }

@@ -3,31 +3,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use crate::harness::documents::{blocks, run, run_transcript, run_until, shell, until_durable};
-use crate::harness::free_ports;
+use crate::harness::{Process, free_ports};
 
 const OPERATE: &str = include_str!("../../docs/operate.md");
 const MEMBERSHIP: &str = include_str!("../../docs/membership.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
-
-/// A node process that is killed on drop. Its logs are printed if the test fails.
-struct Node {
-    process: Child,
-    log: PathBuf,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            let log = fs::read_to_string(&self.log).unwrap_or_default();
-            eprintln!("--- {}\n{log}", self.log.display());
-        }
-    }
-}
 
 /// Returns the first line in the page's `sh` blocks that starts with `start`.
 fn line(page: &'static str, start: &str) -> &'static str {
@@ -44,7 +27,7 @@ struct Machines {
 
 impl Machines {
     /// Generates the certificates and bootstraps the first three nodes.
-    fn bootstrap(count: usize) -> (Machines, Vec<Node>) {
+    fn bootstrap(count: usize) -> (Machines, Vec<Process>) {
         let machines = Machines { dir: tempfile::tempdir().unwrap(), ports: free_ports(count) };
         let dir = machines.path();
         run_transcript(dir, &blocks(OPERATE, "console")[0]);
@@ -84,7 +67,7 @@ impl Machines {
 
     /// Copies a node's files to its machine and runs `lines` there. The last line starts the node
     /// and is left running.
-    fn start(&self, number: usize, config: &[&str], lines: &[&str]) -> Node {
+    fn start(&self, number: usize, config: &[&str], lines: &[&str]) -> Process {
         let name = format!("n{number}");
         let machine = self.machine(number);
         fs::create_dir_all(machine.join("certs")).unwrap();
@@ -105,12 +88,12 @@ impl Machines {
     }
 
     /// Starts a node with a command line from the manual.
-    fn run(&self, number: usize, line: &str) -> Node {
+    fn run(&self, number: usize, line: &str) -> Process {
         let machine = self.machine(number);
         let log = machine.join("log");
         let mut command = shell(&machine, &format!("exec {}", self.localize(number, line)));
-        command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
-        Node { process: command.spawn().unwrap(), log }
+        fs::write(&log, "").unwrap();
+        Process::spawn(command.stdout(Stdio::null()), &log)
     }
 }
 
@@ -155,7 +138,7 @@ fn three_machines_are_set_up_as_documented() {
 fn lost_disks_are_recovered_as_documented() {
     let (machines, mut nodes) = Machines::bootstrap(3);
     let dir = machines.path();
-    let wipe = |node: Node, number: usize| {
+    let wipe = |node: Process, number: usize| {
         drop(node);
         fs::remove_dir_all(machines.machine(number).join("data")).unwrap();
     };

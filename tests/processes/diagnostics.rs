@@ -45,7 +45,7 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
         "etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nlog_level = \"trace\"\n\
          slow_request = \"1us\"\n"
     );
-    let cluster = Cluster::start_with(1, &extra).await;
+    let cluster = Cluster::builder().settings(&extra).start().await;
     // Only the last write of a batch is logged, which may be the node's certificate record.
     until("the key in the slow-request log", async || {
         assert!(cluster.cli(&["put", "customer", "value-of-ann"]).status.success());

@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -45,11 +44,8 @@ fn refused(machines: &Machines, number: usize, line: &str) -> (Option<i32>, Stri
 
 /// Starts a node that prints no join command, and appends its logs to the machine's `log`.
 fn restart(machines: &Machines, number: usize, line: &str) -> Node {
-    let dir = machines.machine(number);
-    let log = fs::File::options().create(true).append(true).open(dir.join("log")).unwrap();
     let line = format!("exec {}", line.replace("10.0.0", &machines.net));
-    let process: Child = shell(&dir, &line).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-    Node { process, dir, next: String::new() }
+    Node::spawn(&machines.machine(number), &line)
 }
 
 /// Starts three nodes with `first` and the join commands that they print.

@@ -4,9 +4,8 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::harness::documents::{run, run_until, shell};
 use crate::harness::joiner::run_until_exit;
@@ -65,16 +64,11 @@ impl Site {
     }
 
     fn stop(&mut self, number: usize) {
-        let process = &mut self.nodes[number - 1].process;
-        process.kill().unwrap();
-        process.wait().unwrap();
+        self.nodes[number - 1].process.kill9();
     }
 
     fn start(&mut self, number: usize, line: &str) {
-        let dir = self.dir(number);
-        let log = fs::File::options().append(true).open(dir.join("log")).unwrap();
-        let mut command = shell(&dir, &format!("exec {line}"));
-        self.nodes[number - 1].process = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        self.nodes[number - 1].restart(&format!("exec {line}"));
     }
 
     /// Runs a node that is expected to exit with `code`, and returns its last log line.
@@ -94,11 +88,11 @@ impl Site {
     /// image, whereas a running node renames and writes files while `cp` reads them.
     fn sh_paused(&self, number: usize, line: &str) {
         let process = &self.nodes[number - 1].process;
-        kill_process(Pid::from_child(process), Signal::STOP).unwrap();
-        let threads = format!("cat /proc/{}/task/*/stat", process.id());
+        process.signal(Signal::STOP);
+        let threads = format!("cat /proc/{}/task/*/stat", process.pid());
         run_until(&self.dir(number), &threads, |all| all.lines().all(|it| it.contains(") T ")));
         self.sh(number, line);
-        kill_process(Pid::from_child(process), Signal::CONT).unwrap();
+        process.signal(Signal::CONT);
     }
 
     /// Copies the first machine to the machine `number`, and changes its address.
@@ -260,7 +254,7 @@ fn a_follower_restored_from_an_older_image_stops_and_rejoins() {
         let status = run_until(&site.dir(1), line, |it| is_found(it) || term(it) > Some(before));
         if is_found(&status) {
             assert!(status.contains("quicraft node --rejoin"), "{status}");
-            assert_eq!(site.nodes[2].process.wait().unwrap().code(), Some(76));
+            assert_eq!(site.nodes[2].process.wait().code(), Some(76));
             break site.fails(3, 76);
         }
     };

@@ -36,8 +36,12 @@ fn forge_snapshots(cluster: &Cluster, node: usize) {
 }
 
 async fn a_diverged_node_exits_and_the_cluster_stays_available(bootstrap: Bootstrap) {
-    let mut cluster =
-        Cluster::start_by(bootstrap, 3, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+    let mut cluster = Cluster::builder()
+        .size(3)
+        .mode(bootstrap)
+        .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
+        .start()
+        .await;
     let client = cluster.client().await;
     let write = async || client.put("key", vec![7; 1000]).await.unwrap();
     for _ in 0..300 {

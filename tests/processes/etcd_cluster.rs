@@ -2,106 +2,56 @@
 //! another CA, and membership changes through the etcd API.
 
 mod standby;
+mod wiped;
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};
-use std::path::PathBuf;
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use crate::harness::drop_in::DropIn;
 use crate::harness::ports::{free_port, is_free};
-use crate::harness::programs::ChildGuard;
 use crate::harness::tcp_proxy::TcpProxy;
-use crate::harness::{QUICRAFT, clear_env, until, web};
+use crate::harness::{QUICRAFT, until, web};
 
 const NAMES: [&str; 3] = ["ip-10-0-1-23.eu-west-1.compute.internal", "Node_B", "c"];
 
-/// One member: its command line, its files and its process.
-struct Member {
-    name: String,
-    dir: TempDir,
-    client_port: u16,
-    peer_port: u16,
-    peer_urls: Vec<String>,
-    flags: Vec<String>,
-    child: Option<ChildGuard>,
+fn new_member(name: &str, scheme: &str) -> DropIn {
+    let mut member = DropIn::new(name);
+    member.peer_url = member.peer_url.replace("http", scheme);
+    member
 }
 
-impl Member {
-    fn new(name: &str, scheme: &str) -> Member {
-        let (client_port, peer_port) = (free_port(), free_port());
-        let peer_urls = vec![format!("{scheme}://127.0.0.1:{peer_port}")];
-        let (name, dir) = (name.to_owned(), tempfile::tempdir().unwrap());
-        Member { name, dir, client_port, peer_port, peer_urls, flags: Vec::new(), child: None }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Starts the process with `self.flags` and these additional flags.
-    fn start(&mut self, flags: &[&str]) {
-        self.child = None;
-        let client = format!("http://127.0.0.1:{}", self.client_port);
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.current_dir(self.dir.path()).stderr(File::create(self.path("log")).unwrap());
-        command.args(["etcd", "--data-dir=data", "--log-format=console", "--name", &self.name]);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--heartbeat-interval=50", "--election-timeout=300"]);
+impl DropIn {
+    /// Starts or restarts the member with these additional flags, and no implied member list.
+    fn launch(&mut self, flags: &[&str]) {
+        self.kill9();
+        let mut command = self.minimal_command(QUICRAFT);
+        command.args(["--name", &self.name, "--initial-advertise-peer-urls", &self.peer_url]);
+        command.args(["--log-format=console", "--heartbeat-interval=50", "--election-timeout=300"]);
         // These tests are about the leader's own check, which needs no waiting.
         command.arg("--strict-reconfig-check=false");
-        command.args(["--listen-peer-urls", &self.peer_urls[0]]);
-        command.args(["--initial-advertise-peer-urls", &self.peer_urls.join(",")]);
-        self.child = Some(ChildGuard(command.args(&self.flags).args(flags).spawn().unwrap()));
+        self.spawn(command.args(&self.flags).args(flags));
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-
-    async fn logs(&self, text: &str) {
-        until(text, async || self.log().contains(text).then_some(())).await;
-    }
-
-    async fn exit(&mut self) -> ExitStatus {
-        until("the exit", async || self.child.as_mut().unwrap().0.try_wait().unwrap()).await
-    }
-
-    /// Calls the JSON gateway until it succeeds, or fails for a reason other than unavailability.
-    async fn try_call(&self, path: &str, request: Value) -> Result<Value, String> {
-        let request = post(path, &request);
-        until(path, async || {
-            let response = web::send((Ipv4Addr::LOCALHOST, self.client_port).into(), &request)?;
-            match response.code {
-                200 => Some(Ok(serde_json::from_str(&response.body).unwrap())),
-                503 if response.body.contains("unhealthy cluster") => Some(Err(response.body)),
-                429 | 503 | 504 => None,
-                _ => Some(Err(response.body)),
-            }
-        })
-        .await
-    }
-
-    async fn call(&self, path: &str, request: Value) -> Value {
-        self.try_call(path, request).await.unwrap()
-    }
-
-    /// Writes `key`, which must be valid Base64.
-    async fn put(&self, key: &str) {
-        self.call("kv/put", json!({"key": key})).await;
-    }
-
-    async fn has(&self, key: &str) -> bool {
-        self.call("kv/range", json!({"key": key})).await["count"] == "1"
+    /// Calls a membership method that must fail, and returns the error. Unlike `try_call`, it does
+    /// not retry a rejection by the quorum check.
+    async fn rejection(&self, method: &str, request: &Value) -> String {
+        let request = self.request(&format!("cluster/member/{method}"), request);
+        let is_final = |it: &web::Response| {
+            ![429, 503, 504].contains(&it.code) || it.body.contains("unhealthy cluster")
+        };
+        let response =
+            until(method, async || web::send(self.client, &request).filter(is_final)).await;
+        assert_ne!(response.code, 200, "{response:?}");
+        response.body
     }
 
     async fn members(&self) -> Vec<Value> {
@@ -110,24 +60,21 @@ impl Member {
     }
 
     /// The entry of `other` in this member's list.
-    async fn entry(&self, other: &Member) -> Option<Value> {
-        self.members().await.into_iter().find(|it| it["peerURLs"] == json!(other.peer_urls))
+    async fn entry(&self, other: &DropIn) -> Option<Value> {
+        self.members().await.into_iter().find(|it| it["peerURLs"] == json!(other.peer_urls()))
     }
 
     /// Calls a membership method, tolerating the error that follows an attempt whose response was
     /// lost.
     async fn change(&self, method: &str, request: Value, if_repeated: &str) {
         let path = format!("cluster/member/{method}");
-        let is_final =
-            |result: &Result<_, String>| !matches!(result, Err(it) if it.contains("unhealthy"));
-        let attempt = async || Some(self.try_call(&path, request.clone()).await).filter(is_final);
-        if let Err(error) = until(method, attempt).await {
+        if let Err(error) = self.try_call(&path, &request).await {
             assert!(error.contains(if_repeated), "{error}");
         }
     }
 
-    async fn add(&self, new: &Member, is_learner: bool) -> Value {
-        let request = json!({"peerURLs": new.peer_urls, "isLearner": is_learner});
+    async fn add(&self, new: &DropIn, is_learner: bool) -> Value {
+        let request = json!({"peerURLs": new.peer_urls(), "isLearner": is_learner});
         self.change("add", request, "already exists").await;
         self.entry(new).await.unwrap()
     }
@@ -136,44 +83,30 @@ impl Member {
     /// lists a member that was added as a voter as one from the start.
     async fn becomes_voter(&self) {
         until("the member's own entry", async || self.entry(self).await).await;
-        let address = (Ipv4Addr::LOCALHOST, self.client_port).into();
+        let address = self.client;
         until("the promotion", async || web::get(address, "/readyz").filter(|it| it.code == 200))
             .await;
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.name, self.log());
-        }
-    }
-}
-
-fn post(path: &str, request: &Value) -> String {
-    let body = request.to_string();
-    let bytes = body.len();
-    format!("POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\ncontent-length: {bytes}\r\n\r\n{body}")
-}
-
-fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
-    let pairs = members
-        .into_iter()
-        .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url},", member.name)));
+fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> String {
+    let pairs = members.into_iter().flat_map(|member| {
+        member.peer_urls().into_iter().map(|url| format!("{}={url},", member.name))
+    });
     format!("--initial-cluster={}", pairs.collect::<String>())
 }
 
 /// Starts each member with the same list in a different order.
-fn start_all(members: &mut [Member]) {
+fn start_all(members: &mut [DropIn]) {
     for i in 0..members.len() {
         let list = initial_cluster(members[i..].iter().chain(&members[..i]));
-        members[i].start(&[&list]);
+        members[i].launch(&[&list]);
     }
 }
 
-fn join(new: &mut Member, via: &Member) {
+fn join(new: &mut DropIn, via: &DropIn) {
     let list = initial_cluster([&*new, via]);
-    new.start(&[&list, "--initial-cluster-state=existing"]);
+    new.launch(&[&list, "--initial-cluster-state=existing"]);
 }
 
 /// A CA that has nothing to do with Quicraft, like kubeadm's.
@@ -187,19 +120,19 @@ impl Ca {
     }
 
     /// Gives a member a certificate for `host`, whose serial number is the member's peer port.
-    fn issue(&self, member: &Member, host: &str, common_name: &str) {
+    fn issue(&self, member: &DropIn, host: &str, common_name: &str) {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, common_name);
-        params.serial_number = Some(u64::from(member.peer_port).into());
+        params.serial_number = Some(u64::from(member.peer_port()).into());
         let key = KeyPair::generate().unwrap();
         fs::write(member.path("peer.key"), key.serialize_pem()).unwrap();
         fs::write(member.path("peer.crt"), params.signed_by(&key, &self.0).unwrap().pem()).unwrap();
     }
 
     /// Writes a member's revocation list.
-    fn revoke(&self, at: &Member, revoked: &[&Member]) {
-        let entry = |member: &&Member| RevokedCertParams {
-            serial_number: u64::from(member.peer_port).into(),
+    fn revoke(&self, at: &DropIn, revoked: &[&DropIn]) {
+        let entry = |member: &&DropIn| RevokedCertParams {
+            serial_number: u64::from(member.peer_port()).into(),
             revocation_time: date_time_ymd(2020, 1, 1),
             reason_code: None,
             invalidity_date: None,
@@ -216,13 +149,13 @@ impl Ca {
     }
 
     /// Prepares a member that has a valid certificate and accepts only the common name `peer`.
-    fn member(&self, name: &str) -> Member {
-        let mut member = Member::new(name, "https");
+    fn member(&self, name: &str) -> DropIn {
+        let mut member = new_member(name, "https");
         self.configure(&mut member);
         member
     }
 
-    fn configure(&self, member: &mut Member) {
+    fn configure(&self, member: &mut DropIn) {
         fs::write(member.path("ca.crt"), self.0.pem()).unwrap();
         self.issue(member, "127.0.0.1", "peer");
         self.revoke(member, &[]);
@@ -234,106 +167,106 @@ impl Ca {
 
 #[tokio::test]
 async fn three_members_bootstrap_from_a_static_list_and_restart_with_the_same_flags() {
-    let mut members = NAMES.map(|name| Member::new(name, "http"));
-    let second_url = format!("http://localhost:{}", members[1].peer_port);
-    members[1].peer_urls.push(second_url);
+    let mut members = NAMES.map(|name| new_member(name, "http"));
+    let second_url = format!("http://localhost:{}", members[1].peer_port());
+    members[1].peer_url += &format!(",{second_url}");
     start_all(&mut members);
-    members[0].put("key1").await;
+    members[0].put("key1", "").await;
     for member in &members {
         assert_eq!(members[2].entry(member).await.unwrap()["name"], member.name);
         assert_eq!(member.log().matches("peers are not authenticated").count(), 1);
         assert!(!member.log().contains("certificate is invalid"));
     }
     let ids =
-        async |at: &Member| Vec::from_iter(at.members().await.iter().map(|it| it["ID"].clone()));
+        async |at: &DropIn| Vec::from_iter(at.members().await.iter().map(|it| it["ID"].clone()));
     let before = ids(&members[0]).await;
-    members.iter_mut().for_each(|member| member.child = None);
+    members.iter_mut().for_each(|member| member.kill9());
     start_all(&mut members);
     assert!(members[1].has("key1").await);
     assert_eq!(ids(&members[1]).await, before);
 
     // A copy of a running member's directory does not start.
-    let mut copy = Member::new(NAMES[2], "http");
-    members[2].child = None;
+    let mut copy = new_member(NAMES[2], "http");
+    members[2].kill9();
     let copied =
         Command::new("cp").arg("-r").arg(members[2].path("data")).arg(copy.path("data")).status();
     assert!(copied.unwrap().success());
-    members[2].start(&["--initial-cluster-token=ignored-on-restart"]);
-    members[2].put("key2").await;
-    copy.start(&[]);
+    members[2].launch(&["--initial-cluster-token=ignored-on-restart"]);
+    members[2].put("key2", "").await;
+    copy.launch(&[]);
     assert!(!copy.exit().await.success());
     copy.logs("is already running").await;
 
     // Neither does a member that has lost its data.
-    members[2].child = None;
+    members[2].kill9();
     fs::remove_dir_all(members[2].path("data")).unwrap();
     let list = initial_cluster(&members);
     let shorter = initial_cluster(&members[1..]);
     for (list, state) in [(&list, "new"), (&shorter, "new"), (&list, "existing")] {
-        members[2].start(&[list, &format!("--initial-cluster-state={state}")]);
+        members[2].launch(&[list, &format!("--initial-cluster-state={state}")]);
         assert!(!members[2].exit().await.success());
         members[2].logs("has already been bootstrapped").await;
         fs::remove_dir_all(members[2].path("data")).unwrap();
     }
 
     // A new token creates a new cluster next to the old one.
-    members[1].child = None;
+    members[1].kill9();
     fs::remove_dir_all(members[1].path("data")).unwrap();
-    members[1..].iter_mut().for_each(|it| it.start(&[&list, "--initial-cluster-token=new"]));
-    members[2].put("key3").await;
+    members[1..].iter_mut().for_each(|it| it.launch(&[&list, "--initial-cluster-token=new"]));
+    members[2].put("key3", "").await;
     assert!(!members[1].has("key1").await);
 }
 
 #[tokio::test]
 async fn a_majority_bootstraps_and_the_other_initial_members_start_only_once() {
-    let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name, "http"));
+    let mut members = ["a", "b", "c", "d", "e"].map(|name| new_member(name, "http"));
     let list = initial_cluster(&members);
-    members[..3].iter_mut().for_each(|member| member.start(&[&list]));
+    members[..3].iter_mut().for_each(|member| member.launch(&[&list]));
     members[0].call("lease/grant", json!({"TTL": 600})).await;
-    members[0].put("key1").await;
+    members[0].put("key1", "").await;
     let is_reported = || members.iter().any(|it| it.log().contains("with Quicraft: d, e."));
     until("the finding", async || is_reported().then_some(())).await;
     // The late member is needed for the quorum.
-    members[0].child = None;
-    members[3].start(&[&list]);
+    members[0].kill9();
+    members[3].launch(&[&list]);
     assert!(members[3].has("key1").await);
-    members[4].start(&[&list, "--initial-cluster-state=existing"]);
-    members[4].put("key2").await;
+    members[4].launch(&[&list, "--initial-cluster-state=existing"]);
+    members[4].put("key2", "").await;
     members[3].wipe();
-    members[3].start(&[&list]);
+    members[3].launch(&[&list]);
     members[3].is_rejected().await;
     assert!(!members[3].path("data/member").exists());
 }
 
 #[tokio::test]
 async fn two_clusters_with_the_same_initial_members_reject_each_other() {
-    let mut members = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let mut members = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let list = initial_cluster(&members);
     let [wiped, first, second] = &mut members;
-    wiped.start(&[&list]);
-    first.start(&[&list]);
-    first.put("key1").await;
-    kill_process(first.pid(), Signal::TERM).unwrap();
+    wiped.launch(&[&list]);
+    first.launch(&[&list]);
+    first.put("key1", "").await;
+    first.signal(Signal::TERM);
     first.exit().await;
     wiped.wipe();
-    wiped.start(&[&list]);
-    second.start(&[&list]);
-    second.put("key2").await;
-    first.start(&[&list]);
+    wiped.launch(&[&list]);
+    second.launch(&[&list]);
+    second.put("key2", "").await;
+    first.launch(&[&list]);
     for member in [&first, &second] {
         member.logs("another cluster with the same initial members").await;
     }
-    second.put("key3").await;
+    second.put("key3", "").await;
     assert!(!first.log().contains("following leader"));
 }
 
 #[tokio::test]
 async fn a_blocked_port_and_another_cluster_are_reported() {
-    let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
+    let mut members = ["a", "b"].map(|name| new_member(name, "http"));
     let list = initial_cluster(&members);
-    let port = members[1].peer_port;
+    let port = members[1].peer_port();
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-    members[0].start(&[&list]);
+    members[0].launch(&[&list]);
     members[0].logs("cannot reach b").await;
     let log = members[0].log();
     let first = log.lines().find(|line| line.contains("cannot reach b")).unwrap();
@@ -341,7 +274,7 @@ async fn a_blocked_port_and_another_cluster_are_reported() {
     drop(silent);
     // A child that another test is spawning holds a copy of the socket until its `exec`.
     until("the closed socket", async || is_free(port).then_some(())).await;
-    members[1].start(&[&list, "--initial-cluster-token=other"]);
+    members[1].launch(&[&list, "--initial-cluster-token=other"]);
     for member in &members {
         member.logs("cluster ID mismatch").await;
         assert!(!member.log().contains("leader in term"));
@@ -362,7 +295,7 @@ async fn peer_certificates_are_verified_and_reloaded() {
     a.logs("the peer certificate of c is not valid for https://127.0.0.1").await;
     assert!(!c.log().contains("leader in term"));
     ca.issue(c, "127.0.0.1", "peer");
-    c.put("key1").await;
+    c.put("key1", "").await;
     assert!(members.iter().all(|member| !member.log().contains("not authenticated")));
 
     let mut new = ca.member("d");
@@ -385,9 +318,9 @@ async fn peer_certificates_are_verified_and_reloaded() {
 
 #[tokio::test]
 async fn a_member_is_added_started_promoted_removed_and_added_again() {
-    let [mut first, mut second] = [NAMES[0], NAMES[1]].map(|name| Member::new(name, "http"));
-    first.start(&[]);
-    first.put("key1").await;
+    let [mut first, mut second] = [NAMES[0], NAMES[1]].map(|name| new_member(name, "http"));
+    first.launch(&[]);
+    first.put("key1", "").await;
     join(&mut second, &first);
     assert!(!second.exit().await.success(), "a node cannot add itself");
     second.logs("etcdctl member add").await;
@@ -396,12 +329,12 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     assert_eq!((&added["name"], &added["isLearner"]), (&Value::Null, &json!(true)));
     let id = json!({"ID": added["ID"]});
     for (method, request, why) in [
-        ("add", json!({"peerURLs": second.peer_urls}), "Peer URLs already exists"),
+        ("add", json!({"peerURLs": second.peer_urls()}), "Peer URLs already exists"),
         ("add", json!({"peerURLs": ["host:2380"]}), "member URLs are invalid"),
-        ("update", json!({"ID": added["ID"], "peerURLs": first.peer_urls}), "already exists"),
+        ("update", json!({"ID": added["ID"], "peerURLs": first.peer_urls()}), "already exists"),
         ("promote", id.clone(), "in sync with leader"),
     ] {
-        let error = first.try_call(&format!("cluster/member/{method}"), request).await.unwrap_err();
+        let error = first.rejection(method, &request).await;
         assert!(error.contains(why), "{error}");
     }
     join(&mut second, &first);
@@ -416,11 +349,11 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     .await;
 
     // The member moves to another port.
-    let moved = Member::new("", "http").peer_urls.clone();
-    second.call("cluster/member/update", json!({"ID": added["ID"], "peerURLs": moved})).await;
-    second.peer_urls = moved;
-    second.start(&[]);
-    second.put("key2").await;
+    let moved = new_member("", "http").peer_url;
+    second.call("cluster/member/update", json!({"ID": added["ID"], "peerURLs": [moved]})).await;
+    second.peer_url = moved;
+    second.launch(&[]);
+    second.put("key2", "").await;
 
     first.change("remove", id, "not found").await;
     assert!(second.exit().await.success());
@@ -429,22 +362,22 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     let again = first.add(&second, false).await;
     assert!(again["isLearner"].is_null() && again["ID"] != added["ID"]);
     // The voter that has not started does not count towards the quorum.
-    first.put("key3").await;
+    first.put("key3", "").await;
     join(&mut second, &first);
     second.becomes_voter().await;
     assert!(second.has("key3").await);
     // A node may apply an entry before its own fsync, but this write is durable on both voters.
-    second.put("key5").await;
+    second.put("key5", "").await;
 
-    let lost = second.add(&Member::new("", "http"), true).await;
-    second.put("key6").await;
+    let lost = second.add(&new_member("", "http"), true).await;
+    second.put("key6", "").await;
 
     // The first member is lost for good.
-    first.child = None;
-    second.start(&["--force-new-cluster"]);
-    second.put("key4").await;
+    first.kill9();
+    second.launch(&["--force-new-cluster"]);
+    second.put("key4", "").await;
     assert_eq!(second.members().await.len(), 1);
-    second.start(&[]);
+    second.launch(&[]);
     for key in ["key2", "key3", "key4", "key5"] {
         assert!(second.has(key).await, "{key}");
     }
@@ -452,17 +385,17 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     let new = second.add(&first, false).await;
     assert_ne!(new["ID"], lost["ID"]);
     // A second recovery also skips the IDs that were assigned after the first.
-    second.start(&["--force-new-cluster"]);
+    second.launch(&["--force-new-cluster"]);
     assert_ne!(second.add(&first, false).await["ID"], new["ID"]);
     join(&mut first, &second);
     assert!(first.has("key4").await);
 }
 
-impl Member {
+impl DropIn {
     /// Keeps the listen address, but advertises another one.
     fn advertise(&mut self, url: String) {
-        self.flags.push(format!("--listen-peer-urls={}", self.peer_urls[0]));
-        self.peer_urls = vec![url];
+        self.flags.push(format!("--listen-peer-urls={}", self.peer_url));
+        self.peer_url = url;
     }
 }
 
@@ -471,36 +404,36 @@ async fn members_join_and_restart_behind_tcp_proxies() {
     let ca = Ca::new();
     let [mut a, mut b] = ["a", "b"].map(|name| ca.member(name));
     let proxies = [&mut a, &mut b].map(|member| {
-        let proxy = TcpProxy::start(format!("127.0.0.1:{}", member.peer_port));
+        let proxy = TcpProxy::start(format!("127.0.0.1:{}", member.peer_port()));
         member.advertise(format!("https://{}", proxy.address));
         proxy
     });
     grow(&mut a, &mut b).await;
     proxies.iter().for_each(TcpProxy::reset);
-    b.put("key1").await;
-    a.start(&[]);
+    b.put("key1", "").await;
+    a.launch(&[]);
     assert!(a.has("key1").await);
 }
 
 #[tokio::test]
 async fn a_member_that_cannot_be_dialed_joins_and_leads() {
-    let [mut a, mut b] = ["a", "b"].map(|name| Member::new(name, "http"));
+    let [mut a, mut b] = ["a", "b"].map(|name| new_member(name, "http"));
     b.advertise(format!("http://127.0.0.1:{}", free_port()));
     grow(&mut a, &mut b).await;
     a.logs("b cannot be dialed").await;
     // The address of `b` now leads to a node that accepts the connection, and then rejects it.
-    let mut other = Member::new("other", "http");
-    other.peer_urls.clone_from(&b.peer_urls);
-    other.start(&[]);
+    let mut other = new_member("other", "http");
+    other.peer_url.clone_from(&b.peer_url);
+    other.launch(&[]);
     other.logs("cluster ID mismatch").await;
-    b.start(&[]);
+    b.launch(&[]);
     let id = b.entry(&b).await.unwrap()["ID"].clone();
     until("the leadership transfer", async || {
-        let _ = a.try_call("maintenance/transfer-leadership", json!({"targetID": id})).await;
+        let _ = a.try_call("maintenance/transfer-leadership", &json!({"targetID": id})).await;
         (a.call("maintenance/status", json!({})).await["leader"] == id).then_some(())
     })
     .await;
-    a.put("key1").await;
+    a.put("key1", "").await;
     a.change("remove", json!({"ID": id}), "not found").await;
     assert!(b.exit().await.success());
 }
@@ -508,26 +441,28 @@ async fn a_member_that_cannot_be_dialed_joins_and_leads() {
 #[tokio::test]
 async fn members_change_from_http_to_https_one_at_a_time() {
     let ca = Ca::new();
-    let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
+    let mut members = ["a", "b"].map(|name| new_member(name, "http"));
     start_all(&mut members);
     for member in &mut members {
         let id = member.entry(member).await.unwrap()["ID"].clone();
-        member.peer_urls[0] = member.peer_urls[0].replace("http", "https");
-        member.call("cluster/member/update", json!({"ID": id, "peerURLs": member.peer_urls})).await;
-        member.put("key1").await;
+        member.peer_url = member.peer_url.replace("http", "https");
+        member
+            .call("cluster/member/update", json!({"ID": id, "peerURLs": member.peer_urls()}))
+            .await;
+        member.put("key1", "").await;
         ca.configure(member);
-        member.start(&[]);
-        member.put("key2").await;
+        member.launch(&[]);
+        member.put("key2", "").await;
     }
     let [a, b] = &mut members;
     a.logs("b is not authenticated").await;
-    let port = b.peer_port;
+    let port = b.peer_port();
     a.logs(&format!("127.0.0.1:{port}: refused by this side: its certificate was not")).await;
 
     // The initial URL of `b` no longer exempts it.
     b.flags.clear();
-    b.start(&[&format!("--listen-peer-urls=http://127.0.0.1:{port}")]);
-    a.start(&[]);
+    b.launch(&[&format!("--listen-peer-urls=http://127.0.0.1:{port}")]);
+    a.launch(&[]);
     a.logs("its certificate was not signed by this cluster's CA").await;
     assert!(!a.log().contains("connected to b"));
 }
@@ -538,34 +473,34 @@ async fn peers_share_a_self_signed_wildcard_certificate_and_a_single_member_need
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap().pem();
-    let [mut a, mut b] = ["a", "b"].map(|name| Member::new(name, "https"));
+    let [mut a, mut b] = ["a", "b"].map(|name| new_member(name, "https"));
     for member in [&mut a, &mut b] {
         fs::write(member.path("crt"), &certificate).unwrap();
         fs::write(member.path("key"), key.serialize_pem()).unwrap();
         member.flags = vec!["--peer-cert-file=crt".to_owned(), "--peer-key-file=key".to_owned()];
     }
-    a.start(&[]);
-    a.put("key1").await;
+    a.launch(&[]);
+    a.put("key1", "").await;
     a.add(&b, false).await;
     b.flags.push("--peer-trusted-ca-file=crt".to_owned());
     join(&mut b, &a);
     a.logs("this member has no --peer-trusted-ca-file").await;
-    a.start(&["--peer-trusted-ca-file=crt", "--peer-cert-allowed-hostname=b.etcd"]);
+    a.launch(&["--peer-trusted-ca-file=crt", "--peer-cert-allowed-hostname=b.etcd"]);
     assert!(b.has("key1").await);
 }
 
 /// Bootstraps `first` alone, and adds `second`.
-async fn grow(first: &mut Member, second: &mut Member) {
-    first.start(&[]);
+async fn grow(first: &mut DropIn, second: &mut DropIn) {
+    first.launch(&[]);
     first.add(second, false).await;
     join(second, first);
     second.becomes_voter().await;
-    second.put("kept").await;
+    second.put("kept", "").await;
 }
 
-impl Member {
+impl DropIn {
     fn wipe(&mut self) {
-        self.child = None;
+        self.kill9();
         fs::remove_dir_all(self.path("data")).unwrap();
     }
 
@@ -574,20 +509,16 @@ impl Member {
         self.logs("etcdctl member add").await;
     }
 
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.child.as_ref().unwrap().0)
-    }
-
     fn pending_writes(&self) -> Option<u64> {
-        let page = web::get((Ipv4Addr::LOCALHOST, self.client_port).into(), "/metrics")?.body;
+        let page = web::get(self.client, "/metrics")?.body;
         page.lines().find_map(|it| it.strip_prefix("etcd_server_proposals_pending ")?.parse().ok())
     }
 
     /// Starts a call while there is no quorum, and returns once its write is pending.
     async fn start_call(&self, path: &str, request: Value) -> TcpStream {
         let before = self.pending_writes();
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.client_port)).unwrap();
-        stream.write_all(post(path, &request).as_bytes()).unwrap();
+        let mut stream = TcpStream::connect(self.client).unwrap();
+        stream.write_all(self.request(path, &request).as_bytes()).unwrap();
         until("the write", async || (self.pending_writes() > before).then_some(())).await;
         stream
     }
@@ -595,26 +526,26 @@ impl Member {
 
 #[tokio::test]
 async fn a_wiped_first_member_stops_and_keeps_its_writes_until_it_is_forced() {
-    let [mut first, mut second] = ["a", "b"].map(|name| Member::new(name, "http"));
+    let [mut first, mut second] = ["a", "b"].map(|name| new_member(name, "http"));
     grow(&mut first, &mut second).await;
-    second.child = None;
+    second.kill9();
     first.wipe();
-    first.start(&[]);
-    first.put("late").await;
-    second.start(&[]);
+    first.launch(&[]);
+    first.put("late", "").await;
+    second.launch(&[]);
     first.is_rejected().await;
-    second.child = None;
-    first.start(&[]);
+    second.kill9();
+    first.launch(&[]);
     first.is_rejected().await;
 
-    second.start(&[]);
+    second.launch(&[]);
     until("the second member", async || second.pending_writes()).await;
-    first.start(&["--force-new-cluster"]);
+    first.launch(&["--force-new-cluster"]);
     first.logs("is reachable").await;
-    second.child = None;
-    first.start(&["--force-new-cluster"]);
-    first.put("forced").await;
-    second.start(&[]);
+    second.kill9();
+    first.launch(&["--force-new-cluster"]);
+    first.put("forced", "").await;
+    second.launch(&[]);
     first.logs("it was bootstrapped with").await;
     assert!(first.has("late").await);
 }
@@ -627,9 +558,9 @@ async fn a_wiped_first_member_that_was_removed_stops_and_can_be_added_again() {
     let id = second.entry(&first).await.unwrap()["ID"].clone();
     second.change("remove", json!({"ID": id}), "not found").await;
     first.exit().await;
-    second.start(&[]);
+    second.launch(&[]);
     first.wipe();
-    first.start(&[]);
+    first.launch(&[]);
     first.is_rejected().await;
     first.wipe();
     second.add(&first, false).await;
@@ -639,30 +570,31 @@ async fn a_wiped_first_member_that_was_removed_stops_and_can_be_added_again() {
 
 #[tokio::test]
 async fn a_member_of_a_former_cluster_does_not_stop_a_recreated_one() {
-    let [mut first, mut stale] = ["a", "b"].map(|name| Member::new(name, "http"));
+    let [mut first, mut stale] = ["a", "b"].map(|name| new_member(name, "http"));
     grow(&mut first, &mut stale).await;
     let id = stale.entry(&first).await.unwrap()["ID"].clone();
     stale.change("remove", json!({"ID": id}), "not found").await;
     first.exit().await;
-    stale.child = None;
+    stale.kill9();
     first.wipe();
-    first.start(&[]);
+    first.launch(&[]);
     first.add(&stale, true).await;
-    stale.start(&[]);
+    stale.launch(&[]);
     first.logs("it was removed from the cluster").await;
-    first.put("anew").await;
+    first.put("anew", "").await;
     assert!(stale.has("kept").await && !stale.has("anew").await);
 }
 
 #[tokio::test]
 async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_own_key() {
-    let [mut leader, mut follower] = ["a", "b"].map(|name| Member::new(name, "http"));
+    let [mut leader, mut follower] = ["a", "b"].map(|name| new_member(name, "http"));
     // The leader must not step down while the follower is paused.
     leader.flags.push("--election-timeout=30000".to_owned());
     grow(&mut follower, &mut leader).await;
     let id = leader.entry(&leader).await.unwrap()["ID"].clone();
     until("the leadership transfer", async || {
-        let _ = follower.try_call("maintenance/transfer-leadership", json!({"targetID": id})).await;
+        let _ =
+            follower.try_call("maintenance/transfer-leadership", &json!({"targetID": id})).await;
         (leader.call("maintenance/status", json!({})).await["leader"] == id).then_some(())
     })
     .await;
@@ -675,21 +607,23 @@ async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_o
     };
     leader.call("lock/lock", request("held")).await;
     until("an idle leader", async || leader.pending_writes().filter(|&it| it == 0)).await;
-    kill_process(follower.pid(), Signal::STOP).unwrap();
-    waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
+    follower.signal(Signal::STOP);
+    waitpid(Pid::from_raw(follower.pid().cast_signed()), WaitOptions::UNTRACED).unwrap();
     cancel("lock/lock", "held").await;
     cancel("lock/lock", "redo").await;
     let mut retry = leader.start_call("lock/lock", request("redo")).await;
     cancel("lock/lock", "lock").await;
     cancel("lock/lock", "lock").await;
     cancel("election/campaign", "vote").await;
-    kill_process(follower.pid(), Signal::CONT).unwrap();
+    follower.signal(Signal::CONT);
     let mut response = String::new();
     retry.read_to_string(&mut response).unwrap();
     assert_eq!(web::parse(&response).unwrap().code, 200, "{response}");
-    leader.put("done").await;
+    leader.put("done", "").await;
     // "Lzc=" is the Base64 encoding of "/7".
-    let has_key = async |name: &str| leader.has(&format!("{name}Lzc=")).await;
+    let has_key = async |name: &str| {
+        leader.call("kv/range", json!({"key": format!("{name}Lzc=")})).await["count"] == "1"
+    };
     for name in ["lock", "vote"] {
         until("the cleanup", async || (!has_key(name).await).then_some(())).await;
     }
@@ -698,38 +632,38 @@ async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_o
 
 #[tokio::test]
 async fn added_voters_that_serve_reads_survive_a_crash_and_cannot_be_removed_after_it() {
-    let [mut a, mut b, mut c] = NAMES.map(|name| Member::new(name, "http"));
-    a.start(&[]);
-    a.put("key1").await;
+    let [mut a, mut b, mut c] = NAMES.map(|name| new_member(name, "http"));
+    a.launch(&[]);
+    a.put("key1", "").await;
     let mut ids = Vec::new();
     for new in [&mut b, &mut c] {
         ids.push(json!({"ID": a.add(new, false).await["ID"]}));
         join(new, &a);
         assert!(new.has("key1").await);
     }
-    a.child = None;
+    a.kill9();
     // One of the two members is the leader, and the other forwards the request.
     for (via, id) in [&c, &b].into_iter().zip(ids) {
-        let error = via.try_call("cluster/member/remove", id).await.unwrap_err();
+        let error = via.rejection("remove", &id).await;
         assert!(error.contains("etcdserver: unhealthy cluster"), "{error}");
-        via.put("key2").await;
+        via.put("key2", "").await;
     }
 }
 
 #[tokio::test]
 async fn a_member_with_corrupt_data_replaces_itself() {
-    let mut members = NAMES.map(|name| Member::new(name, "http"));
+    let mut members = NAMES.map(|name| new_member(name, "http"));
     start_all(&mut members);
-    members[2].put("key1").await;
+    members[2].put("key1", "").await;
     let before = members[0].entry(&members[2]).await.unwrap()["ID"].clone();
-    members[2].child = None;
+    members[2].kill9();
     for file in fs::read_dir(members[2].path("data/member/quicraft/wal")).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_some_and(|it| it == "wal") {
             fs::write(path, [0xa5; 8192]).unwrap();
         }
     }
-    members[2].start(&[]);
+    members[2].launch(&[]);
     members[2].logs("restarting as new member").await;
     assert!(members[2].has("key1").await);
     until("the replacement", async || {

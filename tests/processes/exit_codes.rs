@@ -20,7 +20,7 @@ fn run(cluster: &Cluster, line: &str) -> (i32, String) {
 
 #[test]
 fn invalid_input_gives_the_same_exit_code_in_every_command() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     let (free, _) = free_ports(1)[0];
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().port();
@@ -69,7 +69,7 @@ fn invalid_input_gives_the_same_exit_code_in_every_command() {
 
 #[test]
 fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     // This address is reserved for documentation (RFC 5737), so no machine has it.
     let line = "node --config n1.toml --http-listen 192.0.2.1:7201";
     let reason = "cannot listen for HTTP on 192.0.2.1:7201";
@@ -128,7 +128,7 @@ async fn status_check_waits_for_an_election() {
 }
 
 async fn a_script_stops_when_the_cluster_is_unreachable(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let mut cluster = Cluster::builder().mode(bootstrap).start().await;
     let mut command = cluster.command();
     command.args(["shell", "--timeout", "8s"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -6,6 +6,7 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use crate::harness::documents;
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, until};
 use quicraft::client::{Error, prefix};
 
@@ -127,10 +128,10 @@ async fn import_suggests_a_command_to_convert_other_formats() {
 
 #[tokio::test]
 async fn undelete_outlasts_the_compaction_that_it_causes() {
-    let cluster = Cluster::start_with(1, "store_max = \"16MiB\"").await;
+    let cluster = Cluster::builder().settings("store_max = \"16MiB\"").start().await;
     let client = cluster.client().await;
     for i in 0..100 {
-        client.put(format!("big/{i}"), vec![b'v'; 100_000]).await.unwrap();
+        client.put(format!("big/{i}"), incompressible(100_000)).await.unwrap();
     }
     let at = (client.delete_keys(prefix("big/")).await.unwrap().revision - 1).to_string();
     let (code, text, notes) = outcome(cluster.cli(&[

@@ -74,15 +74,20 @@ async fn kill_leaders(cluster: &mut Cluster) {
 
 #[tokio::test]
 async fn five_voters_replace_a_killed_leader_early_and_lose_no_write() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 5, INITIAL_TIMEOUT).await;
+    let mut cluster =
+        Cluster::builder().size(5).mode(Bootstrap::Tokens).settings(INITIAL_TIMEOUT).start().await;
     lengthen_timeouts(&mut cluster).await;
     kill_leaders(&mut cluster).await;
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write() {
-    let mut cluster = Cluster::start_by(Bootstrap::EtcdFlags, 3, INITIAL_TIMEOUT).await;
+    let mut cluster = Cluster::builder()
+        .size(3)
+        .mode(Bootstrap::EtcdFlags)
+        .settings(INITIAL_TIMEOUT)
+        .start()
+        .await;
     lengthen_timeouts(&mut cluster).await;
     kill_leaders(&mut cluster).await;
 }
@@ -90,7 +95,7 @@ async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write
 /// Older versions have no TCP port either.
 #[tokio::test]
 async fn a_killed_leader_without_a_tcp_port_is_replaced_early() {
-    let mut cluster = Cluster::prepare(3, INITIAL_TIMEOUT);
+    let mut cluster = Cluster::builder().size(3).settings(INITIAL_TIMEOUT).prepare();
     let _taken = [0, 1, 2].map(|node| TcpListener::bind(cluster.peer_endpoint(node)).unwrap());
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.converge().await;
@@ -102,7 +107,7 @@ async fn a_killed_leader_without_a_tcp_port_is_replaced_early() {
 
 #[tokio::test]
 async fn over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not() {
-    let mut cluster = Cluster::prepare_empty(3, INITIAL_TIMEOUT);
+    let mut cluster = Cluster::builder().size(3).settings(INITIAL_TIMEOUT).configure();
     let proxies = [0, 1, 2].map(|node| TcpProxy::start(cluster.peer_endpoint(node)));
     for node in 0..3 {
         let path = cluster.path(&format!("n{}.toml", node + 1));

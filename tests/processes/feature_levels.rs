@@ -92,7 +92,7 @@ async fn a_member_below_the_cluster_feature_level_is_rejected() {
 
 #[tokio::test]
 async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
-    let mut cluster = Cluster::prepare(2, "");
+    let mut cluster = Cluster::builder().size(2).prepare();
     let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
     let address = cluster.peer_endpoint(1).parse().unwrap();
     let endpoint =

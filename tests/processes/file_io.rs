@@ -116,7 +116,7 @@ async fn an_existing_file_is_safe_until_the_new_one_is_complete() {
 
 #[tokio::test]
 async fn concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file() {
-    let cluster = Cluster::start_with(1, "transfer_rate = \"2MiB\"").await;
+    let cluster = Cluster::builder().settings("transfer_rate = \"2MiB\"").start().await;
     // A save takes five seconds, so that even a busy machine can interrupt it midway.
     fill(&cluster.client().await, 200, 50_000).await;
     let out = cluster.path("out");
@@ -193,7 +193,7 @@ async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
 
 #[tokio::test]
 async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
-    let cluster = Cluster::start_with(1, "value_max = \"1KiB\"").await;
+    let cluster = Cluster::builder().settings("value_max = \"1KiB\"").start().await;
     let client = cluster.client().await;
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let long_value = format!("{{\"key\": \"b\", \"value\": \"{}\"}}\n", "v".repeat(2000));

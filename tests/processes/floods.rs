@@ -10,6 +10,7 @@ use crate::harness;
 use crate::harness::floods::{
     Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan,
 };
+use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
 use quicraft::client::{Client, FrontendStats};
 use quicraft::proto::client::Reply;
@@ -69,7 +70,7 @@ async fn node_with_data() -> (Cluster, Client, u64) {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for number in 0..48 {
-        client.put(&format!("long{number}"), &vec![number; VALUE_BYTES]).await.unwrap();
+        client.put(&format!("long{number}"), seeded(number, VALUE_BYTES)).await.unwrap();
     }
     let baseline = memory(&cluster, 0);
     (cluster, client, baseline)
@@ -158,11 +159,11 @@ async fn a_client_that_reads_late_gets_every_response() {
     send.finish().unwrap();
     let mut reader = FrameReader::new(receive, 8 << 20);
     let mut frames = Vec::new();
-    let mut replies = vec![0; 100];
+    let (mut replies, expected) = (vec![0; 100], seeded(7, VALUE_BYTES));
     while timeout(harness::WAIT_TIMEOUT, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
         for frame in frames.drain(..) {
             match decode(&frame.body, "reply").unwrap() {
-                Reply::Value { value, .. } => assert!(value.len() == VALUE_BYTES && value[0] == 7),
+                Reply::Value { value, .. } => assert!(*value == *expected),
                 other => panic!("{other:?}"),
             }
             replies[frame.request_id as usize] += 1;

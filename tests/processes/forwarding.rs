@@ -12,7 +12,7 @@ const NODES: usize = 3;
 
 #[tokio::test]
 async fn any_node_serves_any_request() {
-    let mut cluster = Cluster::prepare(NODES, "");
+    let mut cluster = Cluster::builder().size(NODES).prepare();
     for i in 0..NODES {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let mut text = fs::read_to_string(&path).unwrap();
@@ -100,7 +100,7 @@ async fn pinned_clients_write_exactly_once_across_leader_changes() {
 
 #[tokio::test]
 async fn pinned_clients_wait_for_a_partitioned_follower() {
-    let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
+    let mut cluster = Cluster::builder().size(3).relay().start().await;
     let leader = cluster.leader().await;
     let isolated = (leader + 1) % 3;
     let other = (leader + 2) % 3;

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use crate::harness::joiner::Joiner;
 use crate::harness::suspend::SuspendedThread;
+use crate::harness::values::incompressible;
 use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, until};
 use crate::status_page::Page;
@@ -28,7 +29,7 @@ async fn wait_for(address: SocketAddr, expected: [u16; 4]) {
 
 /// Starts a cluster with the HTTP port enabled, and returns the HTTP address of each node.
 async fn start(n: usize, extra: &str) -> (Cluster, Vec<SocketAddr>) {
-    let mut cluster = Cluster::prepare(n, extra);
+    let mut cluster = Cluster::builder().size(n).settings(extra).prepare();
     let addresses: Vec<_> = (0..n).map(|_| free_address()).collect();
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--http-listen", &address.to_string()]);
@@ -76,9 +77,8 @@ async fn a_node_with_a_full_store_is_ready_for_reads() {
     let (cluster, addresses) = start(1, "store_max = \"1MiB\"").await;
     let client = cluster.client().await;
     for bytes in [64 << 10, 1 << 10, 0] {
-        let value = vec![b'v'; bytes];
         for key in 0.. {
-            match client.put(format!("{bytes}/{key}"), &value[..]).await {
+            match client.put(format!("{bytes}/{key}"), incompressible(bytes)).await {
                 Ok(_) => {}
                 Err(Error::NoSpace) => break,
                 Err(error) => panic!("{error}"),
@@ -93,7 +93,7 @@ async fn a_node_with_a_full_store_is_ready_for_reads() {
 
 #[tokio::test]
 async fn a_node_that_cannot_join_yet_is_live() {
-    let cluster = Cluster::prepare_empty(1, "");
+    let cluster = Cluster::builder().configure();
     let address = free_address();
     let mut joiner = Joiner::prepare(&cluster, "n2");
     joiner.spawn(&["--join", "127.0.0.1:9", "--http-listen", &address.to_string()]);
@@ -128,7 +128,7 @@ async fn a_node_that_repairs_its_wal_is_live() {
     let (mut cluster, addresses) = start(2, "segment = \"64KiB\"").await;
     let client = cluster.client().await;
     for key in 0..100 {
-        client.put(format!("{key}"), vec![b'v'; 4096]).await.unwrap();
+        client.put(format!("{key}"), incompressible(4096)).await.unwrap();
     }
     cluster.converge().await;
     cluster.kill9(0);

@@ -4,21 +4,27 @@
 use std::time::Duration;
 
 use crate::harness::Cluster;
+use crate::harness::values::seeded;
 use tokio::task::JoinSet;
 
 const WAN_TIMEOUTS: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"";
 
 #[tokio::test]
 async fn bulk_replication_over_a_slow_link_causes_no_election() {
-    let mut cluster = Cluster::start_behind_relay(2, WAN_TIMEOUTS, Duration::from_millis(35)).await;
+    let mut cluster = Cluster::builder()
+        .size(2)
+        .settings(WAN_TIMEOUTS)
+        .delay(Duration::from_millis(35))
+        .start()
+        .await;
     let client = cluster.client().await;
     client.put("first", "0").await.unwrap();
     let term = cluster.converge().await.term;
     let mut puts = JoinSet::new();
-    for number in 0..128_u8 {
+    for number in 0..128 {
         let client = client.clone();
         puts.spawn(async move {
-            client.put(format!("key {number}"), vec![number; 256 << 10]).await.unwrap();
+            client.put(format!("key {number}"), seeded(number, 256 << 10)).await.unwrap();
         });
     }
     puts.join_all().await;
@@ -28,7 +34,7 @@ async fn bulk_replication_over_a_slow_link_causes_no_election() {
     assert_eq!(status.term, term);
     for id in [1, 2] {
         let value = client.get_local("key 100", Some(id)).await.unwrap().unwrap();
-        assert_eq!(value.bytes, vec![100; 256 << 10]);
+        assert_eq!(value.bytes, seeded(100, 256 << 10));
     }
 }
 

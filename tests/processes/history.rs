@@ -13,7 +13,7 @@ use crate::watch::WatchProcess;
 
 /// Starts one node, and waits until it records authors.
 async fn start(settings: &str) -> Cluster {
-    let mut cluster = Cluster::start_with(1, settings).await;
+    let mut cluster = Cluster::builder().settings(settings).start().await;
     until("the feature level", async || {
         cluster.statuses().await.iter().any(|it| it.level >= level::AUTHORS).then_some(())
     })

@@ -18,7 +18,7 @@ use crate::harness::web::{Response, free_address, get, parse, send_head};
 async fn start(more: &str) -> (Cluster, SocketAddr) {
     let address = free_address();
     let extra = format!("http_listen = \"{address}\"\n{more}");
-    (Cluster::start_with(1, &extra).await, address)
+    (Cluster::builder().settings(&extra).start().await, address)
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn an_unknown_host_header_is_rejected() {
 #[tokio::test]
 async fn metrics_require_the_metrics_token_if_one_is_configured() {
     let address = free_address();
-    let mut cluster = Cluster::prepare(1, "metrics_token = \"scraper\"");
+    let mut cluster = Cluster::builder().settings("metrics_token = \"scraper\"").prepare();
     let private = fs::File::options().create_new(true).write(true).mode(0o600).clone();
     let mut file = private.open(cluster.path("scraper")).unwrap();
     file.write_all(b"0123456789abcdef\n").unwrap();

@@ -10,7 +10,7 @@ const ARGS: &[&str] = &["--init-or-join"];
 
 #[tokio::test]
 async fn the_same_arguments_bootstrap_restart_and_rejoin() {
-    let mut cluster = Cluster::prepare_empty(3, "");
+    let mut cluster = Cluster::builder().size(3).configure();
     (0..3).for_each(|i| cluster.spawn_with(i, ARGS));
     let leader = cluster.leader().await;
     let client = cluster.client().await;
@@ -39,7 +39,7 @@ async fn the_same_arguments_bootstrap_restart_and_rejoin() {
 
 #[tokio::test]
 async fn a_node_wiped_during_a_full_outage_rejoins_once_its_peers_are_back() {
-    let mut cluster = Cluster::prepare_empty(3, "");
+    let mut cluster = Cluster::builder().size(3).configure();
     (0..3).for_each(|i| cluster.spawn_with(i, ARGS));
     cluster.leader().await;
     cluster.client().await.put("key", "1").await.unwrap();
@@ -78,7 +78,7 @@ async fn a_node_that_bootstraps_too_late_joins_as_a_new_member() {
 /// When a cluster grows, the new node bootstraps with a longer member list than the original one.
 #[tokio::test]
 async fn a_node_that_bootstraps_with_a_longer_member_list_joins_as_a_new_member() {
-    let mut cluster = Cluster::prepare_empty(2, "");
+    let mut cluster = Cluster::builder().size(2).configure();
     let both = fs::read_to_string(cluster.path("n1.toml")).unwrap();
     let only_n1 = &both[..both.find("\n[[members]]\nid = 2").unwrap()];
     fs::write(cluster.path("n1.toml"), only_n1).unwrap();
@@ -90,7 +90,7 @@ async fn a_node_that_bootstraps_with_a_longer_member_list_joins_as_a_new_member(
 /// If the node started, its clients would write to a separate single-node cluster.
 #[tokio::test]
 async fn an_additional_node_that_lists_only_itself_refuses_to_start() {
-    let cluster = Cluster::prepare_empty(2, "");
+    let cluster = Cluster::builder().size(2).configure();
     let both = fs::read_to_string(cluster.path("n2.toml")).unwrap();
     let (settings, members) = both.split_once("\n[[members]]\n").unwrap();
     let (_, only_n2) = members.split_once("\n[[members]]\n").unwrap();

@@ -5,13 +5,13 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use crate::harness::WAIT_TIMEOUT;
 use crate::harness::documents::{blocks, run, run_until, shell, until_durable};
+use crate::harness::{Process, WAIT_TIMEOUT};
 use crate::namespaces::Namespaces;
 
 const PAGE: &str = include_str!("../../docs/machines.md");
@@ -27,20 +27,26 @@ pub(crate) struct Machines {
 
 /// A node process that is killed on drop. Its logs are printed if the test fails.
 pub(crate) struct Node {
-    pub(crate) process: Child,
+    pub(crate) process: Process,
     pub(crate) dir: PathBuf,
     /// The join command that the node printed for the next machine.
     pub(crate) next: String,
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-            eprintln!("--- {}\n{log}", self.dir.display());
-        }
+impl Node {
+    /// Runs a command line in `dir`, and appends its standard error to the file `log` there.
+    pub(crate) fn spawn(dir: &Path, line: &str) -> Node {
+        let process = Process::spawn(shell(dir, line).stdout(Stdio::null()), &dir.join("log"));
+        Node { process, dir: dir.to_owned(), next: String::new() }
+    }
+
+    /// Starts the node again after it has exited.
+    pub(crate) fn restart(&mut self, line: &str) {
+        self.process = Node::spawn(&self.dir, line).process;
+    }
+
+    pub(crate) fn clear_log(&self) {
+        fs::write(self.dir.join("log"), "").unwrap();
     }
 }
 
@@ -85,9 +91,8 @@ impl Machines {
         // Use small segments, because preallocating the default size is slow on some disks.
         let mut command =
             shell(&dir, &format!("exec {}{line} --segment 4MiB", self.exec_prefix(number)));
-        let log = fs::File::options().create(true).append(true).open(dir.join("log")).unwrap();
-        let mut process = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let output = BufReader::new(process.stdout.take().unwrap());
+        let mut process = Process::spawn(command.stdout(Stdio::piped()), &dir.join("log"));
+        let output = BufReader::new(process.take_stdout());
         let mut node = Node { process, dir, next: String::new() };
         let (sender, printed) = sync_channel(1);
         thread::spawn(move || sender.send(output.lines().next()));
@@ -136,11 +141,10 @@ fn three_commands_create_a_cluster_and_a_fourth_enrolls_a_client() {
     assert!(!joined && output.contains("already used by another machine"), "{output}");
 
     // Running the original join command again restarts the node, even after a crash.
-    third.process.kill().unwrap();
-    third.process.wait().unwrap();
+    third.process.kill9();
     let line = format!("exec {} --host {}.3", second.next, machines.net);
-    let log = fs::File::create(third.dir.join("log")).unwrap();
-    third.process = shell(&third.dir, &line).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    third.clear_log();
+    third.restart(&line);
     run_until(&admin, "quicraft status --check", |_| true);
 
     let (ok, line) = run(&admin, "quicraft token client app --role readonly 2>/dev/null");
@@ -197,15 +201,14 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
     let _third = machines.start(3, &second.next);
     let admin = machines.machine(1);
     run_until(&admin, "quicraft member list", |list| voters(list) == 3);
-    run_until(&admin, "head -c 200000 /dev/zero | quicraft put long -", |_| true);
+    run_until(&admin, "head -c 200000 /dev/urandom | quicraft put long -", |_| true);
     run_until(&admin, "ls data/n1/snapshots/*.snap", |_| true);
     for key in ["a", "corrupt", "b", "c"] {
         run_until(&admin, &format!("quicraft put {key} value"), |_| true);
         // Use one fsync per entry, because corruption in the last write can pass for a torn tail.
         until_durable(&admin, "n1");
     }
-    first.process.kill().unwrap();
-    first.process.wait().unwrap();
+    first.process.kill9();
     let (_, dump) = run(&admin, "quicraft log dump data/n1 -o json");
     let mut segment = PathBuf::new();
     for line in dump.lines() {
@@ -218,9 +221,8 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
             file.write_all_at(&[0xA5; 20], line["offset"].as_u64().unwrap()).unwrap();
         }
     }
-    let log = fs::File::create(admin.join("log")).unwrap();
-    let mut again = shell(&admin, "exec quicraft node");
-    first.process = again.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    first.clear_log();
+    first.restart("exec quicraft node");
     run_until(&admin, "cat log", |log| log.contains("the WAL was repaired; restarting"));
     run_until(&admin, "quicraft status --check", |_| true);
     assert_eq!(run_until(&admin, "quicraft get corrupt", |_| true), "value");
@@ -291,7 +293,7 @@ fn machines_in_separate_namespaces_join_are_replaced_and_leave() {
 
     let name = member_at(4);
     run_until(&admin, &on_first(&format!("quicraft member remove {name}")), |_| true);
-    assert!(!fourth.process.wait().unwrap().success(), "a removed node should exit with an error");
+    assert!(!fourth.process.wait().success(), "a removed node should exit with an error");
     has_voters(3);
 
     let (_, line) = run(&admin, &on_first("quicraft token client app 2>/dev/null"));

@@ -5,13 +5,13 @@
 mod settings;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -20,43 +20,42 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use crate::harness::drop_in::DropIn;
 use crate::harness::joiner::run_until_exit;
 use crate::harness::ports::free_port;
 use crate::harness::{QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
 
-/// A machine on which `etcd` is a link to the binary. Its process is killed on drop.
+/// A member whose command line comes from a launcher, and for which `etcd` is a link to the binary.
 struct Machine {
-    root: TempDir,
+    member: DropIn,
     /// The ports that replace 2379, 2380 and 2381.
     ports: [u16; 3],
-    child: Option<Child>,
 }
 
 impl Machine {
     fn new() -> Machine {
-        let root = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink(QUICRAFT, root.path().join("etcd")).unwrap();
-        fs::create_dir(root.path().join("home")).unwrap();
-        fs::write(root.path().join("home/node.toml"), "must not be read").unwrap();
-        Machine { root, ports: [free_port(), free_port(), free_port()], child: None }
+        let member = DropIn::new("etcd");
+        std::os::unix::fs::symlink(QUICRAFT, member.path("etcd")).unwrap();
+        fs::create_dir(member.path("home")).unwrap();
+        fs::write(member.path("home/node.toml"), "must not be read").unwrap();
+        Machine { ports: [member.client.port(), member.peer_port(), free_port()], member }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.root.path().join(name)
+        self.member.path(name)
     }
 
     /// Substitutes this machine's ports, and its directory for `ROOT`.
     fn localize(&self, text: &str) -> String {
         let ports = ["{2379}", "{2380}", "{2381}"].into_iter().zip(self.ports);
         let text = ports.fold(text.to_owned(), |text, it| text.replace(it.0, &it.1.to_string()));
-        text.replace("ROOT", self.root.path().to_str().unwrap())
+        text.replace("ROOT", self.path("").to_str().unwrap().trim_end_matches('/'))
     }
 
     /// Builds a command from a line such as `VARIABLE=value etcd --flag`.
@@ -73,17 +72,16 @@ impl Machine {
     }
 
     fn start(&mut self, line: &str) {
-        let log = File::create(self.path("log")).unwrap();
-        self.child = Some(self.command(line).stderr(log).spawn().unwrap());
+        self.member.spawn(&mut self.command(line));
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
+        self.member.log()
     }
 
     async fn until_ready(&mut self) {
         until("the log line of a ready node", async || {
-            assert_eq!(self.child.as_mut().unwrap().try_wait().unwrap(), None);
+            assert!(self.member.is_running());
             self.log().contains("ready to serve client requests").then_some(())
         })
         .await;
@@ -96,10 +94,7 @@ impl Machine {
 
     /// Stops the node, and checks that it wrote nothing to its working directory.
     async fn stop(&mut self, signal: Signal) {
-        let child = self.child.as_mut().unwrap();
-        kill_process(Pid::from_child(child), signal).unwrap();
-        let status = until("the exit", async || child.try_wait().unwrap()).await;
-        self.child = None;
+        let status = self.member.stop(signal).await;
         // A node that is too busy to acknowledge the signal in time exits with code 0.
         let is_late = status.success() && self.log().contains("before startup had completed");
         assert!(status.signal() == Some(signal.as_raw()) || is_late, "{status}");
@@ -146,7 +141,7 @@ impl Machine {
 
     /// The node's listening TCP ports and its UDP ports.
     fn open_ports(&self) -> BTreeSet<u16> {
-        let process = PathBuf::from(format!("/proc/{}", self.child.as_ref().unwrap().id()));
+        let process = PathBuf::from(format!("/proc/{}", self.member.pid()));
         let files = fs::read_dir(process.join("fd")).unwrap().flatten();
         let files: Vec<_> = files.filter_map(|file| fs::read_link(file.path()).ok()).collect();
         let mut ports = BTreeSet::new();
@@ -168,18 +163,6 @@ impl Machine {
     async fn until_only_ports(&self, count: usize) {
         let given: BTreeSet<_> = self.ports[..count].iter().copied().collect();
         until("only the given ports", async || (self.open_ports() == given).then_some(())).await;
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        if std::thread::panicking() {
-            eprintln!("--- {:?}\n{}", self.ports, self.log());
-        }
     }
 }
 

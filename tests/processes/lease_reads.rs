@@ -17,7 +17,8 @@ async fn pinned_client(cluster: &Cluster, i: usize, timeout: Duration) -> Client
 /// elect a new leader and acknowledge a new value. After that, no read may return the old value.
 #[tokio::test]
 async fn a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout() {
-    let mut cluster = Cluster::start_behind_relay(3, "lease_reads = true", Duration::ZERO).await;
+    let mut cluster =
+        Cluster::builder().size(3).settings("lease_reads = true").relay().start().await;
     for (node, election_timeout) in [(0, "9s"), (1, "300ms"), (2, "300ms")] {
         cluster.term(node).await;
         cluster.spawn_with(node, &["--election-timeout", election_timeout]);

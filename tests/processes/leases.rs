@@ -291,7 +291,7 @@ async fn invalid_input_gets_a_clear_error() {
 #[tokio::test]
 async fn undelete_restores_keys_in_batches_and_keeps_existing_ones() {
     // The transaction limit is smaller than one page of keys.
-    let cluster = Cluster::start_with(1, "txn_max = 50").await;
+    let cluster = Cluster::builder().settings("txn_max = 50").start().await;
     let client = cluster.client().await;
     for i in 0..300 {
         client.put(format!("user/{i}"), "old").await.unwrap();

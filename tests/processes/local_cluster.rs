@@ -1,46 +1,22 @@
 //! `quicraft cluster` as a user runs it: a supervised local cluster that is killed and restarted.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
 
 use crate::harness::documents::shell;
 use crate::harness::joiner::run_until_exit;
 use crate::harness::ports::base_port;
+use crate::harness::supervisor::Supervisor;
 use crate::harness::{QUICRAFT, clear_env};
 
-/// A `quicraft cluster` process running in a temporary directory. It is killed on drop.
-struct Cluster {
-    dir: tempfile::TempDir,
-    supervisor: Child,
+fn start(dir: &TempDir, args: &[&str]) -> Supervisor {
+    Supervisor::start_with(dir.path(), QUICRAFT, |command| command.args(args))
 }
 
-fn supervise(program: &Path, dir: &Path, args: &[&str]) -> Child {
-    let mut command = Command::new(program);
-    clear_env(&mut command);
-    command.arg("cluster").args(args).current_dir(dir).stdout(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let stdout = child.stdout.take().unwrap();
-    std::thread::spawn(move || {
-        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-            println!("{line}");
-        }
-    });
-    child
-}
-
-impl Cluster {
-    fn start() -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
-        Cluster::start_in(dir, QUICRAFT.as_ref(), &["--base-port", &base_port().to_string()])
-    }
-
-    fn start_in(dir: tempfile::TempDir, program: &Path, args: &[&str]) -> Cluster {
-        let supervisor = supervise(program, dir.path(), args);
-        Cluster { dir, supervisor }
-    }
-
+impl Supervisor {
     /// Retries a command until it succeeds, and returns its standard output.
     fn expect(&self, args: &[&str]) -> String {
         // The timeout is generous because several clusters run concurrently.
@@ -59,10 +35,10 @@ impl Cluster {
     fn run(&self, args: &[&str]) -> Output {
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
-        command.args(args).current_dir(self.dir.path()).output().unwrap()
+        command.args(args).current_dir(&self.dir).output().unwrap()
     }
 
-    fn nodes(&self) -> Vec<serde_json::Value> {
+    fn statuses(&self) -> Vec<serde_json::Value> {
         let text = self.expect(&["status", "-o", "json"]);
         let status: serde_json::Value = serde_json::from_str(&text).unwrap();
         status["nodes"].as_array().unwrap().clone()
@@ -71,7 +47,7 @@ impl Cluster {
     fn leader(&self) -> String {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let nodes = self.nodes();
+            let nodes = self.statuses();
             if let Some(leader) = nodes.iter().find(|node| node["role"] == "leader") {
                 return leader["name"].as_str().unwrap().to_owned();
             }
@@ -79,30 +55,15 @@ impl Cluster {
         }
     }
 
-    /// Stops all nodes gracefully and starts them again.
-    fn restart(&mut self) {
-        self.stop();
-        self.supervisor = supervise(QUICRAFT.as_ref(), self.dir.path(), &[]);
-    }
-
-    fn stop(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.supervisor);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        assert!(self.supervisor.wait().unwrap().success());
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // The nodes exit when the supervisor's end of their standard input closes.
-        let _ = self.supervisor.kill();
-        let _ = self.supervisor.wait();
+    fn term(&mut self) {
+        assert_eq!(self.stop(Signal::TERM), Some(0));
     }
 }
 
 #[test]
 fn acknowledged_writes_survive_killed_nodes_and_a_restart() {
-    let mut cluster = Cluster::start();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(&dir, &["--base-port", &base_port().to_string()]);
     cluster.expect(&["put", "greeting", "hello"]);
     cluster.expect(&["append", "greeting", ", world"]);
     assert_eq!(cluster.expect(&["get", "greeting"]), "hello, world");
@@ -121,13 +82,14 @@ fn acknowledged_writes_survive_killed_nodes_and_a_restart() {
     }
     assert_eq!(cluster.expect(&["get", "after"]), "the leader");
 
-    cluster.restart();
+    cluster.term();
+    cluster = Supervisor::restart(dir.path());
     assert_eq!(cluster.expect(&["scan"]), "after\tthe leader\ngreeting\thello, world\n");
     assert_eq!(cluster.expect(&["scan", "--count", "--prefix", "g"]), "1\n");
     cluster.expect(&["del", "after"]);
     assert_eq!(cluster.run(&["get", "after"]).status.code(), Some(1));
     assert_eq!(cluster.run(&["put", "", "x"]).status.code(), Some(2));
-    cluster.stop();
+    cluster.term();
     let unreachable = cluster.run(&["get", "greeting"]);
     assert_eq!(unreachable.status.code(), Some(3));
     let message = String::from_utf8(unreachable.stderr).unwrap();
@@ -141,7 +103,8 @@ fn nodes_start_from_the_running_binary_even_if_its_file_was_replaced() {
     // Copy in a subprocess: a file that this process holds open for writing cannot be executed.
     assert!(Command::new("cp").arg(QUICRAFT).arg(&program).status().unwrap().success());
     let port = base_port().to_string();
-    let cluster = Cluster::start_in(dir, &program, &["--base-port", &port]);
+    let cluster =
+        Supervisor::start_with(dir.path(), &program, |it| it.args(["--base-port", &port]));
     cluster.expect(&["put", "before", "the build"]);
     std::fs::remove_file(&program).unwrap();
     std::fs::write(&program, "half a build").unwrap();
@@ -151,7 +114,7 @@ fn nodes_start_from_the_running_binary_even_if_its_file_was_replaced() {
     }
     assert_eq!(cluster.expect(&["get", "before"]), "the build");
     cluster.expect(&["status", "--check"]);
-    let children = format!("/proc/{0}/task/{0}/children", cluster.supervisor.id());
+    let children = format!("/proc/{0}/task/{0}/children", cluster.pid());
     let children = std::fs::read_to_string(children).unwrap();
     assert_eq!(children.split_whitespace().count(), 3);
     for child in children.split_whitespace() {
@@ -169,7 +132,7 @@ fn members_from_starts_the_nodes_listed_in_a_file() {
         let lines = (0..n).map(|i| format!("node{i}ip=127.0.0.1\nnode{i}port={}\n", base + i));
         std::fs::write(dir.path().join("test.conf"), lines.collect::<String>()).unwrap();
         let args = ["--members-from", "test.conf"];
-        let mut cluster = Cluster::start_in(dir, QUICRAFT.as_ref(), &args);
+        let mut cluster = start(&dir, &args);
         cluster.expect(&["put", "greeting", "hello"]);
         let text = cluster.expect(&["member", "list", "-o", "json"]);
         let list: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -178,37 +141,34 @@ fn members_from_starts_the_nodes_listed_in_a_file() {
             members.iter().map(|member| member["client_address"].clone()).collect();
         let expected: Vec<_> = (0..n).map(|i| format!("127.0.0.1:{}", base + i)).collect();
         assert_eq!(addresses, expected);
-        cluster.stop();
-        cluster.supervisor = supervise(QUICRAFT.as_ref(), cluster.dir.path(), &args);
+        cluster.term();
+        cluster = start(&dir, &args);
         assert_eq!(cluster.expect(&["get", "greeting"]), "hello");
     }
 }
 
 #[test]
 fn a_cluster_keeps_its_data_when_its_base_port_changes() {
-    let mut cluster = Cluster::start();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(&dir, &["--base-port", &base_port().to_string()]);
     cluster.expect(&["put", "greeting", "hello"]);
-    cluster.stop();
+    cluster.term();
     let port = base_port();
     let args = ["--base-port", &port.to_string()];
-    cluster.supervisor = supervise(QUICRAFT.as_ref(), cluster.dir.path(), &args);
+    cluster = start(&dir, &args);
     cluster.expect(&["status", "--check"]);
     assert_eq!(cluster.expect(&["get", "greeting"]), "hello");
-    let first = cluster.nodes()[0]["client_address"].clone();
+    let first = cluster.statuses()[0]["client_address"].clone();
     assert_eq!(first, format!("127.0.0.1:{port}"));
 }
 
 #[test]
 fn restore_bootstraps_a_new_cluster_from_a_backup() {
-    let start = |args: &[&str]| {
-        let port = base_port().to_string();
-        let args = [&["--base-port", &port], args].concat();
-        Cluster::start_in(tempfile::tempdir().unwrap(), QUICRAFT.as_ref(), &args)
-    };
-    let first = start(&["-n", "1"]);
+    let first_dir = tempfile::tempdir().unwrap();
+    let first = start(&first_dir, &["--base-port", &base_port().to_string(), "-n", "1"]);
     first.expect(&["put", "greeting", "hello"]);
     first.expect(&["snapshot", "save", "cluster.snap"]);
-    let snapshot = first.dir.path().join("cluster.snap");
+    let snapshot = first.dir.join("cluster.snap");
     let restore = ["--restore", snapshot.to_str().unwrap()];
 
     // These are the files of a restore that was killed early. Only its completion is accepted.
@@ -222,16 +182,17 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     let advice: Vec<_> = message.split('`').nth(1).unwrap().split(' ').collect();
     assert_eq!(advice[..2], ["quicraft", "cluster"]);
 
-    let mut second = Cluster::start_in(dir, QUICRAFT.as_ref(), &advice[2..]);
+    let mut second = start(&dir, &advice[2..]);
     assert_eq!(second.expect(&["get", "greeting"]), "hello");
     second.expect(&["put", "greeting", "hello again"]);
-    assert_eq!(second.nodes().len(), 2);
-    second.restart();
+    assert_eq!(second.statuses().len(), 2);
+    second.term();
+    second = Supervisor::restart(dir.path());
     assert_eq!(second.expect(&["get", "greeting"]), "hello again");
-    second.stop();
+    second.term();
 
     let port = base_port().to_string();
-    let refused = |cluster: &Cluster, more: &[&str], needle: &str| {
+    let refused = |cluster: &Supervisor, more: &[&str], needle: &str| {
         let output = cluster.run(&[&["cluster"], &restore[..], more].concat());
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(text.contains(needle), "{text}");
@@ -239,19 +200,19 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     };
     assert_eq!(refused(&second, &["--revision", "2"], "omit --restore"), 2);
     // The same command restarts the cluster, and does not restore it again.
-    second.supervisor = supervise(QUICRAFT.as_ref(), second.dir.path(), &restore);
+    second = start(&dir, &restore);
     assert_eq!(second.expect(&["get", "greeting"]), "hello again");
     // With the old cluster's certificate directory, its clients can use the restored cluster.
-    let certs = first.dir.path().join("certs");
+    let certs = first.dir.join("certs");
     let flags = ["-n", "1", "--base-port", &port, "--certs", certs.to_str().unwrap()];
     let dir = tempfile::tempdir().unwrap();
-    let _third = Cluster::start_in(dir, QUICRAFT.as_ref(), &[&flags[..], &restore[..]].concat());
+    let _third = start(&dir, &[&flags[..], &restore[..]].concat());
     let get = ["get", "greeting", "--endpoints", &format!("127.0.0.1:{port}")];
     assert_eq!(first.expect(&get), "hello");
     std::fs::write(&snapshot, "no snapshot").unwrap();
     let port = base_port().to_string();
     let newer = ["--base-port", &port, "--data", "newer", "--certs", "newer"];
     assert_eq!(refused(&first, &newer, "corrupt"), 4);
-    let left = std::fs::read_dir(first.dir.path().join("newer")).unwrap();
+    let left = std::fs::read_dir(first.dir.join("newer")).unwrap();
     assert_eq!(left.map(|it| it.unwrap().file_name()).collect::<Vec<_>>(), ["restoring"]);
 }

@@ -16,7 +16,6 @@ mod ca_rotation;
 mod certificate_repair;
 mod certificates;
 mod cli_fuzz;
-#[cfg(feature = "etcd")]
 mod client_certificates;
 mod compression;
 mod corruption;
@@ -43,7 +42,6 @@ mod implicit_leases;
 mod init_or_join;
 mod join_tokens;
 mod joining;
-#[cfg(feature = "etcd")]
 mod launchers;
 mod lease_reads;
 mod leases;
@@ -56,10 +54,11 @@ mod members;
 mod minority;
 mod namespaces;
 mod operations;
-mod partitions;
 mod point_in_time;
 mod protocol_versions;
+mod quick_start;
 mod quorum_loss;
+mod relayed_modes;
 mod restore;
 mod revocation;
 mod sessions;
@@ -68,7 +67,6 @@ mod slow_requests;
 mod small_members;
 mod snapshot;
 mod snapshot_transfer;
-#[cfg(feature = "etcd")]
 mod startup;
 mod status;
 mod status_page;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::harness::rng::Rng;
 use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::proto::client::{Consistency, Get, Refusal, Reply};
@@ -12,20 +13,6 @@ use quicraft::proto::{decode, encode};
 use quicraft::quic::{Error, FrameReader, PortKind, client_endpoint, dial};
 use quinn::Connection;
 use tokio::time::timeout;
-
-/// A deterministic pseudorandom generator.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) % bound
-    }
-
-    fn bytes(&mut self, len: u64) -> Vec<u8> {
-        (0..len).map(|_| self.below(256) as u8).collect()
-    }
-}
 
 pub(crate) async fn connect(
     cluster: &Cluster,
@@ -118,7 +105,7 @@ async fn resetting_a_stream_mid_request_does_not_affect_other_requests() {
 async fn an_invalid_request_is_rejected_with_a_reason() {
     let cluster = Cluster::start(1).await;
     let connection = connect(&cluster, 0, PortKind::Client, "client").await;
-    let mut rng = Rng(1);
+    let mut rng = Rng::new(1);
     let mut long_key = Vec::new();
     encode(
         &Get { key: &[1; 5000], consistency: Consistency::Local, revision: None },
@@ -157,12 +144,12 @@ async fn garbage_from_a_peer_does_not_affect_the_cluster() {
     assert_serving(&cluster, "before").await;
     cluster.converge().await;
     cluster.kill9(2);
-    let mut rng = Rng(2);
+    let mut rng = Rng::new(2);
     let mut reasons = String::new();
     for round in 0..60 {
         let to = round % 2;
         let connection = connect(&cluster, to, PortKind::Peer, "n3").await;
-        let len = rng.below(400);
+        let len = rng.index(400);
         let garbage = rng.bytes(len);
         let bytes = match round % 3 {
             0 => garbage,

@@ -81,12 +81,9 @@ async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
         assert_eq!(&found.bytes[..], b"acknowledged");
     }
     // `--rejoin` sets aside the wrongly initialized directory, and a new member replaces the node.
-    let mut command = cluster.node_command(a);
-    let log = fs::File::create(cluster.path("rejoin.log")).unwrap();
-    let mut rejoined = command.arg("--rejoin").stderr(log).spawn().unwrap();
+    cluster.spawn_with(a, &["--rejoin"]);
     let found = wait_for_key(&cluster, 4, "key4").await;
-    rejoined.kill().unwrap();
-    rejoined.wait().unwrap();
+    cluster.kill9(a);
     assert_eq!(found, b"acknowledged");
     assert!(cluster.path(&empty).join("lost-1/wal").exists());
 }
@@ -106,7 +103,7 @@ async fn a_node_that_lost_its_data_is_rejected_while_the_leader_is_up() {
 }
 
 async fn each_member_in_turn_loses_its_data_and_rejoins(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     cluster.client().await.put("key", "acknowledged").await.unwrap();
     for i in 0..3 {
         // Complete the last membership change, whose joint quorum may need this node.
@@ -124,7 +121,7 @@ async fn each_member_in_turn_loses_its_data_and_rejoins(bootstrap: Bootstrap) {
 }
 
 async fn a_copy_of_a_running_member_does_not_start(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     for i in 0..3 {
         cluster.converge().await;
         let [data, copy] = [format!("data/n{}", i + 1), format!("copy{i}")];
@@ -144,7 +141,7 @@ async fn a_copy_of_a_running_member_does_not_start(bootstrap: Bootstrap) {
 
 #[tokio::test]
 async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
-    let mut cluster = Cluster::prepare_empty(3, "");
+    let mut cluster = Cluster::builder().size(3).configure();
     let others = fs::read_to_string(cluster.path("n1.toml")).unwrap();
     let only_n1 = &others[..others.find("\n[[members]]\nid = 2").unwrap()];
     fs::write(cluster.path("n1.toml"), only_n1).unwrap();
@@ -178,7 +175,7 @@ async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
 
 #[tokio::test]
 async fn bootstrap_waits_for_all_initial_members() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     // Start n2 first, because n1 logs the missing members only once every 30 seconds.
     cluster.spawn(1);
     until("n2 is ready", async || cluster.log(1).contains("ready: ").then_some(())).await;
@@ -188,6 +185,8 @@ async fn bootstrap_waits_for_all_initial_members() {
     })
     .await;
     assert!(cluster.statuses().await.iter().all(|status| status.leader.is_none()));
+    let read = cluster.cli(&["get", "key", "--local", "--timeout=500ms"]);
+    assert_eq!(read.status.code(), Some(3), "the node may have lost its data: {read:?}");
     cluster.spawn(2);
     cluster.leader().await;
 }
@@ -252,7 +251,8 @@ async fn impersonate(
 #[tokio::test]
 async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     // A long election timeout prevents spurious elections on a busy machine.
-    let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
+    let mut cluster =
+        Cluster::builder().size(3).settings("election_timeout = \"3s\"").start().await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
     let authority = Authority::load(&cluster.path("certs")).unwrap();
@@ -291,7 +291,7 @@ async fn a_node_certificate_without_a_member_identity_changes_nothing() {
 }
 
 async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     n4.spawn(&["--join", &via]);
@@ -351,7 +351,7 @@ async fn a_node_certificate_cannot_read_or_write_on_the_client_port() {
 
 /// After a rejoined member moves, its configured address takes precedence over the Raft log's.
 async fn a_replaced_member_moves_to_a_new_address(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     n4.spawn(&["--join", &via]);

@@ -175,7 +175,7 @@ async fn member_commands_reject_unknown_members_and_invalid_arguments() {
 
 #[tokio::test]
 async fn a_cluster_forms_with_host_names_as_addresses() {
-    let mut cluster = Cluster::prepare_empty(3, "");
+    let mut cluster = Cluster::builder().size(3).configure();
     for i in 0..3 {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let config = fs::read_to_string(&path).unwrap();

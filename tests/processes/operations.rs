@@ -33,7 +33,7 @@ fn only_line(output: &Output) -> String {
 
 #[tokio::test]
 async fn a_low_descriptor_limit_gives_one_error_line_and_changes_nothing() {
-    let mut cluster = Cluster::prepare(1, "");
+    let mut cluster = Cluster::builder().prepare();
     for files in [6, 12] {
         for args in ["node --config n1.toml", "node --config n1.toml --rejoin --join 127.0.0.1:9"] {
             let line = only_line(&limited(&cluster, &format!("ulimit -n {files}"), args));
@@ -49,18 +49,16 @@ async fn a_low_descriptor_limit_gives_one_error_line_and_changes_nothing() {
 
 #[tokio::test]
 async fn store_max_fits_a_limited_address_space_or_is_rejected() {
-    let mut cluster = Cluster::prepare(1, "");
+    let mut cluster = Cluster::builder().prepare();
     let limit = "ulimit -v 2000000";
     let too_much = limited(&cluster, limit, "node --config n1.toml --store-max 1GiB");
     let line = only_line(&too_much);
     assert!(line.contains("flag --store-max") && line.contains("ulimit -v"), "{line}");
-    let log = fs::File::create(cluster.path("n1.log")).unwrap();
-    let mut node = shell(&cluster, limit, "node --config n1.toml").stderr(log).spawn().unwrap();
+    cluster.spawn_command(0, &mut shell(&cluster, limit, "node --config n1.toml"));
     let put = async || cluster.cli(&["put", "key", "value"]).status.success().then_some(());
     until("a write", put).await;
     until("the log line", async || cluster.log(0).contains("store_max is").then_some(())).await;
-    node.kill().unwrap();
-    node.wait().unwrap();
+    cluster.kill9(0);
     let log = cluster.log(0);
     assert!(log.contains("store_max is 122MiB") && log.contains("ulimit -v"), "{log}");
     cluster.spawn(0);
@@ -70,7 +68,7 @@ async fn store_max_fits_a_limited_address_space_or_is_rejected() {
 
 #[tokio::test]
 async fn a_starting_node_exits_on_sigterm_but_not_on_sighup() {
-    let mut cluster = Cluster::prepare(2, "");
+    let mut cluster = Cluster::builder().size(2).prepare();
     // Nothing listens on this port.
     let nowhere = format!("127.0.0.1:{}", free_ports(1)[0].0);
     fs::remove_dir_all(cluster.path("data/n2")).unwrap();
@@ -93,7 +91,7 @@ async fn a_starting_node_exits_on_sigterm_but_not_on_sighup() {
 #[tokio::test]
 async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     // Disable slow-request warnings, which a busy machine could trigger.
-    let mut cluster = Cluster::start_with(3, "slow_request = \"0s\"").await;
+    let mut cluster = Cluster::builder().size(3).settings("slow_request = \"0s\"").start().await;
     let client: Client = cluster.client().await;
     client.put("key", "value").await.unwrap();
     // n2 must recover the key from its own WAL.
@@ -136,7 +134,7 @@ async fn a_member_list_that_disagrees_with_the_cluster_is_logged() {
 
 #[test]
 fn the_configuration_is_checked_and_printed_without_starting_the_node() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let run = |args: &[&str]| cluster.node_command(0).args(args).stdout(Stdio::piped()).output();
     let good = run(&["--check"]).unwrap();
@@ -168,7 +166,7 @@ fn the_configuration_is_checked_and_printed_without_starting_the_node() {
 #[test]
 fn misspelled_or_non_utf8_environment_variables_are_reported() {
     use std::os::unix::ffi::OsStrExt;
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     for args in [&["node", "--print-config"][..], &["cert", "show"]] {
         let run = |name: &str, value: &[u8]| {
             let mut command = Command::new(QUICRAFT);

@@ -13,20 +13,13 @@ use quicraft::backup::format_time;
 use quicraft::client::{Change, Client, Error, Row, ScanRequest, prefix};
 use tokio::task::JoinHandle;
 
+use crate::harness::backups::restore_target;
+use crate::harness::rng::Rng;
 use crate::harness::{Bootstrap, Cluster};
 
 const RESTORES: usize = 20;
 /// The most time whose acknowledged writes may be lost when all nodes are destroyed.
 const LOSS_MS_MAX: u64 = 10_000;
-
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) % bound
-    }
-}
 
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
@@ -113,7 +106,7 @@ impl History {
 
 /// Restores the target, and reads the rows that the new cluster started with.
 async fn restored_rows(target: &str, flags: &[&str]) -> Rows {
-    let cluster = Cluster::restored(target, flags).await.unwrap();
+    let cluster = restore_target(target, flags).await.unwrap();
     let client = cluster.client().await;
     // Leases may have expired since the start.
     let first = client.local_status().await.unwrap().oldest_revision;
@@ -145,13 +138,13 @@ async fn disrupt(cluster: &mut Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restores_to_random_revisions_and_times_equal_the_history() {
     let seed = std::env::var("BACKUP_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let mut rng = Rng(seed);
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 3, "").await;
+    let mut rng = Rng::new(seed);
+    let mut cluster = Cluster::builder().size(3).mode(Bootstrap::Tokens).start().await;
     let target = cluster.enable_backups(&["--every", "3s"]).await;
     let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), Vec::new());
     for _ in 0..2 {
         let client = cluster.client().await;
-        writers.push(write(client, Rng(rng.below(1 << 30)), Arc::clone(&stop)));
+        writers.push(write(client, Rng::new(rng.below(1 << 30)), Arc::clone(&stop)));
     }
     disrupt(&mut cluster).await;
 

@@ -24,7 +24,7 @@ async fn local_count(cluster: &Cluster, i: usize) -> (u64, String) {
 }
 
 async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     let client = cluster.client().await;
     let before = client.put("before", "").await.unwrap();
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
@@ -50,7 +50,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     assert!(saved.status.success(), "{saved:?}");
     assert!(!cluster.path("early.json").exists());
 
-    let mut new = Cluster::start_by(bootstrap, 3, "").await;
+    let mut new = Cluster::builder().size(3).mode(bootstrap).start().await;
     fs::copy(cluster.path("left.json"), new.path("left.json")).unwrap();
     let imported = new.cli(&["import", "left.json", "--timeout", "30s"]);
     assert!(imported.status.success(), "{imported:?}");
@@ -68,7 +68,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
 }
 
 async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
     let client = cluster.client().await;
     for key in 0..300 {
         client.put(format!("k/{key}"), "v").await.unwrap();

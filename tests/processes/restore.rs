@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, START_ATTEMPTS, until};
+use crate::harness::values::incompressible;
+use crate::harness::{Cluster, until};
 use quicraft::client::{Client, ScanRequest};
 use quicraft::pki::Credentials;
 
@@ -34,8 +35,7 @@ fn inspect(cluster: &Cluster, file: &str) -> serde_json::Value {
 
 /// Restores a backup into a new three-node cluster.
 async fn restore_cluster(snapshot: &Path) -> Cluster {
-    for _ in 0..START_ATTEMPTS {
-        let mut cluster = Cluster::prepare_empty(3, "");
+    let restore = |cluster: &Cluster| {
         fs::copy(snapshot, cluster.path("cluster.snap")).unwrap();
         for node in 1..=3 {
             let config = format!("n{node}.toml");
@@ -44,13 +44,9 @@ async fn restore_cluster(snapshot: &Path) -> Cluster {
             let again = cluster.cli(&args);
             assert_eq!(again.status.code(), Some(4), "restoring into a used directory should fail");
         }
-        (0..3).for_each(|node| cluster.spawn(node));
-        // Retry if another process took a free port before the node could bind it.
-        if cluster.leader_or_exit().await {
-            return cluster;
-        }
-    }
-    panic!("no cluster started in {START_ATTEMPTS} attempts");
+        Ok(())
+    };
+    Cluster::builder().size(3).start_from(restore).await.unwrap()
 }
 
 #[tokio::test]
@@ -145,7 +141,7 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     fs::write(&path, bytes).unwrap();
-    let other = Cluster::prepare_empty(1, "");
+    let other = Cluster::builder().configure();
     fs::copy(&path, other.path("cluster.snap")).unwrap();
     for args in [&fresh[..], &["snapshot", "inspect", "cluster.snap"]] {
         let refused = other.cli(args);
@@ -201,7 +197,9 @@ async fn concurrent_writes_of_large_values_all_succeed() {
     let mut writes = JoinSet::new();
     for number in 0..COUNT {
         let client = client.clone();
-        writes.spawn(async move { client.put(format!("long/{number}"), vec![7; 3_500_000]).await });
+        writes.spawn(async move {
+            client.put(format!("long/{number}"), incompressible(3_500_000)).await
+        });
     }
     let written = writes.join_all().await;
     assert!(written.iter().all(Result::is_ok), "{written:?}");
@@ -213,7 +211,7 @@ async fn concurrent_writes_of_large_values_all_succeed() {
 #[tokio::test]
 async fn older_revisions_are_read_until_they_are_compacted() {
     let extra = "history_revisions = 100\nsnapshot_after = \"64KiB\"\nsegment = \"64KiB\"";
-    let mut cluster = Cluster::start_with(3, extra).await;
+    let mut cluster = Cluster::builder().size(3).settings(extra).start().await;
     let client = cluster.client().await;
     let first = client.put("key", "first").await.unwrap();
     let second = client.put("key", "second").await.unwrap();
@@ -228,8 +226,8 @@ async fn older_revisions_are_read_until_they_are_compacted() {
     let future = read("999999999");
     assert_eq!(future.status.code(), Some(4));
     let writes = async |count: u32| {
-        for number in 0..count {
-            client.put("other", vec![number as u8; 1000]).await.unwrap();
+        for _ in 0..count {
+            client.put("other", incompressible(1000)).await.unwrap();
         }
     };
     let refused = until("the revision is compacted", async || {

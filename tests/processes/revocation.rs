@@ -1,13 +1,14 @@
 //! Revocation of certificates and join tokens: its effect on every node, and what is reported.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::os::unix::fs::MetadataExt;
 
 use quicraft::client::Client;
 use serde_json::Value as Json;
 
 use crate::harness::documents::run;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
+use crate::harness::values::incompressible;
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, open_log, until};
 
 /// Runs a command that must succeed, and returns its output.
 pub(crate) fn succeeds(cluster: &Cluster, line: &str) -> String {
@@ -40,7 +41,8 @@ const SLOW: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\ntransfer_r
 
 #[tokio::test]
 async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 3, SLOW).await;
+    let mut cluster =
+        Cluster::builder().size(3).mode(Bootstrap::Tokens).settings(SLOW).start().await;
     enroll(&cluster, "boss", "admin");
     enroll(&cluster, "app", "readwrite");
     let client = cluster.client().await;
@@ -51,10 +53,10 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
     cluster.until_inactive(lagging).await;
     succeeds(&cluster, "quicraft cert revoke boss && quicraft cert revoke app");
     for number in 0..64_u8 {
-        client.put(format!("key {number}"), vec![number; 64 << 10]).await.unwrap();
+        client.put(format!("key {number}"), incompressible(64 << 10)).await.unwrap();
     }
     until("snapshots on the other nodes", async || {
-        client.put("filler", vec![0_u8; 16 << 10]).await.unwrap();
+        client.put("filler", incompressible(16 << 10)).await.unwrap();
         let all = cluster.statuses().await;
         all.iter().all(|status| status.snapshot_index > missing + 64).then_some(())
     })
@@ -89,7 +91,7 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
 
 #[tokio::test]
 async fn join_tokens_are_listed_and_revoked_and_end_with_their_creator() {
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     enroll(&cluster, "ann", "admin");
     let by_ann = |what: &str| token(&cluster, &format!("{what} --certs ann --name ann"));
     let [spare, used, _node] = ["client spare --role admin", "client used", "node"].map(by_ann);
@@ -127,7 +129,7 @@ async fn join_tokens_are_listed_and_revoked_and_end_with_their_creator() {
 
 #[tokio::test]
 async fn cert_revoke_reports_its_effect() {
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     enroll(&cluster, "billing", "readwrite");
     fails(&cluster, "quicraft cert revoke n1", "`quicraft member remove n1`");
     assert!(succeeds(&cluster, "quicraft cert revoke n1 --client").contains("n1 is not affected"));
@@ -151,15 +153,14 @@ async fn cert_revoke_reports_its_effect() {
 
 #[tokio::test]
 async fn no_join_token_is_written_to_the_journal() {
-    let mut cluster = Cluster::without_files(Bootstrap::Tokens, 1, "");
-    let path = cluster.path("journal");
-    let journal = File::create(&path).unwrap();
+    let mut cluster = Cluster::builder().mode(Bootstrap::Tokens).allocate();
+    let path = cluster.log_path(0);
+    let journal = open_log(&path);
     let metadata = journal.metadata().unwrap();
     let mut command = cluster.node_command(0);
     command.arg("--new").args(cluster.first_start_flags(0, "segment = \"4MiB\""));
     command.env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino()));
-    let child = command.stdout(journal.try_clone().unwrap()).stderr(journal).spawn().unwrap();
-    cluster.adopt(0, child);
+    cluster.spawn_command(0, command.stdout(journal));
     let text = until("advice on adding a node", async || {
         fs::read_to_string(&path).ok().filter(|text| text.contains("`quicraft token node`"))
     })

@@ -24,7 +24,7 @@ const BURST: usize = 1000;
 
 async fn cluster() -> Cluster {
     // A long election timeout prevents leader changes on a busy machine.
-    let cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
+    let cluster = Cluster::builder().size(3).settings("election_timeout = \"3s\"").start().await;
     let authority = Authority::load(&cluster.path("certs")).unwrap();
     for name in [VICTIM, THIEF] {
         authority.issue_client(name, Role::ReadWrite, Issue::default()).unwrap();

@@ -36,18 +36,16 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
 /// elections too.
 #[tokio::test]
 async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let [source, library] = ["slow.c", "slow.so"].map(|name| cluster.path(name));
     fs::write(&source, SLOW_SYNCS).unwrap();
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
     assert!(compiler.status().unwrap().success());
     for i in 0..3 {
-        let log = fs::File::create(cluster.path(&format!("n{}.log", i + 1))).unwrap();
         let mut node = cluster.node_command(i);
         node.args(["--log-io", ["map", "write"][i % 2]]);
-        let node = node.env("LD_PRELOAD", &library).stderr(log).spawn();
-        cluster.adopt(i, node.unwrap());
+        cluster.spawn_command(i, node.env("LD_PRELOAD", &library));
     }
     cluster.converge().await;
     let endpoints = (0..3).map(|i| cluster.endpoint(i)).collect();

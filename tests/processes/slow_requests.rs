@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::harness::floods::{HostileClient, gets, scan};
 use crate::harness::suspend::SuspendedThread;
+use crate::harness::values::incompressible;
 use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 
@@ -41,7 +42,7 @@ async fn write_until(cluster: &Cluster, words: &[&str]) -> String {
 async fn network_latency_is_reported_as_the_cause() {
     let delay = Duration::from_millis(150);
     let timeouts = "heartbeat = \"200ms\"\nelection_timeout = \"2s\"\n";
-    let cluster = Cluster::start_behind_relay(3, timeouts, delay).await;
+    let cluster = Cluster::builder().size(3).settings(timeouts).delay(delay).start().await;
     // Some slow requests may be attributed to the CPU, so wait for one attributed to the network.
     let words = [" WARN slow put took_ms=", " cause=network at=n"];
     let line = write_until(&cluster, &words).await;
@@ -53,7 +54,7 @@ async fn network_latency_is_reported_as_the_cause() {
 #[tokio::test]
 async fn a_lossy_network_is_not_blamed_on_a_disk() {
     let extra = "slow_request = \"60ms\"\nelection_timeout = \"3s\"\n";
-    let mut cluster = Cluster::start_behind_relay(3, extra, Duration::ZERO).await;
+    let mut cluster = Cluster::builder().size(3).settings(extra).relay().start().await;
     let follower = sole_follower(&mut cluster).await;
     cluster.relay.as_ref().unwrap().set_loss(30);
     let at = format!(" cause=network at=n{} ", follower + 1);
@@ -65,7 +66,8 @@ async fn a_lossy_network_is_not_blamed_on_a_disk() {
 #[tokio::test]
 #[ignore = "privileged: needs ptrace"]
 async fn the_leader_reports_a_slow_follower_disk() {
-    let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"\n").await;
+    let mut cluster =
+        Cluster::builder().size(3).settings("election_timeout = \"3s\"\n").start().await;
     let follower = sole_follower(&mut cluster).await;
     let client = cluster.client().await;
     let name = format!("n{}", follower + 1);
@@ -96,10 +98,10 @@ async fn node_with_large_values() -> (Cluster, SocketAddr, SocketAddr) {
     let etcd = free_address();
     let http = free_address();
     let extra = format!("etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nhttp_listen = \"{http}\"\n");
-    let cluster = Cluster::start_with(1, &extra).await;
+    let cluster = Cluster::builder().settings(&extra).start().await;
     let client = cluster.client().await;
     for key in 0..24 {
-        client.put(format!("long{key}"), vec![7; 512 << 10]).await.unwrap();
+        client.put(format!("long{key}"), incompressible(512 << 10)).await.unwrap();
     }
     (cluster, etcd, http)
 }

@@ -5,10 +5,11 @@ use std::fs;
 use quicraft::client::{Client, Error};
 
 use crate::harness::joiner::Joiner;
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, until};
 use crate::members::wait_for;
 
-const VALUE: &[u8] = &[b'v'; 100_000];
+const VALUE_BYTES: usize = 100_000;
 
 /// Runs a command that must exit with code 4, and returns its error message.
 fn rejection(cluster: &Cluster, args: &[&str]) -> String {
@@ -25,7 +26,7 @@ async fn delete(client: &Client, keys: usize) {
 
 #[tokio::test]
 async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter() {
-    let mut cluster = Cluster::prepare(3, "election_timeout = \"1s\"\n");
+    let mut cluster = Cluster::builder().size(3).settings("election_timeout = \"1s\"\n").prepare();
     (0..2).for_each(|i| cluster.spawn(i));
     cluster.spawn_with(2, &["--store-max", "2MiB"]);
     cluster.converge().await;
@@ -37,18 +38,19 @@ async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter()
     let client = cluster.client().await;
     let mut keys = 0;
     let error = loop {
-        match client.put(format!("key{keys}"), VALUE).await {
+        match client.put(format!("key{keys}"), incompressible(VALUE_BYTES)).await {
             Ok(_) => keys += 1,
             Err(error) => break error,
         }
         assert!(keys <= 22, "n3 cannot hold {keys} values");
     };
     assert_eq!(error, Error::NoSpace);
-    fs::write(cluster.path("value"), VALUE).unwrap();
+    fs::write(cluster.path("value"), incompressible(VALUE_BYTES)).unwrap();
     let message = rejection(&cluster, &["put", "more", "@value"]);
     assert!(message.contains("out of space: n3's store is full"), "{message}");
     delete(&client, keys).await;
-    until("a successful put", async || client.put("again", VALUE).await.ok()).await;
+    until("a successful put", async || client.put("again", incompressible(VALUE_BYTES)).await.ok())
+        .await;
 }
 
 #[tokio::test]
@@ -56,7 +58,7 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for key in 0..40 {
-        client.put(format!("key{key}"), VALUE).await.unwrap();
+        client.put(format!("key{key}"), incompressible(VALUE_BYTES)).await.unwrap();
     }
     let mut n2 = Joiner::prepare(&cluster, "n2");
     n2.spawn(&["--join", &cluster.endpoint(0), "--store-max", "2MiB"]);
@@ -71,7 +73,10 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
     })
     .await;
     assert_eq!(client.status(2).await.unwrap().keys, 0);
-    client.put("more", VALUE).await.expect("a learner that is too small imposes no limit");
+    client
+        .put("more", incompressible(VALUE_BYTES))
+        .await
+        .expect("a learner that is too small imposes no limit");
 
     delete(&client, 40).await;
     wait_for(&cluster, "n2", 2, "voter").await;

@@ -1,5 +1,6 @@
 //! Followers that need a snapshot because the entries they missed have been compacted.
 
+use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
 
 const SMALL_LOG: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
@@ -11,15 +12,14 @@ async fn follower(cluster: &mut Cluster) -> usize {
 
 #[tokio::test]
 async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
-    let mut cluster = Cluster::start_with(3, SMALL_LOG).await;
+    let mut cluster = Cluster::builder().size(3).settings(SMALL_LOG).start().await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
     let missing = cluster.converge().await.last_log_index;
     let down = follower(&mut cluster).await;
     cluster.kill9(down);
-    let value = vec![b'v'; 4096];
     for k in 0..400 {
-        client.put(format!("key/{k:04}"), &value).await.unwrap();
+        client.put(format!("key/{k:04}"), seeded(k, 4096)).await.unwrap();
     }
     client.delete("before").await.unwrap();
     until("a snapshot on all running nodes", async || {
@@ -33,7 +33,7 @@ async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
     assert_eq!(status.keys, 400);
     let id = down as u64 + 1;
     let local = client.get_local("key/0399", Some(id)).await.unwrap().unwrap();
-    assert_eq!(&local.bytes[..], &value[..]);
+    assert_eq!(local.bytes, seeded(399, 4096));
     assert!(client.get_local("before", Some(id)).await.unwrap().is_none());
 }
 
@@ -42,19 +42,19 @@ async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
 #[tokio::test]
 async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     let extra = format!("{SMALL_LOG}\nstore_max = \"8MiB\"\nhistory_revisions = 1");
-    let mut cluster = Cluster::start_with(3, &extra).await;
+    let mut cluster = Cluster::builder().size(3).settings(&extra).start().await;
     let client = cluster.client().await;
-    let value = |round: u8| vec![round; 16 << 10];
-    let key = |number: u64| format!("key/{number:04}");
+    let value = |round: usize, number: usize| seeded(1000 * round + number, 16 << 10);
+    let key = |number: usize| format!("key/{number:04}");
     for number in 0..300 {
-        client.put(key(number), value(1)).await.unwrap();
+        client.put(key(number), value(1, number)).await.unwrap();
     }
     let missing = cluster.converge().await.last_log_index;
     let lagging = follower(&mut cluster).await;
     cluster.pause(lagging).await;
     cluster.until_inactive(lagging).await;
     for number in 0..300 {
-        client.put(key(number), value(2)).await.unwrap();
+        client.put(key(number), value(2, number)).await.unwrap();
     }
     until("a snapshot on the other nodes", async || {
         let all = cluster.statuses().await;
@@ -70,7 +70,7 @@ async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     for number in (0..300).step_by(30) {
         let id = Some(lagging as u64 + 1);
         let found = client.get_local(key(number), id).await.unwrap().unwrap();
-        assert!(found.bytes[..] == value(2), "key {number}");
+        assert!(found.bytes[..] == value(2, number), "key {number}");
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
 use quicraft::client::Client;
 
@@ -14,19 +15,19 @@ const KEYS: u64 = 500;
 /// Starts three nodes and waits until a lagging follower has received part of a snapshot. Returns
 /// the cluster, a client and the index of that follower.
 async fn start_transfer() -> (Cluster, Client, usize) {
-    let mut cluster = Cluster::start_with(3, SLOW).await;
+    let mut cluster = Cluster::builder().size(3).settings(SLOW).start().await;
     let client = cluster.client().await;
     cluster.converge().await;
     let lagging = (cluster.leader().await + 1) % 3;
     cluster.kill9(lagging);
     cluster.until_inactive(lagging).await;
     for number in 0..KEYS {
-        client.put(format!("key {number}"), vec![number as u8; 4096]).await.unwrap();
+        client.put(format!("key {number}"), seeded(number as usize, 4096)).await.unwrap();
     }
     // A newer snapshot must not replace the one in transfer. One is due about every 125 writes, so
     // none is pending while fewer than 100 entries follow the newest.
     until("recent snapshots on the other nodes", async || {
-        client.put("key 0", vec![0_u8; 4096]).await.unwrap();
+        client.put("key 0", seeded(0, 4096)).await.unwrap();
         let all = cluster.statuses().await;
         let done = all.iter().filter(|it| it.snapshot_index + 100 > it.last_log_index).count();
         (done == 2).then_some(())
@@ -51,7 +52,7 @@ async fn assert_caught_up(mut cluster: Cluster, client: &Client, lagging: usize)
     let id = lagging as u64 + 1;
     for number in (0..KEYS).step_by(50) {
         let value = client.get_local(format!("key {number}"), Some(id)).await.unwrap().unwrap();
-        assert_eq!(value.bytes, vec![number as u8; 4096]);
+        assert_eq!(value.bytes, seeded(number as usize, 4096));
     }
 }
 

@@ -46,7 +46,7 @@ impl Page {
 
 #[tokio::test]
 async fn any_node_reports_the_health_of_the_whole_cluster() {
-    let mut cluster = Cluster::prepare(3, "");
+    let mut cluster = Cluster::builder().size(3).prepare();
     let address = free_address();
     let etcd = free_address();
     let [http_listen, etcd_listen] = [address, etcd].map(|address| address.to_string());
@@ -100,7 +100,8 @@ async fn any_node_reports_the_health_of_the_whole_cluster() {
 #[tokio::test]
 async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes() {
     let address = free_address();
-    let cluster = Cluster::start_with(1, &format!("http_listen = \"{address}\"")).await;
+    let cluster =
+        Cluster::builder().settings(&format!("http_listen = \"{address}\"")).start().await;
     let page = Page::new(&cluster, 0, address);
     let client = cluster.client().await;
     for (key, value) in [(&b"a/1"[..], &b"x"[..]), (b"a/2", b"y"), (b"b\xff", b"\xfe")] {

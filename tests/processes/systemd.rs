@@ -2,27 +2,20 @@
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quicraft::client::LogLevel;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::harness::s3::{FakeS3, Fault};
 use crate::harness::suspend::SuspendedThread;
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, until};
+use crate::harness::{Cluster, Process, QUICRAFT, WAIT_TIMEOUT, until};
 
 /// A node running under a simulated service manager. It is killed on drop.
 struct Service {
     socket: UnixDatagram,
-    node: Child,
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let _ = self.node.kill();
-        let _ = self.node.wait();
-    }
+    node: Process,
 }
 
 impl Service {
@@ -32,7 +25,7 @@ impl Service {
         let socket = UnixDatagram::bind(&path).unwrap();
         let mut command = cluster.node_command(0);
         command.env("NOTIFY_SOCKET", path).env("WATCHDOG_USEC", watchdog.as_micros().to_string());
-        Service { socket, node: command.stderr(Stdio::piped()).spawn().unwrap() }
+        Service { socket, node: Process::spawn(&mut command, &cluster.log_path(0)) }
     }
 
     /// Returns the next notification, or `None` on timeout.
@@ -65,14 +58,14 @@ impl Service {
 
 #[tokio::test]
 async fn a_node_is_ready_after_recovery_even_without_quorum() {
-    let cluster = Cluster::prepare(3, "");
+    let cluster = Cluster::builder().size(3).prepare();
     let mut service = Service::start(&cluster, Duration::from_secs(8));
     let ready = service.wait_for("READY=1").pop().unwrap();
     assert!(ready.contains("\nSTATUS=no leader, term "), "{ready}");
     service.wait_for("WATCHDOG=1");
-    kill_process(Pid::from_child(&service.node), Signal::TERM).unwrap();
+    service.node.signal(Signal::TERM);
     service.wait_for("STOPPING=1");
-    assert_eq!(service.node.wait().unwrap().code(), Some(0));
+    assert_eq!(service.node.exit().await.code(), Some(0));
 }
 
 #[test]
@@ -84,7 +77,7 @@ fn a_slow_restore_extends_the_startup_timeout() {
     let mut command = Command::new(QUICRAFT);
     command.args(["node", "--new", "--host", "127.0.0.1", "--restore", &s3.url("prod")]);
     command.current_dir(&dir).envs(s3.env()).env("NOTIFY_SOCKET", path);
-    let service = Service { socket, node: command.stderr(Stdio::null()).spawn().unwrap() };
+    let service = Service { socket, node: Process::spawn(&mut command, &dir.path().join("log")) };
     s3.wait_for_stalled_request();
     for _ in 0..2 {
         assert!(
@@ -95,7 +88,7 @@ fn a_slow_restore_extends_the_startup_timeout() {
 
 #[test]
 fn a_slow_start_extends_the_startup_timeout() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
     let lock = cluster.path("data/n1/wal/LOCK");
     fs::remove_file(&lock).unwrap();
@@ -112,11 +105,11 @@ fn a_slow_start_extends_the_startup_timeout() {
 #[ignore = "privileged: needs ptrace"]
 async fn watchdog_pings_stop_while_the_event_loop_hangs() {
     let watchdog = Duration::from_secs(2);
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     let service = Service::start(&cluster, watchdog);
     service.wait_for("STATUS=leader of 1, term");
     (0..3).for_each(|_| drop(service.wait_for("WATCHDOG=1")));
-    let suspended = SuspendedThread::new(service.node.id(), "quicraft");
+    let suspended = SuspendedThread::new(service.node.pid(), "quicraft");
     until("watchdog pings stop", async || service.next(watchdog).is_none().then_some(())).await;
     drop(suspended);
     service.wait_for("WATCHDOG=1");
@@ -124,7 +117,9 @@ async fn watchdog_pings_stop_while_the_event_loop_hangs() {
 
 #[tokio::test]
 async fn a_node_keeps_running_if_its_stderr_is_not_read() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
+    assert!(Command::new("mkfifo").arg(cluster.log_path(0)).status().unwrap().success());
+    let _unread = fs::File::options().read(true).write(true).open(cluster.log_path(0)).unwrap();
     let service = Service::start(&cluster, Duration::from_secs(2));
     service.wait_for("STATUS=leader of 1, term");
     let client = cluster.client().await;

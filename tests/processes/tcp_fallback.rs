@@ -70,7 +70,7 @@ async fn other_protocols_are_closed_without_a_log_line() {
 
 #[tokio::test]
 async fn a_node_starts_although_its_tcp_ports_are_taken() {
-    let mut cluster = Cluster::prepare(1, "");
+    let mut cluster = Cluster::builder().prepare();
     let addresses = [cluster.endpoint(0), cluster.peer_endpoint(0)];
     let _taken = addresses.map(|address| std::net::TcpListener::bind(address).unwrap());
     cluster.spawn(0);

@@ -111,7 +111,7 @@ async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown() {
 
 #[test]
 fn tables_fit_a_terminal_of_80_columns() {
-    let cluster = Cluster::prepare(3, "");
+    let cluster = Cluster::builder().size(3).prepare();
     let fits = |text: &str| text.lines().all(|line| line.chars().count() <= 80);
     let (text, code) = on_tty(&cluster, "cert show");
     assert!(code == 0 && fits(&text), "{text}");

@@ -63,7 +63,7 @@ async fn settings_certificates_and_tokens_are_decoded() {
     for variant in 0..3 {
         let address = free_address();
         let extra = format!("http_listen = \"{address}\"\nmetrics_token = \"token\"\n");
-        let mut cluster = Cluster::prepare_empty(1, &extra);
+        let mut cluster = Cluster::builder().settings(&extra).configure();
         let token = "0123456789abcdef".repeat(4);
         // Start from a key file, whose mode is private.
         fs::copy(cluster.path("certs/n1.key"), cluster.path("token")).unwrap();

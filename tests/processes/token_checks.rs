@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::addresses::{stop, three_nodes};
-use crate::harness::documents::{run, run_until, shell};
+use crate::harness::documents::{run, run_until};
 use crate::join_tokens::{Machines, voters};
 
 const NEW: &str = "quicraft node --new --name db1";
@@ -58,9 +58,8 @@ fn a_restart_with_the_join_command_needs_no_new_key_and_no_running_peer() {
     stop(&mut first);
     // No key file can be created or read at this path.
     fs::create_dir(second.dir.join("certs/new.ca.key")).unwrap();
-    let log = fs::File::create(second.dir.join("log")).unwrap();
-    let mut restart = shell(&second.dir, &format!("exec {}", first.next));
-    second.process = restart.stderr(log).spawn().unwrap();
+    second.clear_log();
+    second.restart(&format!("exec {}", first.next));
     run_until(&second.dir, "cat log", |log| log.contains("ready: "));
 }
 
@@ -128,7 +127,7 @@ fn the_printed_command_replaces_a_lost_node_and_readmits_a_removed_one() {
 
     // The removed node returns in its old directory, by following the messages.
     run_until(admin, "quicraft member remove db3", |_| true);
-    replacement.process.wait().unwrap();
+    replacement.process.wait();
     let unnamed = printed_by(admin, "quicraft token node");
     let message = refused(&replacement.dir, &unnamed, "was removed");
     let mut returned = machines.start(4, &printed_by(admin, quoted(&message)));
@@ -136,7 +135,7 @@ fn the_printed_command_replaces_a_lost_node_and_readmits_a_removed_one() {
 
     // It also returns on a new machine. Scripts for earlier versions add `--rejoin` themselves.
     run_until(admin, "quicraft member remove db3", |_| true);
-    returned.process.wait().unwrap();
+    returned.process.wait();
     let line = printed_by(admin, "quicraft token node db3");
     let _moved = machines.start(5, &format!("{line} --rejoin"));
     has_voter_at(5);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use quicraft::client::{Client, ScanRequest, prefix};
 
+use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
 
 /// The values take 3 times `store_max`.
@@ -18,9 +19,7 @@ fn key(number: usize) -> String {
 }
 
 fn value(number: usize) -> Vec<u8> {
-    let mut value = vec![0; 60_000];
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut value);
-    value
+    seeded(number, 60_000)
 }
 
 /// Reads every key on one node. A read may fail, but must not return a wrong value.
@@ -55,7 +54,11 @@ fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
 
 #[tokio::test]
 async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes() {
-    let mut cluster = Cluster::start_with(3, &format!("{SETTINGS}snapshot_copies = 1\n")).await;
+    let mut cluster = Cluster::builder()
+        .size(3)
+        .settings(&format!("{SETTINGS}snapshot_copies = 1\n"))
+        .start()
+        .await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
@@ -90,8 +93,9 @@ async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes() {
 }
 
 #[tokio::test]
-async fn a_sole_node_rewrites_deleted_files_and_reports_truncated_ones() {
-    let mut cluster = Cluster::start_with(1, &format!("{SETTINGS}snapshot_copies = 1\n")).await;
+async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones() {
+    let mut cluster =
+        Cluster::builder().settings(&format!("{SETTINGS}snapshot_copies = 1\n")).start().await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
@@ -118,8 +122,59 @@ async fn a_sole_node_rewrites_deleted_files_and_reports_truncated_ones() {
     }
     cluster.kill9(0);
     cluster.spawn(0);
-    assert!(!cluster.exit(0).await.success());
-    let log = cluster.log(0);
-    let (_, error) = log.rsplit_once("one of its shared files is lost").unwrap();
-    assert!(error.contains(path.file_name().unwrap().to_str().unwrap()), "{error}");
+    cluster.leader().await;
+    let last = cluster.client().await.get(key(KEYS - 1)).await.unwrap();
+    assert!(last.unwrap().bytes == value(KEYS - 1));
+
+    let refused = cluster.cli(&["snapshot", "save", "rest.snap"]);
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && error.contains("k/000 at revision"), "{error}");
+    let saved = cluster.cli(&["snapshot", "save", "rest.snap", "--skip-unreadable"]);
+    let notes = String::from_utf8(saved.stderr).unwrap();
+    assert!(saved.status.success() && notes.contains("the value of k/000 is corrupt"), "{notes}");
+    let summary = cluster.cli(&["snapshot", "inspect", "rest.snap", "-o", "json"]).stdout;
+    let summary: serde_json::Value = serde_json::from_slice(&summary).unwrap();
+    assert_eq!(summary["keys"], KEYS - notes.matches("the value of k/").count());
+}
+
+#[tokio::test]
+async fn a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted() {
+    // With the default `snapshot_after`, the leader retains the WAL for the stopped follower.
+    let mut cluster =
+        Cluster::builder().size(3).settings("value_cache = \"256KiB\"\n").start().await;
+    let client = cluster.client().await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    for number in 0..8 {
+        client.put(key(number), value(number)).await.unwrap();
+    }
+    let written_at = cluster.converge().await.applied_index;
+    take_snapshot(&mut cluster, 2, written_at).await;
+    cluster.kill9(2);
+    corrupt(&cluster, 2, 0, 60_000);
+    let lost = || quicraft::client::key(key(0));
+    client.txn().when(lost().has_value(value(0))).then(lost().put("new")).commit().await.unwrap();
+    client.compact(client.put("last", "").await.unwrap()).await.unwrap();
+    let compacted_at = cluster.statuses().await.iter().map(|it| it.commit_index).max().unwrap();
+    // A restart discards the compacted revisions that are still in memory.
+    for i in 0..2 {
+        take_snapshot(&mut cluster, i, compacted_at).await;
+    }
+    (0..2).for_each(|i| cluster.kill9(i));
+    (0..3).for_each(|i| cluster.spawn(i));
+    let client = cluster.client().await;
+    let read = async || client.get_local(key(0), Some(3)).await.ok();
+    assert_eq!(until("the follower catches up", read).await.unwrap().bytes, &b"new"[..]);
+    assert!(cluster.log(2).contains("because no node has a lost value"));
+}
+
+/// Only the leader takes a snapshot on request.
+async fn take_snapshot(cluster: &mut Cluster, i: usize, index: u64) {
+    until("a snapshot", async || {
+        cluster.cli(&["transfer", &format!("n{}", i + 1)]);
+        cluster.cli(&["snapshot", "save", "-"]);
+        let mut statuses = cluster.statuses().await.into_iter();
+        statuses.find(|it| it.node_id == i as u64 + 1 && it.snapshot_index >= index)
+    })
+    .await;
 }

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 
 const WATCHERS: u64 = 20;
@@ -51,7 +52,7 @@ async fn follow(watch: Watch) -> Result<Rows, Error> {
 async fn write(client: Client) {
     for number in 0_u64.. {
         let slot = number % 50;
-        let value = vec![number as u8; 16_000];
+        let value = incompressible(16_000);
         let written = match number % 5 {
             0 => {
                 let put = |name: &str| key(format!("both/{name}{slot}")).put(&*value);
@@ -67,7 +68,7 @@ async fn write(client: Client) {
 
 #[tokio::test]
 async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot() {
-    let mut cluster = Cluster::start_with(3, SHORT_LOGS).await;
+    let mut cluster = Cluster::builder().size(3).settings(SHORT_LOGS).start().await;
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
         let watch = cluster.client().await.watch(prefix(""));

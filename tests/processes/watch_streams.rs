@@ -12,6 +12,7 @@ use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
 use tokio::time::timeout;
 
+use crate::harness::values::incompressible;
 use crate::harness::{Cluster, until};
 use crate::malformed_frames::{connect, exchange, frame};
 
@@ -217,8 +218,10 @@ async fn an_unread_watch_blocks_neither_writes_nor_other_watches() {
     let connection = connection(&cluster, 0).await;
     let (mut stuck, _) = WatchStream::subscribe(&connection, &PLAIN).await;
     let (mut reads, _) = WatchStream::subscribe(&connection, &PLAIN).await;
-    let value = vec![b'v'; 100_000];
     for _ in 0..100 {
+        let mut value = incompressible(100_000);
+        // The changes are counted by a pattern, which no value may contain.
+        value.retain(|&byte| byte != b':');
         client.put("k", &value).await.unwrap();
         let revision = revision(&client).await;
         assert!(reads.changes(revision).await.len() > value.len());

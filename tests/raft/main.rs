@@ -3,6 +3,7 @@
 //! A script consists of commands (see `command.rs`), `---`, and the expected trace. To regenerate
 //! the traces, run `UPDATE_GOLDENFILES=1 cargo test --test raft` and review every changed line.
 
+mod actions;
 mod checks;
 mod cluster;
 mod command;
@@ -12,6 +13,7 @@ mod node;
 mod quorum_check;
 mod random;
 mod replacement;
+#[path = "../sim/rng.rs"]
 mod rng;
 mod script;
 mod slow_disks;

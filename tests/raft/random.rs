@@ -9,9 +9,10 @@ use quicraft::raft::{
     Term,
 };
 
+use crate::actions::{Action, weights};
 use crate::checks::Checks;
 use crate::node::{Disk, Node};
-use crate::rng::{Action, Rng, weights};
+use crate::rng::Rng;
 
 /// A snapshot in flight.
 #[derive(Clone, Copy, Debug)]
@@ -43,20 +44,20 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> World {
-        let mut rng = Rng(seed);
-        let size = rng.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 5]);
+        let mut rng = Rng::new(seed);
+        let size = rng.choose(&[1, 2, 3, 3, 3, 4, 5, 5, 5]);
         let voters: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         let config = Config {
             id: NodeId(0),
             data: DataId(0),
             member_key: MemberKey::Name,
-            election_ticks: rng.pick(&[3, 5, 10]),
-            heartbeat_ticks: rng.pick(&[1, 2]),
+            election_ticks: rng.choose(&[3, 5, 10]),
+            heartbeat_ticks: rng.choose(&[1, 2]),
             seed: 0,
-            append_bytes_max: rng.pick(&[1, 5000, 1 << 40]),
-            append_entries_max: rng.pick(&[1, 1, 3, 64]),
-            window_bytes_max: rng.pick(&[1, 10_000, 1 << 40]),
-            uncommitted_bytes_max: rng.pick(&[10_000, 1 << 40]),
+            append_bytes_max: rng.choose(&[1, 5000, 1 << 40]),
+            append_entries_max: rng.choose(&[1, 1, 3, 64]),
+            window_bytes_max: rng.choose(&[1, 10_000, 1 << 40]),
+            uncommitted_bytes_max: rng.choose(&[10_000, 1 << 40]),
             has_leases: false,
         };
         let weights = weights(&mut rng);
@@ -85,7 +86,7 @@ impl World {
 
     fn act(&mut self) {
         let total = self.weights.iter().map(|&(_, weight)| weight).sum();
-        let mut at = self.rng.below(total);
+        let mut at = self.rng.index(total);
         let weights = self.weights.iter();
         let act = weights.copied().find_map(|(act, weight)| {
             let is_it = at < weight;
@@ -93,7 +94,7 @@ impl World {
             is_it.then_some(act)
         });
         let ids: Vec<NodeId> = self.voters.iter().copied().collect();
-        let id = self.rng.pick(&ids);
+        let id = self.rng.choose(&ids);
         match act.expect("the weights add up") {
             Action::Deliver => self.deliver(true),
             Action::Duplicate => self.deliver(false),
@@ -117,11 +118,11 @@ impl World {
             }
             Action::Transfer => self.step(id, Event::Transfer(None)),
             Action::ExitHint => {
-                let peer = self.rng.pick(&ids);
+                let peer = self.rng.choose(&ids);
                 self.step(id, Event::ExitHint(ExitHint { peer, round_trip_ms: 0 }));
             }
             Action::Unreachable => {
-                let peer = self.rng.pick(&ids);
+                let peer = self.rng.choose(&ids);
                 self.step(id, Event::Unreachable(peer));
             }
         }
@@ -157,8 +158,8 @@ impl World {
             return None;
         }
         // Mostly in order, so that pipelining is tested, and sometimes in any order.
-        let reach = self.rng.pick(&[1, 1, 4, self.in_flight.len()]).min(self.in_flight.len());
-        let at = self.rng.below(reach);
+        let reach = self.rng.choose(&[1, 1, 4, self.in_flight.len()]).min(self.in_flight.len());
+        let at = self.rng.index(reach);
         Some(self.in_flight.remove(at))
     }
 
@@ -173,7 +174,7 @@ impl World {
     }
 
     fn persist(&mut self, id: NodeId) {
-        let count = self.rng.pick(&[1, 2, usize::MAX]);
+        let count = self.rng.choose(&[1, 2, usize::MAX]);
         let event = self.up.get_mut(&id).and_then(|node| node.persist(count));
         if let Some(event) = event {
             self.step(id, event);
@@ -181,9 +182,9 @@ impl World {
     }
 
     fn propose(&mut self, id: NodeId) {
-        let count = self.rng.pick(&[1, 1, 5]);
+        let count = self.rng.choose(&[1, 1, 5]);
         let leaders = self.leaders();
-        let id = leaders.first().copied().filter(|_| self.rng.below(4) > 0).unwrap_or(id);
+        let id = leaders.first().copied().filter(|_| self.rng.index(4) > 0).unwrap_or(id);
         let commands = (1..=count).map(|offset| self.stamp + offset).collect();
         self.stamp += count;
         self.step(id, Event::Propose(commands));
@@ -191,8 +192,11 @@ impl World {
 
     fn read(&mut self, id: NodeId) {
         let leaders = self.leaders();
-        let id =
-            if leaders.is_empty() || self.rng.below(2) == 0 { id } else { self.rng.pick(&leaders) };
+        let id = if leaders.is_empty() || self.rng.index(2) == 0 {
+            id
+        } else {
+            self.rng.choose(&leaders)
+        };
         if self.up.contains_key(&id) {
             self.reads += 1;
             let read = ReadId(self.reads);
@@ -205,8 +209,8 @@ impl World {
         if self.snapshots.is_empty() {
             return;
         }
-        let at = self.rng.below(self.snapshots.len());
-        let again = self.rng.below(4) == 0;
+        let at = self.rng.index(self.snapshots.len());
+        let again = self.rng.index(4) == 0;
         let snapshot = if again { self.snapshots[at] } else { self.snapshots.swap_remove(at) };
         let SnapshotInFlight { from, to, term, last: (index, index_term) } = snapshot;
         let is_there = self.up.contains_key(&to) && !self.cuts.contains(&(from, to));
@@ -231,7 +235,7 @@ impl World {
     fn compact(&mut self, id: NodeId) {
         let Some(node) = self.up.get_mut(&id) else { return };
         let commit = node.raft.hard_state().commit_index.0;
-        let index = Index(commit.saturating_sub(self.rng.pick(&[0, 0, 3])));
+        let index = Index(commit.saturating_sub(self.rng.choose(&[0, 0, 3])));
         if let Some(event) = node.compact(index) {
             self.step(id, event);
         }
@@ -240,7 +244,7 @@ impl World {
     fn crash(&mut self, id: NodeId) {
         let Some(mut node) = self.up.remove(&id) else { return };
         // Some writes may have reached the disk without being acknowledged.
-        let done = self.rng.pick(&[0, 0, 1, 3]);
+        let done = self.rng.choose(&[0, 0, 1, 3]);
         let _unacked = node.persist(done);
         self.checks.on_crash(id);
         self.down.insert(id, node.crash());
@@ -256,8 +260,8 @@ impl World {
 
     fn partition(&mut self) {
         let side: BTreeSet<NodeId> =
-            self.voters.clone().into_iter().filter(|_| self.rng.below(2) == 0).collect();
-        let one_way = self.rng.below(4) == 0;
+            self.voters.clone().into_iter().filter(|_| self.rng.index(2) == 0).collect();
+        let one_way = self.rng.index(4) == 0;
         for &one in &side {
             for &other in self.voters.difference(&side) {
                 self.cuts.insert((one, other));
@@ -274,7 +278,7 @@ impl World {
         let leaders = self.leaders();
         let Some(&leader) = leaders.last() else { return };
         let ids: Vec<NodeId> = self.voters.iter().copied().collect();
-        let company = [leader, self.rng.pick(&ids)];
+        let company = [leader, self.rng.choose(&ids)];
         let cut = |one: &NodeId, other: &NodeId| company.contains(one) != company.contains(other);
         for &one in &ids {
             let others = ids.iter().filter(|other| cut(&one, other));

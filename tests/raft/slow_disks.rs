@@ -26,7 +26,7 @@ impl SlowCluster {
         let mut cluster = Cluster::new(config, sync_ticks.len() as u64);
         cluster.nodes.values_mut().for_each(|node| node.is_manual = true);
         let sync_ticks = sync_ticks.to_vec();
-        SlowCluster { cluster, sync_ticks, syncing: BTreeMap::new(), rng: Rng(seed) }
+        SlowCluster { cluster, sync_ticks, syncing: BTreeMap::new(), rng: Rng::new(seed) }
     }
 
     fn tick(&mut self) {
@@ -36,8 +36,7 @@ impl SlowCluster {
             if node.has_pending() && !self.syncing.contains_key(&id) {
                 let (least, most) = self.sync_ticks[id.0 as usize - 1];
                 let is_vote = node.log.hard != node.disk.hard;
-                let syncs =
-                    (0..=u8::from(is_vote)).map(|_| least + self.rng.next() % (most - least + 1));
+                let syncs = (0..=u8::from(is_vote)).map(|_| self.rng.between(least, most));
                 self.syncing.insert(id, (syncs.sum(), node.pending_writes()));
             }
             match self.syncing.remove(&id) {

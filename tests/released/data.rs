@@ -123,16 +123,23 @@ pub(crate) struct Expected(Vec<Json>);
 impl Expected {
     /// Runs all queries against `node` and records the responses.
     pub(crate) fn record(node: &Node) -> Expected {
-        let run = CLI_QUERIES.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
         let token = login(node);
         let posts = ETCD_QUERIES.iter().map(|(path, body)| {
             let body: Json = serde_json::from_str(body).unwrap();
             json!({"post": path, "body": body, "gives": node.post(path, &body, &token)})
         });
+        let mut expected = Expected::record_commands(node, CLI_QUERIES);
+        expected.0.extend(posts);
+        expected
+    }
+
+    /// Records the state of `node`, and the output of these commands.
+    pub(crate) fn record_commands(node: &Node, commands: &[&str]) -> Expected {
+        let run = commands.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
         let status: Json = serde_json::from_str(&node.run("status")).unwrap();
         let status = &status["nodes"][0];
         let state = json!({"index": status["applied_index"], "state_hash": status["state_hash"]});
-        Expected([state].into_iter().chain(run).chain(posts).collect())
+        Expected([state].into_iter().chain(run).collect())
     }
 
     /// Adds the number of tokens in a stopped node's data, which no command reports.

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use quicraft::datadir::{node_dir, snapshots_dir};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
@@ -31,9 +32,7 @@ async fn upgrade(sample: &Path) {
     let [mut member] = DropIn::cluster();
     copy(&sample.join("data"), &member.data());
     // Git does not record an empty directory.
-    if member.data().join("wal").exists() {
-        fs::create_dir_all(member.data().join("snapshots")).unwrap();
-    }
+    fs::create_dir_all(snapshots_dir(&node_dir(&member.data()))).unwrap();
     let mut expected = read_lines(&sample.join("expected.jsonl"));
     // The second start opens whatever the first one has converted the directory to.
     for _ in 0..2 {
@@ -48,7 +47,7 @@ async fn upgrade(sample: &Path) {
     }
 }
 
-async fn responses(member: &DropIn) -> Vec<Json> {
+pub(crate) async fn responses(member: &DropIn) -> Vec<Json> {
     [vec![member.ids().await], member.content().await].concat()
 }
 
@@ -61,22 +60,25 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
         member.enable_auth().await;
         member.stop(Signal::TERM).await;
         if first == etcd {
-            trim_files(&member.data().join("member/wal"));
-            trim_files(&member.data().join("member/snap"));
+            trim_etcd_files(&member);
         }
         member.start(QUICRAFT);
         member.login("root").await;
         member.fill(2).await;
         let expected = responses(&member).await;
         member.stop(Signal::KILL).await;
+        // An empty directory would be part of the digest, but not of a checkout.
+        let _ = fs::remove_dir(snapshots_dir(&node_dir(&member.data())));
         copy(&member.data(), &release.join(name).join("data"));
         write_lines(&release.join(name).join("expected.jsonl"), &expected);
     }
 }
 
 /// Removes most of the zeros that etcd preallocates in its WAL and its database.
-fn trim_files(dir: &Path) {
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+pub(crate) fn trim_etcd_files(member: &DropIn) {
+    let dirs =
+        ["member/wal", "member/snap"].map(|it| fs::read_dir(member.data().join(it)).unwrap());
+    for path in dirs.into_iter().flatten().map(|entry| entry.unwrap().path()) {
         let bytes = fs::read(&path).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         fs::write(path, &bytes[..bytes.len().min(used.next_multiple_of(4096) + 4096)]).unwrap();

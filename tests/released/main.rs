@@ -10,10 +10,12 @@
 //! | `backups` | the node's backup target: a full backup, and the archive of all later writes |
 //! | `audit.jsonl` | the node's audit log |
 //! | `etcd-created`, `etcd-taken-over` | data directories of `quicraft etcd`, and their content |
+//! | `etcd-standby` | the directories of three standbys, two of them fenced, and their content |
+//! | `compressed` | a node with dictionaries and evicted values, and backups with a pack |
 //! | `expected.jsonl` | the node's responses to queries about its data |
 //! | `surface.txt` | commands, flags, settings, JSON fields, metrics, library items … |
 //! | `protocol.txt` | the encoded bytes of frames and commands |
-//! | `programs` | the examples |
+//! | `programs` | the examples whose code no earlier release has |
 //!
 //! The certificates expire in December 2036.
 //!
@@ -25,6 +27,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+mod compressed;
 mod data;
 mod drop_in;
 #[path = "../harness/files.rs"]
@@ -35,6 +38,7 @@ mod library;
 mod node;
 mod programs;
 mod renames;
+mod standby;
 mod surface;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,13 +155,19 @@ async fn restore_target(target: &Path) -> Node {
     node
 }
 
+/// Starts a new cluster from a copy of a backup file.
+async fn restore_file(file: &Path) -> Node {
+    let mut node = Node::prepare();
+    fs::copy(file, node.cluster.path("backup.snap")).unwrap();
+    node.restore("backup.snap");
+    node.start().await;
+    node
+}
+
 #[tokio::test]
 async fn backups_of_each_release_can_be_restored() {
     for release in releases("backup.snap") {
-        let mut node = Node::prepare();
-        fs::copy(release.join("backup.snap"), node.cluster.path("backup.snap")).unwrap();
-        node.restore("backup.snap");
-        node.start().await;
+        let node = restore_file(&release.join("backup.snap")).await;
         Expected::read(&release.join("expected.jsonl")).check(&node, true);
     }
 }
@@ -234,10 +244,7 @@ async fn populated_node() -> Node {
     fill(&node, "one");
     add_clients(&node, "one");
     add_grants(&node, "one");
-    // The path is replicated, and must remain valid for a copy of the node in another directory.
-    fs::create_dir(node.cluster.path("backups")).unwrap();
-    node.cluster.backup(&["enable", "/proc/self/cwd/backups"]).await;
-    node.cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
+    node.enable_backups().await;
     add_bulk_keys(&node);
     node.cluster.until_archived().await;
     // The node keeps these snapshots, and purges the WAL that the older one covers. Later changes
@@ -285,6 +292,8 @@ async fn freeze() {
     fs::copy(PROTOCOL, release.join("protocol.txt")).unwrap();
     programs::freeze(&release);
     drop_in::freeze(&release, Path::new(&etcd)).await;
+    standby::freeze(&release, Path::new(&etcd)).await;
+    compressed::freeze(&release).await;
     let digests = Path::new(ROOT).join("digests.txt");
     let lines = fs::read_to_string(&digests).unwrap_or_default() + &digest_line(&release);
     fs::write(digests, lines).unwrap();

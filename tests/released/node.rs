@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::harness::programs::{ChildGuard, first_line};
 use crate::harness::web::{self, Response, free_address};
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Cluster, QUICRAFT, clear_env, open_log, until};
 
 /// A single-node cluster with the native, etcd and HTTP ports enabled.
 pub(crate) struct Node {
@@ -28,7 +28,7 @@ impl Node {
             "segment = \"64KiB\"\netcd_listen = \"{etcd}\"\netcd_tls = \"off\"\n\
              http_listen = \"{http}\"\n"
         );
-        let cluster = Cluster::prepare_empty(1, &extra);
+        let cluster = Cluster::builder().settings(&extra).configure();
         fs::write(cluster.path("order.txt"), ORDER).unwrap();
         Node { cluster, etcd, http }
     }
@@ -51,9 +51,7 @@ impl Node {
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
         command.args(flags.split(' ')).current_dir(cluster.path(""));
-        let log = File::create(cluster.path("n1.log")).unwrap();
-        let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        cluster.adopt(0, child);
+        cluster.spawn_command(0, command.stdout(open_log(&cluster.log_path(0))));
         until("the join command", async || cluster.log(0).contains("--token").then_some(())).await;
         fs::copy(cluster.path("node.toml"), cluster.path("n1.toml")).unwrap();
         node
@@ -74,6 +72,14 @@ impl Node {
         self.cluster.leader().await;
     }
 
+    /// Enables backups to the directory `backups`, and waits for the first one.
+    pub(crate) async fn enable_backups(&self) {
+        // The path is replicated, and must stay valid for a copy of the node in another directory.
+        fs::create_dir(self.cluster.path("backups")).unwrap();
+        self.cluster.backup(&["enable", "/proc/self/cwd/backups"]).await;
+        self.cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
+    }
+
     /// Restores a backup file or a data directory as the data of a new cluster.
     pub(crate) fn restore(&self, from: &str) {
         let output = self.cluster.cli(&["snapshot", "restore", from, "--config", "n1.toml"]);
@@ -87,11 +93,15 @@ impl Node {
 
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn run_plain(&self, command: &str) -> String {
-        let run = || self.cluster.cli(&command.split(' ').collect::<Vec<_>>());
+        let run = |attempt: u32| {
+            let longer = format!("--duration {}ms", 100 << attempt);
+            let command = command.replace("--duration 100ms", &longer);
+            self.cluster.cli(&command.split(' ').collect::<Vec<_>>())
+        };
         // On a busy machine, a short benchmark can end before its first operation does.
         let is_too_short =
             |output: &Output| output.stderr.ends_with(b"no operation completed in time\n");
-        let output = (0..50).map(|_| run()).find(|output| !is_too_short(output));
+        let output = (0..9).map(run).find(|output| !is_too_short(output));
         checked_stdout(command, &output.expect("no benchmark completed an operation"))
     }
 

@@ -5,16 +5,27 @@ use std::fs;
 use std::path::Path;
 
 use crate::files::files;
+use crate::harness::QUICRAFT;
+use crate::harness::drop_in::DropIn;
 use crate::harness::programs::{ChildGuard, example_command, first_line};
 use crate::library;
 use crate::node::Node;
 use crate::releases;
 
-/// Copies the current examples into a release directory.
+/// Copies the current examples into a release directory, unless a release has the same code.
 pub(crate) fn freeze(release: &Path) {
     let programs = release.join("programs");
-    fs::create_dir(&programs).unwrap();
-    for path in files(Path::new("examples"), "rs") {
+    let recorded = releases("programs").into_iter().flat_map(|dir| files(&dir, "rs"));
+    let recorded: BTreeSet<_> = recorded.map(|program| code(&program)).collect();
+    let mut changed = files(Path::new("examples"), "rs");
+    changed.retain(|example| !recorded.contains(&code(example)));
+    // These two run only together.
+    let pair = ["provider.rs", "consumer.rs"].map(|name| Path::new("examples").join(name));
+    if pair.iter().any(|example| changed.contains(example)) {
+        changed.extend(pair);
+    }
+    for path in changed {
+        fs::create_dir_all(&programs).unwrap();
         fs::write(programs.join(path.file_name().unwrap()), frozen(&path)).unwrap();
     }
 }
@@ -98,6 +109,12 @@ async fn programs_of_each_release_compile_and_run() {
                 let mut consumer = crate::harness::programs::example_command(&consumer, &dir);
                 let output = consumer.args([address, "certs", "client"]).output().unwrap();
                 assert!(output.status.success(), "{consumer:?}: {output:?}");
+            } else if path.ends_with("etcd_port.rs") {
+                let [mut member] = DropIn::cluster();
+                member.start(QUICRAFT);
+                assert!(!member.has("greeting").await);
+                let output = program.arg(member.client.to_string()).output().unwrap();
+                assert!(output.status.success() && member.has("greeting").await, "{output:?}");
             } else if !path.ends_with("consumer.rs") {
                 let output = program.arg(node.cluster.endpoint(0)).output().unwrap();
                 assert!(output.status.success(), "{name}: {output:?}");

@@ -2,19 +2,28 @@
 //!
 //! A node reaches a peer that has moved only if it knows the peer's current address. It learns that
 //! address from the peer's own connection or from the Raft log, as a real node does.
+//!
+//! With etcd's flags, nodes announce nothing. An administrator updates a member's URLs, and later
+//! restarts the member, which is reachable at both its old and its new URLs in between.
 
 use std::collections::BTreeMap;
 
-use quicraft::node::AddressEvent;
+use quicraft::node::{AddressEvent, MembersVersion};
 use quicraft::raft::{Contact, Membership, NodeId};
 
 use crate::host::Host;
+use crate::options::Options;
 use crate::oracle::Violation;
+use crate::wire::id_of;
 use crate::world::World;
 
 /// A host's addresses, and the connections that its peers have opened to it.
 pub(crate) struct Location {
-    contact: Contact,
+    pub(crate) contact: Contact,
+    /// The URLs that an administrator has requested for the member.
+    next_urls: Option<String>,
+    /// The peer addresses that the node knows, and the membership version that they reflect.
+    known: Option<(MembersVersion, Vec<String>)>,
     moves: u64,
     /// The members' addresses in the response to the node's join request.
     pub(crate) seeds: BTreeMap<String, Contact>,
@@ -26,11 +35,23 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    pub(crate) fn original(host: usize) -> Location {
+    pub(crate) fn original(host: usize, options: &Options) -> Location {
         let name = format!("n{}", host + 1);
-        let contact = contact_at(&name, &name);
-        let (seeds, incoming) = Default::default();
-        Location { contact, moves: 0, seeds, incoming, epoch: 0, ticks: 0 }
+        let contact = if options.has_peer_urls() {
+            Contact { peer_address: urls_of(&name), client_address: String::new(), name }
+        } else {
+            contact_at(&name, &name)
+        };
+        let (next_urls, known, seeds, incoming) = Default::default();
+        Location { contact, next_urls, known, moves: 0, seeds, incoming, epoch: 0, ticks: 0 }
+    }
+
+    fn is_at(&self, address: &String) -> bool {
+        *address == self.contact.peer_address || Some(address) == self.next_urls.as_ref()
+    }
+
+    fn can_dial(&self, other: &Location) -> bool {
+        other.moves == 0 || self.known.iter().flat_map(|(_, all)| all).any(|it| other.is_at(it))
     }
 
     /// Takes the name and addresses under which the cluster has admitted this host.
@@ -58,13 +79,15 @@ impl Location {
 }
 
 impl World {
-    fn has_moves(&self) -> bool {
-        self.options.seed % 3 == 2 && self.options.net.distances.is_empty()
+    /// A member's name and addresses as `member list` shows them.
+    pub(crate) fn listed_contact(&self, node: usize) -> Contact {
+        let logged = self.oracle.membership().and_then(|it| it.contacts.get(&id_of(node)));
+        logged.unwrap_or(&self.hosts[node].location.contact).clone()
     }
 
     /// Restarts a member at a new address, once every member has stored the previous move.
     pub(crate) fn maybe_move(&mut self) {
-        if !self.has_moves() || !self.oracle.is_bootstrapped() {
+        if !self.options.has_moves || !self.oracle.is_bootstrapped() {
             return;
         }
         let Some(membership) = self.oracle.membership() else { return };
@@ -86,6 +109,17 @@ impl World {
         if self.hosts[node].location.contact.name != name {
             return;
         }
+        let host_name = format!("{name}-{}", self.hosts[node].location.moves + 1);
+        let mut contact = contact_at(&name, &host_name);
+        if self.options.has_peer_urls() {
+            contact = self.listed_contact(node);
+            let urls = urls_of(&host_name);
+            if contact.peer_address != urls {
+                self.hosts[node].location.next_urls = Some(urls.clone());
+                return self.request_update(node, urls);
+            }
+            self.coverage.count("etcd: member restarted at new URLs");
+        }
         let leads = self.leader() == Some(node);
         self.coverage.count(if leads {
             "address: leader moved"
@@ -95,34 +129,42 @@ impl World {
         self.crash(node, false);
         let location = &mut self.hosts[node].location;
         location.moves += 1;
-        location.contact = contact_at(&name, &format!("{name}-{}", location.moves));
+        location.contact = contact;
         self.network.misaddressed.iter_mut().for_each(|row| row[node] = true);
         self.restart_later(node);
     }
 
     /// Updates which peers a node can address, and opens or closes their connections to it.
     pub(crate) fn update_connections(&mut self, node: usize) {
-        let has_moves = self.has_moves();
+        let has_moves = self.options.has_moves;
         let Host { location, epoch, .. } = &mut self.hosts[node];
         if std::mem::replace(&mut location.epoch, *epoch) != *epoch {
-            (location.incoming, location.ticks) = (BTreeMap::new(), 0);
+            (location.incoming, location.known, location.ticks) = (BTreeMap::new(), None, 0);
         }
         location.ticks += 1;
         if !has_moves || location.ticks % UPDATE_TICKS != 1 {
             return;
         }
         let Host { location, process: Some(process), .. } = &mut self.hosts[node] else { return };
-        if location.ticks == 1 {
+        if location.ticks == 1 && !self.options.has_peer_urls() {
             let own = AddressEvent::Announced(id_of(node), location.contact.clone());
             let events = [own, AddressEvent::Verified];
             process.input.addresses.extend(events.map(|event| (2 * node as u64, event)));
         }
-        let known: Vec<String> = process.node.known_nodes().into_values().flatten().collect();
+        let version = process.node.members_version();
+        if location.known.as_ref().is_none_or(|(cached_at, _)| *cached_at != version) {
+            let known = process.node.known_nodes().into_values().flatten().collect();
+            location.known = Some((version, known));
+        }
         for other in (0..self.hosts.len()).filter(|other| *other != node) {
-            let Location { contact, moves, .. } = &self.hosts[other].location;
-            let is_known = *moves == 0 || known.contains(&contact.peer_address);
-            self.network.misaddressed[node][other] = !is_known;
-            self.update_connection(other, node);
+            let [own, peer] = [node, other].map(|at| &self.hosts[at].location);
+            self.network.misaddressed[node][other] = !own.can_dial(peer);
+            if self.options.has_peer_urls() {
+                // A node that cannot dial a peer uses the connection that the peer has opened.
+                self.network.misaddressed[node][other] &= !peer.can_dial(own);
+            } else {
+                self.update_connection(other, node);
+            }
         }
     }
 
@@ -134,12 +176,12 @@ impl World {
         });
         let is_blocked = self.network.is_cut(from, to) || self.network.misaddressed[from][to];
         let open = (sender.process.is_some() && is_admitted && !is_blocked).then_some(sender.epoch);
+        if self.hosts[to].location.incoming.get(&from).copied() == open {
+            return;
+        }
         let contact = sender.location.contact.clone();
         let is_logged = self.oracle.membership().is_some_and(|it| is_committed(sender, it));
         let Host { location, process: Some(process), .. } = &mut self.hosts[to] else { return };
-        if location.incoming.get(&from).copied() == open {
-            return;
-        }
         let events = &mut process.input.addresses;
         let (own, clone) = (2 * from as u64, 2 * from as u64 + 1);
         location.incoming.remove(&from);
@@ -181,7 +223,8 @@ impl World {
 
 fn is_committed(host: &Host, membership: &Membership) -> bool {
     let logged = membership.contacts.get(&id_of(host.id));
-    logged.map_or(host.location.moves == 0, |logged| *logged == host.location.contact)
+    let Location { contact, next_urls, moves, .. } = &host.location;
+    logged.map_or(*moves == 0, |it| it == contact || Some(&it.peer_address) == next_urls.as_ref())
 }
 
 fn contact_at(name: &str, host: &str) -> Contact {
@@ -189,8 +232,9 @@ fn contact_at(name: &str, host: &str) -> Contact {
     Contact { name: name.to_owned(), peer_address, client_address }
 }
 
-fn id_of(host: usize) -> NodeId {
-    NodeId(host as u64 + 1)
+/// The peer URLs of a member on this host.
+pub(crate) fn urls_of(host: &str) -> String {
+    format!("http://{host}:1,http://{host}:2")
 }
 
 /// The host name that clones announce.

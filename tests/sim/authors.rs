@@ -18,6 +18,7 @@ use quicraft::raft::{Index, RoleKind, Term};
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{Reader, Rebase, Store};
 
+use crate::compression::backup;
 use crate::coverage::Coverage;
 use crate::oracle::{Oracle, Violation};
 use crate::revocation::FIRST_CERTIFICATE;
@@ -116,21 +117,27 @@ impl World {
         checked.map_err(|problem| format!("n{}: {problem}", at + 1))?;
         let OpenOptions { disk, dir, store, .. } = self.options_on(at, &host.image());
         let from = node::snapshots_dir(&disk, &dir);
-        let Some((_, path)) = from.list().unwrap_or_default().into_iter().max() else {
+        let Some((index, _)) = from.list().unwrap_or_default().into_iter().max() else {
             return Ok(());
         };
         let to = Dir::new(Arc::new(MemDisk::new()), "/restored".into());
         to.create().unwrap();
         // The revision does not advance, so the history is retained.
         let rebase = Rebase::to(Revision::default());
-        let restored = match to.restore_from(&from, &path, Some(&rebase), |meta| meta) {
+        let restored = match backup(&from, index)
+            .and_then(|(from, path)| to.restore_from(&from, &path, Some(&rebase), |meta| meta))
+        {
             Ok(restored) => restored,
             // The disk may have rotted since the node has read it.
             Err(error) if error.is_lost() => return Ok(()),
             Err(error) => return Err(format!("n{}: cannot restore: {error}", at + 1)),
         };
         let (store, _) = Store::load(&to, &restored.path, store).map_err(|it| it.to_string())?;
+        self.check_restored_values(at, &store)?;
         self.coverage.count("author: restored snapshot checked");
+        if store.shards() > 1 {
+            self.coverage.count("snapshot: several shards");
+        }
         let checked = self.oracle.check_stamps(&store.reader(), ALL, &mut self.coverage);
         checked.map_err(|problem| format!("restored from n{}: {problem}", at + 1))
     }

@@ -30,10 +30,12 @@ impl World {
     /// voters, must keep intact disks.
     pub(crate) fn may_lose(&self, node: usize) -> bool {
         let initial_members = self.options.nodes;
-        let is_lost =
-            |at: usize| at == node || self.hosts[at].was_wiped || self.hosts[at].is_corrupt;
-        let lost = (0..initial_members).filter(|&at| is_lost(at)).count();
-        node < initial_members && lost <= (initial_members - 1) / 2 && !self.options.changes_members
+        let is_lost = |&at: &usize| at == node || self.hosts[at].is_unreliable();
+        let lost: Vec<usize> = (0..initial_members).filter(is_lost).collect();
+        node < initial_members
+            && lost.len() <= (initial_members - 1) / 2
+            && !self.options.changes_members
+            && (!self.options.has_peer_urls() || self.majority_knows(&lost))
     }
 
     /// Wipes a node's data directory and reinitializes it as if the cluster were new.
@@ -46,7 +48,7 @@ impl World {
             false => "binding: directory wiped before bootstrap",
         });
         self.reset_host(node);
-        if self.options.by_tokens {
+        if self.options.starts_alone {
             // The node has no initial members to bootstrap with, and waits for `--rejoin`.
             self.hosts[node].is_superseded = true;
             return Ok(());
@@ -61,7 +63,7 @@ impl World {
         if !self.may_lose(node) || self.hosts[node].is_dead || !self.oracle.is_bootstrapped() {
             return Ok(());
         }
-        if self.options.by_tokens {
+        if self.options.starts_alone {
             return Ok(());
         }
         self.coverage.count("binding: different initial members");
@@ -70,9 +72,10 @@ impl World {
         let other = 1 + self.rng.below(self.options.nodes as u64);
         let ids = [own, other, own % self.options.nodes as u64 + 1];
         let bootstrap = Bootstrap::of(ids.map(|id| (NodeId(id), format!("n{id}"))));
+        let is_shared = self.hosts.iter().any(|it| it.other_bootstrap.as_ref() == Some(&bootstrap));
         let host = &mut self.hosts[node];
-        if bootstrap.members.len() == self.options.nodes {
-            // The random list happens to be the correct one.
+        if bootstrap.members.len() == self.options.nodes || is_shared {
+            // The random list is the correct one, or two nodes could form a cluster with it.
             host.init(&self.options)?;
         } else {
             host.init_as(&self.options, bootstrap.clone())?;
@@ -84,9 +87,14 @@ impl World {
 
     fn reset_host(&mut self, node: usize) {
         self.crash(node, false);
+        // The log was the node's only record of the peers that have moved.
+        let contacts = self.hosts.iter().map(|host| host.location.contact.clone());
+        let seeds = contacts.map(|contact| (contact.name.clone(), contact)).collect();
         let host = &mut self.hosts[node];
+        host.location.seeds = seeds;
         (host.disk, host.commit_bounds) = (MemDisk::new(), CommitBounds::default());
         host.directory += 1;
+        host.is_joining = false;
         host.images = Images::default();
         host.other_bootstrap = None;
         (host.was_wiped, host.is_misconfigured, host.is_superseded) = (true, false, false);
@@ -115,8 +123,8 @@ impl World {
     /// Simulates a clone with a node's configuration and certificates that requests to replace the
     /// node. A seed always clones the same node, so that the leader has time to hear from it.
     pub(crate) fn copy_node(&mut self) {
-        let node = self.options.seed as usize % self.options.nodes;
-        if !self.options.changes_members || self.is_removed(node) {
+        let node = self.options.copied_node;
+        if !self.options.changes_members || !self.is_bound(node) {
             return;
         }
         self.coverage.count(match self.hosts[node].process {
@@ -305,6 +313,9 @@ impl World {
 
     /// Replaces a member that has lost its data, as an operator would once the faults have stopped.
     pub(crate) fn replace_lost(&mut self) {
+        if let Some(node) = self.hosts.iter().position(|host| host.is_added_again) {
+            return self.remove_and_add(node);
+        }
         let Some(membership) = self.oracle.membership().cloned() else { return };
         let stopped = |&id: &NodeId| {
             self.hosts
@@ -314,7 +325,12 @@ impl World {
         let replaced: Vec<NodeId> =
             membership.learners.values().filter_map(|learner| learner.replaces).collect();
         let next = membership.voters.iter().find(|id| stopped(id) && !replaced.contains(id));
-        if let Some(&id) = next {
+        let Some(&id) = next else { return };
+        let host = &mut self.hosts[host_index(id)];
+        // With etcd's flags, only a member that still has its data directory replaces itself.
+        if self.options.has_peer_urls() && host.directory > 1 {
+            host.is_added_again = true;
+        } else {
             self.request_replace(id);
         }
     }

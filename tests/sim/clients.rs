@@ -178,6 +178,7 @@ impl Client {
     ) -> Reply {
         match (response, self.what(records)) {
             (node::Response::Refused(refusal), _) => Reply::Refused(refusal),
+            (node::Response::Applied(Outcome::SessionFull), _) => Reply::Refused(Refusal::BUSY),
             (node::Response::Applied(outcome), Some(Invocation::Write { op, .. })) => {
                 let txn = op.txn();
                 let results = txn.zip(reader).and_then(|(txn, it)| results(&txn, outcome, it));

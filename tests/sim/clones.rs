@@ -28,7 +28,7 @@ impl World {
     /// Starts a clone of a running node's disk, which is in the state after a power cut.
     pub(crate) fn start_clone(&mut self, node: usize) -> Result<(), Violation> {
         // A clone could advertise a feature level that its downgraded original does not support.
-        let has_clones = self.options.seed % 8 == 3 && !self.options.is_rolling;
+        let has_clones = self.options.has_clones && !self.options.is_rolling;
         let host = &self.hosts[node];
         let original = host.process.as_ref().map(|process| process.node.core());
         let has_joined = original.is_some_and(|core| core.durable_index() > Index(0));

@@ -47,9 +47,9 @@ impl CommitBounds {
 impl Host {
     /// Updates a node's commit index bounds after a turn or a WAL write.
     pub(crate) fn update_commit_bounds(&mut self, has_ticked: bool) {
-        let is_full = self.may_be_full();
+        let is_full = self.commit_bounds.was_full || self.may_be_full();
         let Some(process) = &self.process else { return };
-        self.commit_bounds.was_full |= is_full;
+        self.commit_bounds.was_full = is_full;
         if has_ticked {
             self.commit_bounds.ticked.rotate_left(1);
             self.commit_bounds.ticked[5] = process.node.core().hard_state().commit_index.0;

@@ -1,36 +1,82 @@
 //! Counts the events and states that a run reached, so that a simulator that does nothing fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::options::Options;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Coverage(BTreeMap<&'static str, u64>);
+pub(crate) struct Coverage {
+    /// Keyed by the address and length of the name, which are faster to compare than its text. One
+    /// name may therefore have several counters.
+    counters: BTreeMap<(usize, usize), (&'static str, u64)>,
+    /// The pairs of [`FEATURES`] that have run together, each with whether it was enabled.
+    pairs: BTreeSet<[(&'static str, bool); 2]>,
+}
 
 impl Coverage {
     pub(crate) fn count(&mut self, what: &'static str) {
-        *self.0.entry(what).or_default() += 1;
+        self.counters.entry((what.as_ptr().addr(), what.len())).or_insert((what, 0)).1 += 1;
+    }
+
+    pub(crate) fn count_options(&mut self, options: &Options) {
+        self.pairs.extend(pairs().map(|pair| pair.map(|(name, has)| (name, has(options)))));
     }
 
     pub(crate) fn add(&mut self, other: &Coverage) {
-        for (what, count) in &other.0 {
-            *self.0.entry(what).or_default() += count;
+        for (&key, &(what, count)) in &other.counters {
+            self.counters.entry(key).or_insert((what, 0)).1 += count;
         }
+        self.pairs.extend(&other.pairs);
     }
 
     pub(crate) fn get(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or(0)
+        self.counters.values().filter(|(name, _)| *name == what).map(|(_, count)| count).sum()
     }
 
-    /// The counters in [`REQUIRED`] that were never hit.
-    pub(crate) fn missing(&self) -> Vec<&'static str> {
-        REQUIRED.iter().filter(|what| self.get(what) == 0).copied().collect()
+    /// The counters in [`REQUIRED`] that were never hit, and the combinations that never ran.
+    pub(crate) fn missing(&self) -> Vec<String> {
+        let counters = REQUIRED.iter().filter(|what| self.get(what) == 0);
+        let combinations = pairs().flat_map(|[(first, _), (second, _)]| {
+            (0..4).map(move |bits| [(first, bits & 1 != 0), (second, bits & 2 != 0)])
+        });
+        let combinations = combinations.filter(|pair| !self.pairs.contains(pair));
+        counters.map(ToString::to_string).chain(combinations.map(|it| format!("{it:?}"))).collect()
     }
 
     pub(crate) fn print(&self) {
-        for (what, count) in &self.0 {
-            println!("  {count:>12}  {what}");
+        for what in self.counters.values().map(|(what, _)| *what).collect::<BTreeSet<_>>() {
+            println!("  {:>12}  {what}", self.get(what));
         }
     }
 }
+
+type Feature = (&'static str, fn(&Options) -> bool);
+
+fn pairs() -> impl Iterator<Item = [Feature; 2]> {
+    let all = FEATURES.iter().enumerate();
+    all.flat_map(|(at, &second)| FEATURES[..at].iter().map(move |&first| [first, second]))
+}
+
+/// Any two of these must run in all four combinations.
+const FEATURES: &[Feature] = &[
+    ("address changes", |it| it.has_moves),
+    ("clones", |it| it.has_clones),
+    ("compression", |it| it.compresses),
+    ("copy-on-write", |it| it.copies_on_write),
+    ("etcd's flags", Options::has_peer_urls),
+    ("eviction", Options::evicts_values),
+    ("exit hints", |it| it.has_exit_hints),
+    ("full store", |it| it.protocol.padding > 0),
+    ("growth from one member", |it| it.starts_alone),
+    ("join tokens", |it| it.joiners > 0),
+    ("leases", |it| it.has_leases),
+    ("locks", |it| it.lockers > 0),
+    ("membership changes", |it| it.changes_members),
+    ("revocations", |it| it.revokes_certificates),
+    ("rolling upgrade", |it| it.is_rolling),
+    ("small disks", |it| it.has_small_disks),
+    ("watches", |it| it.watches > 0),
+];
 
 /// The faults, messages, outcomes and code paths that a run of many seeds must each hit.
 pub(crate) const REQUIRED: &[&str] = &[
@@ -68,6 +114,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "crash: one node",
     "disk: bit rot",
     "disk: early entry corrupted",
+    "disk: files lost on a majority",
     "disk: filled",
     "disk: fsync failed",
     "disk: misdirected write",
@@ -76,6 +123,25 @@ pub(crate) const REQUIRED: &[&str] = &[
     "disk: sector torn",
     "disk: slow",
     "disk: unsynced name lost",
+    "etcd: URLs of an unstarted member updated",
+    "etcd: URLs reserved",
+    "etcd: URLs updated",
+    "etcd: bootstrap without an initial member",
+    "etcd: cluster grown from one member",
+    "etcd: initial member bound late",
+    "etcd: learner promoted automatically",
+    "etcd: learner promoted on request",
+    "etcd: member removed",
+    "etcd: member restarted at new URLs",
+    "etcd: removed member added again",
+    "etcd: reservation bound",
+    "etcd: reservation removed",
+    "etcd: second node with a member's URLs",
+    "etcd: unstarted initial member removed",
+    "etcd: wiped member added again",
+    "eviction: compressed value checked",
+    "eviction: compressed value checked, with etcd's flags",
+    "eviction: compressed value recovered in a file",
     "exit hint: false",
     "exit hint: true",
     "forged: clone of a member",
@@ -113,6 +179,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "machines: writes resume after deletes",
     "member: addition requested",
     "member: joined",
+    "member: promotion requested",
     "member: removal requested",
     "member: removed",
     "member: replacement requested",
@@ -158,6 +225,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "repair: peer lacks the entries too",
     "repair: snapshot repaired",
     "repair: started",
+    "repair: values replaced",
     "response: busy",
     "response: done",
     "response: local read",
@@ -187,6 +255,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "snapshot: arrived corrupt",
     "snapshot: existing files skipped",
     "snapshot: failed to arrive",
+    "snapshot: frees disk space",
     "snapshot: installed",
     "snapshot: several shards",
     "snapshot: transfer resumed",

@@ -15,7 +15,8 @@ use crate::transfer::SnapshotSend;
 pub(crate) struct ScheduledEvent {
     pub(crate) at: u64,
     pub(crate) number: u64,
-    pub(crate) event: Event,
+    /// Boxed, because the queue moves its elements.
+    pub(crate) event: Box<Event>,
 }
 
 pub(crate) enum Event {

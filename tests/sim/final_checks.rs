@@ -29,11 +29,21 @@ impl World {
         if !self.settle(LIVENESS_US, 0)? {
             return Err(format!("no progress after everything was healed: {}", self.summary()));
         }
+        if self.lose_files_on_majority() && !self.settle(LIVENESS_US, 0)? {
+            return Err(format!("lost files were not repaired: {}", self.summary()));
+        }
         self.outlive_leases()?;
         self.check_watches()?;
         for host in &self.hosts {
             if let Some(process) = &host.process {
                 self.oracle.check_content(host.id, &process.node)?;
+                if self.has_compressed_file(host.id) {
+                    self.coverage.count(if self.options.has_peer_urls() {
+                        "eviction: compressed value checked, with etcd's flags"
+                    } else {
+                        "eviction: compressed value checked"
+                    });
+                }
             }
         }
         (0..self.hosts.len()).try_for_each(|at| self.check_all_stamps(at))
@@ -97,7 +107,7 @@ impl World {
         if self.options.changes_members || !self.oracle.is_bootstrapped() {
             return;
         }
-        let dead = self.hosts.iter().filter(|host| host.is_corrupt || host.was_wiped).count();
+        let dead = self.hosts.iter().filter(|host| host.is_unreliable()).count();
         let spare = ((self.hosts.len() - 1) / 2).saturating_sub(dead);
         for _ in 0..self.rng.below(spare as u64 + 1) {
             let node = self.rng.below(self.hosts.len() as u64) as usize;
@@ -112,6 +122,7 @@ impl World {
         let responded = |client: &crate::clients::Client| client.is_idle() && client.has_sent_last;
         self.clients.iter().all(responded)
             && self.leader().is_some()
+            && !self.hosts.iter().any(|host| host.is_added_again)
             && self.has_due_level()
             && self.has_committed_moves()
             && self.watches_are_up_to_date()
@@ -124,6 +135,7 @@ impl World {
                             && core.last_index() == Index(committed)
                             && core.durable_index() == Index(committed)
                             && idle
+                            && !host.lacks_values(&process.node.reader())
                     })
                 },
             )

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quicraft::compression::Compressor;
 use quicraft::disk::{Disk, MemDisk, SectorFate};
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
-use quicraft::raft::{Bootstrap, Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
+use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
 use quicraft::wal;
 
@@ -48,6 +49,14 @@ pub(crate) struct Host {
     pub(crate) has_bad_snapshot: bool,
     /// Whether the node is permanently down, for example because of unrepairable corruption.
     pub(crate) is_dead: bool,
+    /// The time of the node's first start, unless the faults stop earlier.
+    pub(crate) absent_until: u64,
+    /// Whether the node cannot run until the cluster has bound a member to its data directory.
+    pub(crate) is_joining: bool,
+    /// Whether an operator is removing the member in order to add its peer URLs again.
+    pub(crate) is_added_again: bool,
+    /// The snapshot transfers to this host that were broken at random since one last arrived.
+    pub(crate) broken_transfers: u32,
     pub(crate) paused_until: u64,
     pub(crate) sync_us: u64,
     pub(crate) wall_ms: u64,
@@ -90,6 +99,10 @@ impl Host {
             is_corrupt: false,
             has_bad_snapshot: false,
             is_dead: false,
+            absent_until: 0,
+            is_joining: false,
+            is_added_again: false,
+            broken_transfers: 0,
             paused_until: 0,
             sync_us: options.machine(id).sync_us,
             wall_ms: START_MS,
@@ -100,16 +113,21 @@ impl Host {
             was_wiped: false,
             is_misconfigured: false,
             other_bootstrap: None,
-            levels: versions::first(id, options.seed, options.is_rolling),
+            levels: versions::first(id, options),
             tuning: options.tuning[id],
             images: Images::default(),
-            location: Location::original(id),
+            location: Location::original(id, options),
         }
     }
 
     /// The ID of the host's current data directory.
     pub(crate) fn data(&self) -> DataId {
         DataId(self.directory * 1000 + self.id as u64 + 1)
+    }
+
+    /// Whether the quorum cannot rely on this node.
+    pub(crate) fn is_unreliable(&self) -> bool {
+        self.is_corrupt || self.was_wiped || self.is_joining
     }
 
     /// Initializes the data directory of an initial member.
@@ -175,21 +193,20 @@ impl Host {
             Err(error @ (node::Error::Corrupt { .. } | node::Error::Gap { .. })) => {
                 return Err(format!("n{} does not know its peers: {error}", self.id + 1));
             }
-            Err(error) if self.is_corrupt => {
+            Err(_) if self.is_corrupt => {
                 coverage.count("recovery: unrepairable corruption");
                 self.is_dead = true;
-                let _ = error;
                 return Ok(false);
             }
             Err(error) => return Err(format!("n{} failed to start: {error}", self.id + 1)),
         };
         count_recovery(&opened, coverage);
         self.durable = self.durable.max(opened.node.core().durable_index().0);
-        let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
         self.process = Some(Process {
-            snapshots,
+            snapshots: self.snapshots().with_reserve(opened.writer.reserve()),
             node: opened.node,
             writer: opened.writer,
+            compressor: Compressor::default(),
             input: Input::default(),
             mailboxes: BTreeMap::new(),
             forwarded: BTreeMap::new(),
@@ -287,6 +304,14 @@ impl Host {
         let protocol = &options.protocol;
         let id = NodeId(self.id as u64 + 1);
         let salt_seed = options.seed ^ (self.epoch << 8) ^ self.id as u64;
+        let mut name = format!("n{}", self.id + 1);
+        let mut configured = self.location.configure(configured(options, self.id));
+        let mut seeds = self.location.seeds.clone();
+        if options.has_peer_urls() {
+            // As in the server, the URLs in the log take precedence over those in the flags.
+            name.clone_from(&self.location.contact.name);
+            seeds.append(&mut configured);
+        }
         OpenOptions {
             dir: self.dir.clone(),
             disk: self.any_disk(),
@@ -303,7 +328,7 @@ impl Host {
             raft: Config {
                 id,
                 data: DataId(0),
-                member_key: MemberKey::Name,
+                member_key: options.member_key,
                 election_ticks: self.tuning.election_ticks,
                 heartbeat_ticks: protocol.heartbeat_ticks,
                 seed: salt_seed,
@@ -315,10 +340,10 @@ impl Host {
             },
             settings: Settings {
                 quota_bytes: None,
-                name: format!("n{}", self.id + 1),
+                name,
                 cluster: "simulated".to_owned(),
-                configured: self.location.configure(configured(options, self.id)),
-                seeds: self.location.seeds.clone(),
+                configured,
+                seeds,
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: options.machine(self.id).store_bytes_max,
@@ -335,7 +360,7 @@ impl Host {
                 levels: self.levels,
             },
             initial_members: bootstrap_config(options).members,
-            has_peers: if options.by_tokens { self.id > 0 } else { options.nodes > 1 },
+            has_peers: if options.starts_alone { self.id > 0 } else { options.nodes > 1 },
         }
     }
 }
@@ -379,18 +404,16 @@ fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise
 
 /// The initial members of the cluster.
 pub(crate) fn bootstrap_config(options: &Options) -> Bootstrap {
-    let initial = if options.by_tokens { 1 } else { options.nodes as u64 };
+    let initial = if options.starts_alone { 1 } else { options.nodes as u64 };
     Bootstrap::of((1..=initial).map(|id| (NodeId(id), format!("n{id}"))))
 }
 
-/// The addresses in a node's configuration. With join tokens, it lists no node that joined later.
+/// The addresses in a node's configuration. If n1 starts alone, it lists no node that joined later.
 fn configured(options: &Options, node: usize) -> BTreeMap<String, Contact> {
-    let all = 1..=if options.by_tokens { node + 1 } else { options.nodes + JOINERS_MAX } as u64;
-    let contact = |id: u64| {
-        let name = format!("n{id}");
-        let peer_address = format!("n{id}:1");
-        let client_address = format!("n{id}:2");
-        (name.clone(), Contact { name, peer_address, client_address })
+    let all = 0..if options.starts_alone { node + 1 } else { options.nodes + JOINERS_MAX };
+    let contact = |host| {
+        let contact = Location::original(host, options).contact;
+        (contact.name.clone(), contact)
     };
     all.map(contact).collect()
 }

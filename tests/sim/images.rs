@@ -91,7 +91,12 @@ impl World {
             let OpenOptions { disk, dir, identity, .. } = self.options_on(node, &host.image());
             let known =
                 node::known_membership(&disk, &dir, identity).map_err(|it| it.to_string())?;
-            let known: BTreeSet<NodeId> = known.contacts.into_keys().collect();
+            let mut known: BTreeSet<NodeId> = known.contacts.into_keys().collect();
+            // With etcd's flags, the member file has the node's own initial URLs.
+            let own = original.core().id();
+            if self.options.has_peer_urls() && original.core().membership().is_member(own) {
+                known.insert(own);
+            }
             if known != original.core().membership().members() {
                 return Err(format!("a clone of n{} has addresses only for {known:?}", node + 1));
             }
@@ -123,7 +128,7 @@ impl World {
     /// Takes an image of a node, or else stops the node so that its image may be restored. A seed
     /// always uses the same node.
     pub(crate) fn roll_back(&mut self) {
-        let node = (self.options.seed / 3) as usize % self.options.nodes;
+        let node = self.options.restored_node;
         let host = &self.hosts[node];
         let Some(now) = host.process.as_ref().map(|process| vote(&process.node)) else { return };
         if host.images.older.as_ref().is_some_and(|(_, then)| *then == now) {
@@ -176,9 +181,9 @@ impl World {
     }
 
     /// Stops a node, and corrupts one of the first entries of the log. Prefers the first node of a
-    /// cluster built with tokens, whose configuration lists no peer.
+    /// cluster that has grown, whose configuration lists no peer.
     pub(crate) fn corrupt_early_entry(&mut self, anyone: usize) -> Result<(), Violation> {
-        let node = if self.options.by_tokens && self.rng.coin() { 0 } else { anyone };
+        let node = if self.options.starts_alone && self.rng.coin() { 0 } else { anyone };
         let host = &self.hosts[node];
         let Some(running) = host.idle_node().filter(|_| self.may_corrupt(node)) else {
             return Ok(());

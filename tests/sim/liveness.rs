@@ -25,7 +25,7 @@ use crate::world::World;
 
 /// Whether a seed runs this check instead of injecting faults.
 pub(crate) fn is_chosen(seed: u64) -> bool {
-    seed % 16 == 6
+    Rng::new(seed ^ 0x4348_4F53).below(16) == 0
 }
 
 /// Options without faults or clients, with machines that differ widely.
@@ -44,7 +44,8 @@ pub(crate) fn options(seed: u64) -> Options {
         },
     };
     Options {
-        by_tokens: false,
+        starts_alone: false,
+        late_members: 0,
         machines: (0..nodes).map(machine).collect(),
         nodes,
         clients: 0,
@@ -91,6 +92,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
         run.write("a put after the leader was lost", &[b"second".to_vec()], true)?;
         if run.world.rng.coin() {
             run.world.start(leader)?;
+            // The restarted node may have a faster disk than the new leader.
+            run.stable = None;
         }
     }
     let mut keys = Vec::new();
@@ -176,6 +179,8 @@ impl Run<'_> {
             let max = self.world.options.machine(at).store_bytes_max;
             // The store's own size is briefly higher while the halves of a shard share an extent.
             let bytes = node.status().keys * VALUE.len() as u64;
+            // Values beyond the cache do not count against the limit.
+            let bytes = bytes.saturating_sub(node.stats().saved_bytes);
             if bytes > max + VALUE.len() as u64 {
                 return Err(format!("n{} holds {bytes} bytes, and its limit is {max}", at + 1));
             }
@@ -208,7 +213,7 @@ impl World {
         self.hosts.iter().filter_map(|host| Some((host.id, &host.process.as_ref()?.node)))
     }
 
-    fn leader_node(&self) -> Option<&Node> {
+    pub(crate) fn leader_node(&self) -> Option<&Node> {
         Some(&self.hosts[self.leader()?].process.as_ref()?.node)
     }
 
@@ -235,7 +240,8 @@ impl World {
         let status = self.leader_node().map(Node::status).unwrap_or_default();
         let state = &self.oracle.model.state;
         let keys = state.rows_at(&quicraft::proto::range::KeyRange::ALL, u64::MAX).len();
-        let bytes = ((keys * VALUE.len()) as u64).min(status.store_bytes);
+        let uncached_bytes = self.leader_node().map_or(0, |node| node.stats().saved_bytes);
+        let bytes = ((keys * VALUE.len()) as u64).min(status.store_bytes + uncached_bytes);
         let machine = |host: &Host| self.options.machine(host.id);
         if self.hosts.iter().any(|host| 2 * bytes > machine(host).store_bytes_max) {
             self.coverage.count("machines: smallest store full");

@@ -37,14 +37,16 @@ pub(crate) fn draw(options: &Options) -> Vec<Machine> {
     let mut rng = Rng::new(options.seed ^ 0x4D41_4348);
     let differ = rng.coin();
     let has_slow_disks = rng.permille(100);
+    // With less than 3, the disks are full before the store is.
+    let stores_per_disk = 1 + Rng::new(options.seed ^ 0x4449_534B).below(3);
     let machine = |_| {
         let mut factor = || if differ { *rng.pick(&[1, 1, 2, 4]) } else { 1 };
         // Only a store that the clients fill varies: the simulator's arenas hold 32 MiB.
         let is_filled = options.protocol.padding > 0;
         let store_bytes_max =
             options.protocol.store_bytes_max * if is_filled { factor() } else { 1 };
-        // A disk needs space for 3 × the store size.
-        let least = SMALL_DISK_BYTES + if is_filled { 3 * store_bytes_max } else { 0 };
+        let least =
+            SMALL_DISK_BYTES + if is_filled { stores_per_disk * store_bytes_max } else { 0 };
         let disk_bytes = options.has_small_disks.then_some(least * factor());
         let usual_us = options.disk.sync_us * factor();
         let sync_us = if has_slow_disks && rng.coin() { slow_sync_us(&mut rng) } else { usual_us };

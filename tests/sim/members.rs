@@ -1,54 +1,63 @@
-//! Membership changes: adding, replacing and removing nodes.
+//! Membership changes: adding, promoting, replacing and removing nodes.
 
 use quicraft::node::{self, RequestBody};
 use quicraft::proto::client::Manage;
-use quicraft::raft::NodeId;
+use quicraft::raft::{Contact, DataId, NodeId};
 
+use crate::addresses::Location;
 use crate::event::Event;
 use crate::host::Host;
 use crate::options::JOINERS_MAX;
+use crate::wire::host_index;
 use crate::world::World;
 
 impl World {
-    /// Requests that the leader add a node.
-    pub(crate) fn request_add(&mut self) {
-        let number = self.hosts.len() + 1;
-        if number > self.options.nodes + JOINERS_MAX || !self.options.changes_members {
-            return;
-        }
-        self.request_join(self.hosts.len());
+    /// Whether another host may be added, and would get the leader's next member ID.
+    pub(crate) fn may_add(&self) -> bool {
+        let last_id = self.leader_node().map(|node| node.core().membership().last_id as usize);
+        last_id == Some(self.hosts.len()) && self.hosts.len() < self.options.nodes + JOINERS_MAX
     }
 
-    /// Sends the join request of the host with this index.
-    pub(crate) fn request_join(&mut self, node: usize) {
-        let number = node + 1;
-        self.manage(
-            "member: addition requested",
-            Manage::Add {
-                name: format!("n{number}"),
-                peer_address: format!("n{number}:1"),
-                client_address: format!("n{number}:2"),
-                data: 1000 + number as u64,
-                stays: false,
-                rejoins: false,
-            },
-        );
+    /// Requests that the leader add a node.
+    pub(crate) fn request_add(&mut self) {
+        if self.options.changes_members && self.may_add() {
+            let is_learner = self.rng.permille(300);
+            self.request_join(self.hosts.len(), is_learner);
+        }
+    }
+
+    /// Requests a member for the host with this index. A learner is promoted only on request.
+    pub(crate) fn request_join(&mut self, node: usize, is_learner: bool) {
+        let contact = Location::original(node, &self.options).contact;
+        if self.options.has_peer_urls() {
+            return self.request_reservation(&contact.peer_address, is_learner);
+        }
+        let data = DataId(1000 + node as u64 + 1);
+        self.manage("member: addition requested", addition(contact, data, is_learner));
+    }
+
+    /// Occasionally requests the promotion of a learner, which may lag or may not have started.
+    pub(crate) fn maybe_promote(&mut self) {
+        let mut learners = self.oracle.membership().into_iter().flat_map(|it| it.learners.keys());
+        if let Some(&id) = learners.find(|_| self.rng.permille(150)) {
+            self.oracle.member_rules.promotions.insert(id);
+            self.manage("member: promotion requested", Manage::Promote { id: id.0 });
+        }
     }
 
     /// Requests that the leader replace a member that has lost its data.
     pub(crate) fn request_replace(&mut self, id: NodeId) {
-        if self.hosts.len() + 1 > self.options.nodes + JOINERS_MAX {
+        if !self.may_add() {
             return;
         }
-        let data = self.next_data();
-        let add = Manage::Add {
-            name: format!("n{}", id.0),
-            peer_address: format!("n{}:1", id.0),
-            client_address: format!("n{}:2", id.0),
-            data,
-            stays: false,
-            rejoins: true,
+        let Contact { name, peer_address, client_address } = if self.options.has_peer_urls() {
+            self.listed_contact(host_index(id))
+        } else {
+            Location::original(host_index(id), &self.options).contact
         };
+        let data = self.next_data();
+        let add =
+            Manage::Add { name, peer_address, client_address, data, stays: false, rejoins: true };
         self.manage("member: replacement requested", add);
     }
 
@@ -64,7 +73,7 @@ impl World {
         }
     }
 
-    fn manage(&mut self, name: &'static str, manage: Manage) {
+    pub(crate) fn manage(&mut self, name: &'static str, manage: Manage) {
         let Some(leader) = self.leader() else { return };
         self.coverage.count(name);
         let process = self.hosts[leader].process.as_mut().expect("the leader is running");
@@ -91,6 +100,9 @@ impl World {
             self.options.clock_permille.push(1000);
             self.hosts.push(host);
             self.coverage.count("member: joined");
+            if !self.is_bound(id) && self.options.has_peer_urls() {
+                self.take_reservation(id);
+            }
             self.schedule(1000, Event::Start { node: id });
         }
     }
@@ -100,6 +112,12 @@ impl World {
         let membership = self.oracle.membership();
         membership.is_some_and(|membership| membership.is_removed(NodeId(node as u64 + 1)))
     }
+}
+
+/// The request to add a member. `data` is 0 if the member's node has not started.
+pub(crate) fn addition(contact: Contact, data: DataId, stays: bool) -> Manage {
+    let Contact { name, peer_address, client_address } = contact;
+    Manage::Add { name, peer_address, client_address, data: data.0, stays, rejoins: false }
 }
 
 impl Host {

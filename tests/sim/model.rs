@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
+use quicraft::proto::level;
 use quicraft::proto::limits::ONCE_RETENTION_MS;
+use quicraft::proto::txn::NewValue;
 
 use crate::authors::Cause;
 use crate::coverage::Coverage;
@@ -37,6 +39,8 @@ pub(crate) struct Model {
     once: BTreeMap<u64, (u64, u64)>,
     /// The highest log index of a sessionless write that has been forgotten.
     horizon: u64,
+    /// Whether the feature level restricts writes to the newest dictionary.
+    drops_dictionaries: bool,
 }
 
 impl Model {
@@ -60,9 +64,10 @@ impl Model {
                     self.attribute(index, Cause::Expiry(*id));
                 }
             }
-            Command::RaiseLevel { .. }
-            | Command::CheckpointLeases { .. }
-            | Command::RenewLease { .. } => {}
+            Command::RaiseLevel { to } => {
+                self.drops_dictionaries |= *to >= level::DICTIONARY_REMOVAL
+            }
+            Command::CheckpointLeases { .. } | Command::RenewLease { .. } => {}
             Command::WriteOnce { id, since_index: born, op } => {
                 if self.once.contains_key(id) {
                     coverage.count("once: retried write applied once");
@@ -70,6 +75,9 @@ impl Model {
                 }
                 if *born < self.horizon {
                     coverage.count("once: write before the horizon rejected");
+                    return;
+                }
+                if self.has_replaced_dictionary(op, coverage) {
                     return;
                 }
                 let is_new = !self.sessions.contains_key(id);
@@ -99,13 +107,26 @@ impl Model {
                     coverage.count("session: retried write applied once");
                     return;
                 }
-                if *seq < *floor {
+                if *seq < *floor || self.has_replaced_dictionary(op, coverage) {
                     return;
                 }
                 self.write(by, (session.0, *seq), op, coverage);
                 self.attribute(index, Cause::Client(owner));
             }
         }
+    }
+
+    fn has_replaced_dictionary(&self, op: &Op<'_>, coverage: &mut Coverage) -> bool {
+        let next = self.state.dictionaries.next_number();
+        let is_replaced = |(_, value)| match value {
+            NewValue::Compressed(it) => it.compression.dictionary + 1 < next,
+            _ => false,
+        };
+        let is_rejected = self.drops_dictionaries && op.puts().any(is_replaced);
+        if is_rejected {
+            coverage.count("compression: value with a replaced dictionary");
+        }
+        is_rejected
     }
 
     fn write(
@@ -116,14 +137,8 @@ impl Model {
         coverage: &mut Coverage,
     ) {
         let next = self.state.dictionaries.next_number();
-        match op {
-            Op::AddDictionary { number, .. } if *number < next => {
-                coverage.count("compression: dictionary number was taken");
-            }
-            Op::PutCompressed { value, .. } if value.compression.dictionary + 1 < next => {
-                coverage.count("compression: value with a replaced dictionary");
-            }
-            _ => {}
+        if matches!(op, Op::AddDictionary { number, .. } if *number < next) {
+            coverage.count("compression: dictionary number was taken");
         }
         let own_leases = self.state.own_leases();
         let (outcome, results) = self.state.apply(by, op);

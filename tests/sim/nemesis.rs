@@ -231,7 +231,7 @@ impl World {
             return false;
         }
         // Until bootstrap completes, the cluster needs every initial member.
-        let lost = self.hosts.iter().filter(|host| host.is_corrupt || host.was_wiped).count();
+        let lost = self.hosts.iter().filter(|host| host.is_unreliable()).count();
         let is_spare = self.hosts[node].is_corrupt || lost < (self.options.nodes - 1) / 2;
         self.oracle.is_bootstrapped() && is_spare
     }
@@ -253,22 +253,13 @@ impl World {
         // The many shared files count as one choice. Skip those emptied by earlier corruption.
         let has_bytes = |path: &&PathBuf| host.disk.dump(path).is_some_and(|it| !it.is_empty());
         let shared: Vec<_> = of("values").filter(has_bytes).collect();
-        // The checks read every value, so value files get only faults that their parity corrects.
-        let evicts = self.options.evicts_values();
-        let is_spared = shared.is_empty() || evicts && host.has_bad_snapshot;
-        let shared = (!is_spared).then(|| *self.rng.pick(&shared));
+        let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
         let choices: Vec<_> = logs.into_iter().chain(of("snap")).chain(shared).collect();
         if choices.is_empty() {
             return;
         }
         let path = (*self.rng.pick(&choices)).clone();
         let is_snapshot = path.extension().is_some_and(|e| e != "wal");
-        // Wipe other shared files too, or a second copy or the older snapshot would always suffice.
-        for other in of("values").filter(|it| shared == Some(&path) && **it != path) {
-            if !evicts && self.rng.permille(600) {
-                host.disk.tamper(other, Vec::clear);
-            }
-        }
         let rng = &mut self.rng;
         let is_rot = matches!(fault, Fault::Rot);
         host.disk.tamper(&path, |bytes| {
@@ -287,5 +278,9 @@ impl World {
         self.coverage.count(if is_rot { "disk: bit rot" } else { "disk: misdirected write" });
         self.hosts[node].is_corrupt = true;
         self.hosts[node].has_bad_snapshot |= is_snapshot;
+        // Otherwise the parity, a second copy or the older snapshot would always suffice.
+        if shared == Some(&path) && self.rng.permille(800) {
+            self.lose_files(node);
+        }
     }
 }

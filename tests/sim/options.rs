@@ -1,5 +1,9 @@
 //! The simulation parameters derived from a seed, which are printed when the seed fails.
+//!
+//! Every option is a separate draw. Arithmetic on the seed, such as `seed % 8`, would correlate the
+//! options, and some combinations would never run.
 
+use quicraft::raft::MemberKey;
 use quicraft::store;
 use quicraft::wal::LogIo;
 
@@ -12,8 +16,15 @@ use crate::rng::Rng;
 pub(crate) struct Options {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
-    /// Whether the cluster is built as with join tokens: n1 bootstraps alone, and the others join.
-    pub(crate) by_tokens: bool,
+    /// Whether n1 bootstraps alone, and the other nodes join, as with join tokens or kubeadm.
+    pub(crate) starts_alone: bool,
+    pub(crate) member_key: MemberKey,
+    /// The number of initial members that start late, if a majority may bootstrap.
+    pub(crate) late_members: usize,
+    /// Whether values are long enough to be compressed, and dictionaries are added.
+    pub(crate) compresses: bool,
+    /// The size of the value cache. Snapshots evict the long values that exceed it.
+    pub(crate) cache_bytes: u64,
     pub(crate) clients: usize,
     /// The number of clients that run the lock workload.
     pub(crate) lockers: usize,
@@ -56,6 +67,17 @@ pub(crate) struct Options {
     pub(crate) changes_members: bool,
     /// Whether some nodes run an older version, and are upgraded and rolled back.
     pub(crate) is_rolling: bool,
+    /// A bit mask of the nodes that start a rolling upgrade on the newer version.
+    pub(crate) upgraded: u64,
+    /// Whether members move to other addresses.
+    pub(crate) has_moves: bool,
+    /// Whether clones of disks run next to their originals.
+    pub(crate) has_clones: bool,
+    pub(crate) revokes_certificates: bool,
+    /// The node whose configuration and certificates are copied.
+    pub(crate) copied_node: usize,
+    /// The node that is rolled back to an image of its disk.
+    pub(crate) restored_node: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -99,6 +121,46 @@ pub(crate) struct Tuning {
     pub(crate) has_leases: bool,
 }
 
+impl Net {
+    fn draw(rng: &mut Rng) -> Net {
+        let rough = rng.coin();
+        Net {
+            delay_us: *rng.pick(&[100, 500, 2000, 10_000, 30_000]),
+            loss: if rough { rng.below(300) as u32 } else { 0 },
+            double: if rough { rng.below(100) as u32 } else { 0 },
+            replay: if rough { rng.below(50) as u32 } else { 0 },
+            distances: Vec::new(),
+        }
+    }
+}
+
+impl Disk {
+    fn draw(rng: &mut Rng) -> Disk {
+        Disk {
+            sync_us: *rng.pick(&[100, 500, 2000, 10_000]),
+            segment_bytes: *rng.pick(&[16 << 10, 16 << 10, 64 << 10]),
+            io: *rng.pick(&[LogIo::Write, LogIo::Map]),
+        }
+    }
+}
+
+impl Protocol {
+    /// If `is_tight`, the clients fill the store.
+    fn draw(heartbeat_ticks: u32, is_tight: bool, rng: &mut Rng) -> Protocol {
+        Protocol {
+            heartbeat_ticks,
+            append_bytes_max: *rng.pick(&[200, 4 << 10, 64 << 10]),
+            append_entries_max: *rng.pick(&[1, 1, 2, 64]),
+            window_bytes_max: *rng.pick(&[500, 8 << 10, 1 << 20]),
+            uncommitted_bytes_max: *rng.pick(&[300, 64 << 10, 1 << 20]),
+            snapshot_log_bytes: *rng.pick(&[500, 2000, 2000, 8000, u64::MAX]),
+            history_revisions: *rng.pick(&[40, 200, 2000]),
+            store_bytes_max: if is_tight { 512 << 10 } else { 16 << 20 },
+            padding: if is_tight { 6000 } else { 0 },
+        }
+    }
+}
+
 impl Tuning {
     /// A random variation of these settings, as a different operator might choose.
     pub(crate) fn randomized(self, rng: &mut Rng) -> Tuning {
@@ -110,16 +172,19 @@ impl Tuning {
 impl Options {
     /// Whether the nodes read most values from files.
     pub(crate) fn evicts_values(&self) -> bool {
-        self.seed % 128 == 3
+        self.cache_bytes < u64::MAX
+    }
+
+    /// Whether the nodes follow etcd's membership rules.
+    pub(crate) fn has_peer_urls(&self) -> bool {
+        self.member_key == MemberKey::PeerUrls
     }
 
     /// Small sizes, so that the store splits into several shards and chunks.
     pub(crate) fn store(&self) -> store::Options {
-        let shard_bytes = self.shard_bytes;
-        let cache_bytes = if self.evicts_values() { 256 } else { u64::MAX };
         store::Options {
-            shard_bytes,
-            cache_bytes,
+            shard_bytes: self.shard_bytes,
+            cache_bytes: self.cache_bytes,
             chunk_bytes: 4 << 10,
             ..store::Options::new(32 << 20, 7)
         }
@@ -139,19 +204,8 @@ impl Options {
     fn any(seed: u64) -> Options {
         let mut rng = Rng::new(seed);
         let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 7]);
-        let rough = rng.coin();
-        let net = Net {
-            delay_us: *rng.pick(&[100, 500, 2000, 10_000, 30_000]),
-            loss: if rough { rng.below(300) as u32 } else { 0 },
-            double: if rough { rng.below(100) as u32 } else { 0 },
-            replay: if rough { rng.below(50) as u32 } else { 0 },
-            distances: Vec::new(),
-        };
-        let disk = Disk {
-            sync_us: *rng.pick(&[100, 500, 2000, 10_000]),
-            segment_bytes: *rng.pick(&[16 << 10, 16 << 10, 64 << 10]),
-            io: *rng.pick(&[LogIo::Write, LogIo::Map]),
-        };
+        let net = Net::draw(&mut rng);
+        let disk = Disk::draw(&mut rng);
         let heartbeat_ticks = rng.between(1, 4) as u32;
         let election_ticks = heartbeat_ticks * 3 + rng.between(5, 20) as u32;
         let has_leases = rng.permille(300);
@@ -159,17 +213,7 @@ impl Options {
         let is_tuned = rng.coin();
         let tunings = (0..nodes + JOINERS_MAX).map(|_| tuning);
         let is_tight = rng.permille(150);
-        let protocol = Protocol {
-            heartbeat_ticks,
-            append_bytes_max: *rng.pick(&[200, 4 << 10, 64 << 10]),
-            append_entries_max: *rng.pick(&[1, 1, 2, 64]),
-            window_bytes_max: *rng.pick(&[500, 8 << 10, 1 << 20]),
-            uncommitted_bytes_max: *rng.pick(&[300, 64 << 10, 1 << 20]),
-            snapshot_log_bytes: *rng.pick(&[500, 2000, 2000, 8000, u64::MAX]),
-            history_revisions: *rng.pick(&[40, 200, 2000]),
-            store_bytes_max: if is_tight { 512 << 10 } else { 16 << 20 },
-            padding: if is_tight { 6000 } else { 0 },
-        };
+        let protocol = Protocol::draw(heartbeat_ticks, is_tight, &mut rng);
         let tuning = match is_tuned {
             true => tunings.map(|tuning| tuning.randomized(&mut rng)).collect(),
             false => tunings.collect(),
@@ -181,7 +225,11 @@ impl Options {
         Options {
             seed,
             nodes,
-            by_tokens: nodes > 1 && seed % 3 == 2,
+            starts_alone: rng.permille(333) && nodes > 1,
+            member_key: *rng.pick(&[MemberKey::Name, MemberKey::PeerUrls]),
+            late_members: rng.below(nodes.div_ceil(2) as u64) as usize,
+            compresses: rng.coin(),
+            cache_bytes: *rng.pick(&[256, 2 << 10, u64::MAX, u64::MAX]),
             clients: rng.between(1, 6) as usize,
             keys: rng.between(1, 4),
             think_us: *rng.pick(&[100, 3000, 30_000]),
@@ -194,14 +242,20 @@ impl Options {
             clock_permille,
             nemesis_us: *rng.pick(&[50_000, 200_000, 800_000]),
             at_leader: if rng.coin() { 800 } else { 0 },
-            has_exit_hints: seed.is_multiple_of(3),
+            has_exit_hints: rng.permille(333),
             faults: rng.next() as u32 | rng.next() as u32,
             changes_members: rng.permille(300),
             // Hostile clients' sessions would fill a small store for an hour.
             hostile: if !is_tight && rng.coin() { rng.between(20, 400) as u32 } else { 0 },
             is_rolling: rng.permille(200),
+            upgraded: rng.next() & rng.next(),
+            has_moves: rng.permille(333),
+            has_clones: rng.permille(125),
+            revokes_certificates: rng.coin(),
+            copied_node: rng.below(nodes as u64) as usize,
+            restored_node: rng.below(nodes as u64) as usize,
             lockers: if rng.permille(300) { rng.between(2, 3) as usize } else { 0 },
-            joiners: if seed % 4 == 1 { 3 } else { 0 },
+            joiners: if rng.permille(250) { 3 } else { 0 },
             has_leases: rng.permille(400),
             watches: if rng.permille(400) { rng.between(1, 3) as usize } else { 0 },
             has_small_disks: rng.permille(200),

@@ -15,6 +15,7 @@ use crate::clients::Now;
 use crate::clock::{LogClock, NodeClockState};
 use crate::coverage::Coverage;
 use crate::lease_expiry::Lifetimes;
+use crate::member_rules::MemberRules;
 use crate::model::Model;
 use crate::state::{Committed, Row};
 use crate::versions::LogLevel;
@@ -37,6 +38,7 @@ pub(crate) struct Oracle {
     memberships: BTreeMap<u64, Membership>,
     /// The store's state hash at each applied index at which any node was observed.
     states: HashMap<u64, u64>,
+    pub(crate) member_rules: MemberRules,
     pub(crate) model: Model,
     pub(crate) clock: LogClock,
     pub(crate) proposal_times: ProposalTimes,
@@ -238,6 +240,9 @@ impl Oracle {
         if entry.kind == EntryKind::Membership {
             let membership = proto::decode(&entry.body, "membership")
                 .map_err(|error| format!("entry {index}: {error}"))?;
+            if let Some(old) = self.membership() {
+                self.member_rules.check(old, &membership, coverage)?;
+            }
             self.memberships.insert(index, membership);
         }
         if entry.kind == EntryKind::Command {

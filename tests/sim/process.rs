@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quicraft::compression::Compressor;
 use quicraft::node::{
     self, Admission, CheckpointJob, CompactionJob, Input, Mailbox, MembersVersion, Node, Promise,
     RequestBody, Responder, Transfer,
@@ -18,6 +19,7 @@ use crate::watchers::Watches;
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) writer: Writer,
+    pub(crate) compressor: Compressor,
     pub(crate) input: Input,
     /// The response mailboxes, by stream ID. They are lost when the process exits.
     pub(crate) mailboxes: BTreeMap<u64, Arc<Mailbox>>,

@@ -3,7 +3,7 @@
 use quicraft::node::{RepairRequest, RepairStatus, Request, RequestBody, Responder, Transfer};
 use quicraft::proto::level::Levels;
 use quicraft::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, FetchedKeys, SnapshotHeader};
-use quicraft::raft::{NodeId, Term};
+use quicraft::raft::{Index, NodeId, Term};
 use quicraft::store::Outgoing;
 
 use crate::event::Event;
@@ -26,7 +26,9 @@ impl World {
                     Some((to, RepairRequest::Entries(want))) => self.fetch_entries(at, to, want),
                     Some((to, RepairRequest::Range(want))) => self.fetch_keys(at, to, &want),
                     Some((to, RepairRequest::Snapshot(want))) => {
-                        _ = self.fetch_snapshot(at, to, want)
+                        if let Some(index) = self.fetch_snapshot(at, to.0 as usize - 1, want) {
+                            self.hosts[at].repair.as_mut().expect("in repair").on_snapshot(index);
+                        }
                     }
                     Some((_, RepairRequest::Keys(_))) => unreachable!("all peers have the level"),
                     None => {}
@@ -60,7 +62,7 @@ impl World {
         Ok(())
     }
 
-    fn reaches(&self, at: usize, other: usize) -> bool {
+    pub(crate) fn reaches(&self, at: usize, other: usize) -> bool {
         let is_cut = self.network.is_cut(at, other) || self.network.is_cut(other, at);
         !is_cut && self.hosts[other].paused_until <= self.now && !self.hosts[other].is_misconfigured
     }
@@ -93,15 +95,21 @@ impl World {
             return;
         };
         export.send(|keys| {
-            assert!(repair.on_keys(to, keys), "n{} rejects the keys of {to}", at + 1);
+            // A peer with lost values aborts its response.
+            let is_valid = repair.on_keys(to, keys) || *keys == FetchedKeys::Unavailable;
+            assert!(is_valid, "n{} rejects the keys of {to}", at + 1);
             !self.rng.permille(100)
         });
     }
 
     /// Copies a running peer's snapshot to a node under repair. A peer whose snapshot is too old or
     /// corrupt takes a new one for the next request.
-    fn fetch_snapshot(&mut self, at: usize, to: NodeId, want: FetchSnapshot) -> Option<()> {
-        let peer = to.0 as usize - 1;
+    pub(crate) fn fetch_snapshot(
+        &mut self,
+        at: usize,
+        peer: usize,
+        want: FetchSnapshot,
+    ) -> Option<Index> {
         let target = self.hosts[at].snapshots();
         let process = self.hosts[peer].process.as_mut()?;
         let newest = process.node.newest_snapshot().map(|newest| newest.index);
@@ -124,8 +132,8 @@ impl World {
         let header = SnapshotHeader { term: Term(0), index, bytes: bytes.len() as u64, digest };
         let mut transfer = Transfer::start(header, None, &target).ok()?;
         transfer.add(0, &bytes).ok()?;
-        self.hosts[at].repair.as_mut()?.on_snapshot(transfer.keep(&CLUSTER, &target).ok()?);
+        let index = transfer.keep(&CLUSTER, &target).ok()?;
         self.coverage.count("repair: snapshot fetched");
-        Some(())
+        Some(index)
     }
 }

@@ -106,6 +106,11 @@ impl World {
         }
         let client = stream as usize;
         let reader = self.hosts[at].process.as_ref().map(|process| process.node.reader());
+        let view = if let node::Response::ReadView(view) = &response { Some(view) } else { None };
+        let mut readers = reader.iter().chain(view.map(|view| &view.reader));
+        if readers.any(|reader| self.hosts[at].lacks_values(reader)) {
+            return;
+        }
         let response = self.clients[client].read(response, &self.records, reader.as_ref());
         let wait = self.rng.spread(self.options.net.delay_us);
         self.schedule(wait, Event::ClientReceive { client, request, response });

@@ -62,9 +62,9 @@ impl RevocationLog {
 }
 
 impl World {
-    /// In half of the seeds, randomly revokes the client's certificate or sends one of its writes.
+    /// Randomly revokes the client's certificate or sends one of its writes.
     pub(crate) fn maybe_exercise_revocation(&mut self) {
-        if self.is_healed || self.options.seed.is_multiple_of(2) || !self.rng.permille(200) {
+        if self.is_healed || !self.options.revokes_certificates || !self.rng.permille(200) {
             return;
         }
         let newest = self.oracle.revocations.valid_from;

@@ -1,4 +1,7 @@
-//! The simulator's only source of randomness: xorshift64*, seeded through splitmix64.
+//! The random generator of the tests, and the simulator's only source of randomness: xorshift64*,
+//! seeded through splitmix64.
+
+#![allow(dead_code, reason = "each test binary uses a different subset")]
 
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
@@ -38,7 +41,21 @@ impl Rng {
     }
 
     pub(crate) fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
-        &choices[self.below(choices.len() as u64) as usize]
+        &choices[self.index(choices.len())]
+    }
+
+    /// Like `pick`, but returns a copy.
+    pub(crate) fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
+        *self.pick(choices)
+    }
+
+    /// A random index in `0..len`.
+    pub(crate) fn index(&mut self, len: usize) -> usize {
+        self.below(len as u64) as usize
+    }
+
+    pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
+        (0..len).map(|_| self.below(256) as u8).collect()
     }
 
     /// A random duration around `mean`: usually somewhat less, occasionally four times as long.

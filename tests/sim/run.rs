@@ -170,7 +170,9 @@ fn report(seed: u64, arguments: &Arguments, violation: &str) {
     eprintln!("{:#?}", arguments.options(seed));
     let events = arguments.events;
     let flag = if arguments.liveness { " --liveness" } else { "" };
-    eprintln!("replay: cargo test --release --test sim -- --seed {seed} --events {events}{flag}");
+    eprintln!(
+        "replay: cargo test-storage --release --test sim -- --seed {seed} --events {events}{flag}"
+    );
 }
 
 /// Runs a seed. If `twice`, runs it again and checks that the trace is identical.
@@ -202,6 +204,7 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
     if arguments.checks_liveness(seed) {
         liveness::check(&mut world)?;
     } else {
+        world.coverage.count_options(&world.options);
         while world.events < arguments.events {
             world.step()?;
         }

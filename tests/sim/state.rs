@@ -69,6 +69,8 @@ pub(crate) struct Committed {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) dictionaries: Dictionaries,
+    /// The revisions that were created by compressed puts.
+    pub(crate) compressed: BTreeSet<u64>,
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     /// All revisions, starting with revision 2.
     revisions: Vec<RevisionInfo>,
@@ -95,6 +97,7 @@ impl State {
             }
             Op::PutCompressed { key, value } => {
                 let value = &self.dictionaries.decompress(value).expect("the dictionary exists");
+                self.compressed.insert(self.newest() + 1);
                 return self.apply(by, &Op::Put { key, value });
             }
             Op::AddDictionary { number, content } => {
@@ -289,8 +292,8 @@ impl State {
     /// A key at a revision.
     pub(crate) fn row_at(&self, key: &[u8], revision: u64) -> Option<&Row> {
         let versions = self.keys.get(key)?;
-        let version = versions.iter().rev().find(|(created, _)| *created <= revision)?;
-        version.1.as_ref()
+        let count = versions.partition_point(|(created, _)| *created <= revision);
+        versions[..count].last()?.1.as_ref()
     }
 
     /// All keys of a range at a revision, in order.

@@ -3,7 +3,7 @@
 use quicraft::node::{self, Output, SendResult, Transfer};
 use quicraft::proto::peer::{SnapshotHeader, StateHash};
 use quicraft::raft::{DataId, NodeId, Term};
-use quicraft::store::{self, Outgoing, Pace, Store};
+use quicraft::store::{self, Outgoing, Pace};
 
 use crate::coverage::Coverage;
 use crate::event::Event;
@@ -41,23 +41,21 @@ impl World {
         let dir = host.snapshots();
         let Some(process) = host.alive(epoch) else { return };
         let Some(job) = process.checkpoint.take() else { return };
-        let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ()).ok();
-        if let Some(at) = &written {
-            self.coverage.count("snapshot: written");
-            let names = dir.names().unwrap_or_default();
-            if names.iter().any(|name| name.ends_with(".values")) {
-                self.coverage.count("snapshot: with shared files");
-            }
-            let parts = dir.list().ok().and_then(|all| {
-                let (_, path) = all.into_iter().find(|(index, _)| *index == at.index)?;
-                Some(Store::load(&dir, &path, self.options.store()).ok()?.0.shards())
-            });
-            if parts.is_some_and(|parts| parts > 1) {
-                self.coverage.count("snapshot: several shards");
-            }
+        if job.replaces_older.is_some() {
+            self.coverage.count("snapshot: frees disk space");
         }
-        let process = self.hosts[node].alive(epoch).expect("the node is still running");
+        let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ()).ok();
+        if written.is_some() {
+            self.coverage.count("snapshot: written");
+        }
         process.input.checkpoints.push(written);
+        process.input.remainder = Some(dir.remainder());
+        // This exposes the reclaiming of space to all faults, also on a disk that is not full.
+        if !self.is_healed && self.rng.permille(30) {
+            let (responder, _) = node::Responder::oneshot();
+            let body = node::RequestBody::Defragment;
+            process.input.requests.push(node::Request { responder, body });
+        }
         self.wake(node, 5);
     }
 
@@ -81,8 +79,10 @@ impl World {
         let Some(node) = host.process.as_ref().map(|process| &process.node) else { return };
         let id = NodeId(to as u64 + 1);
         // Only the data directory that the sender has on record may accept the snapshot.
-        let meant = node.core().roster().membership_of(id).and_then(|it| it.data.get(&id).copied());
-        let is_refused = meant != Some(self.hosts[to].data());
+        let known = node.core().roster().membership_of(id);
+        let is_refused = known.is_none_or(|it| {
+            !it.is_unstarted(id) && it.data.get(&id) != Some(&self.hosts[to].data())
+        });
         let dir = host.snapshots();
         let newest = dir.list().ok().and_then(|all| all.into_iter().next());
         let opened = newest.map_or(Ok(None), |(index, _)| Outgoing::open(&dir, index));
@@ -109,10 +109,12 @@ impl World {
     /// Delivers the next chunk of a snapshot, or fails the transfer.
     pub(crate) fn deliver_chunk(&mut self, send: Box<SnapshotSend>) {
         let SnapshotSend { from, to, epoch, .. } = *send;
-        let is_broken = self.hosts[from].alive(epoch).is_none()
-            || self.network.is_cut(from, to)
-            || self.rng.permille(50);
-        let is_changed = self.rng.permille(10);
+        let is_down = self.hosts[from].alive(epoch).is_none() || self.network.is_cut(from, to);
+        let breaks = &mut self.hosts[to].broken_transfers;
+        let may_fail = *breaks < BROKEN_TRANSFERS_MAX;
+        let is_broken = is_down || self.rng.permille(50) && may_fail;
+        *breaks += u32::from(is_broken && !is_down);
+        let is_changed = self.rng.permille(10) && may_fail;
         let Some(process) = self.hosts[to].process.as_mut() else {
             return self.report(100, (from, epoch), to, SendResult::Lost);
         };
@@ -141,7 +143,7 @@ impl World {
         self.coverage.count(match sent {
             SendResult::Arrived(_) => "snapshot: installed",
             SendResult::Corrupt => "snapshot: arrived corrupt",
-            SendResult::Lost => "snapshot: failed to arrive",
+            SendResult::Lost | SendResult::NoSpace => "snapshot: failed to arrive",
         });
         self.schedule(wait, Event::SnapshotReported { node, to, sent, epoch });
     }
@@ -199,6 +201,7 @@ impl Host {
         Some(match transfer.install(sender, send.data, &CLUSTER, self.store_options) {
             Ok(received) => {
                 let index = received.at.index;
+                self.broken_transfers = 0;
                 process.input.snapshots_received.push(received);
                 SendResult::Arrived(index)
             }
@@ -230,3 +233,7 @@ pub(crate) struct SnapshotSend {
     chunk_bytes: usize,
     skips: bool,
 }
+
+/// The limit on consecutive random failures. Each file of a snapshot takes at least one chunk, so a
+/// snapshot with many files would otherwise never arrive.
+const BROKEN_TRANSFERS_MAX: u32 = 8;

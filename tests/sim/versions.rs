@@ -9,6 +9,7 @@ use quicraft::raft::{Membership, NodeId};
 
 use crate::coverage::Coverage;
 use crate::host::Host;
+use crate::options::Options;
 use crate::oracle::Violation;
 use crate::world::World;
 
@@ -24,9 +25,9 @@ fn needed(command: &Command<'_>) -> Level {
 }
 
 /// The version that a new node starts with. In a rolling upgrade, some start on the newer one.
-pub(crate) fn first(id: usize, seed: u64, is_rolling: bool) -> Levels {
-    match is_rolling {
-        true if seed >> (id % 8) & 3 == 0 => NEW,
+pub(crate) fn first(id: usize, options: &Options) -> Levels {
+    match options.is_rolling {
+        true if options.upgraded >> id & 1 == 1 => NEW,
         true => OLD,
         false => Levels::OWN,
     }
@@ -59,7 +60,7 @@ impl LogLevel {
     }
 
     /// Checks a committed command: the feature level must allow it, and may be raised only to a
-    /// level that all members support.
+    /// level that all members support, except for initial members that have not started.
     pub(crate) fn committed(
         &mut self,
         (index, command): (u64, &Command<'_>),
@@ -74,8 +75,9 @@ impl LogLevel {
                 format!("entry {index} needs feature level {needed}, but the cluster has {level}")
             });
         };
-        let members = memberships.range(..=index).next_back().map(|(_, it)| it.members());
-        let members = members.unwrap_or_default();
+        let (_, membership) = memberships.range(..=index).next_back().expect("entry 1 has one");
+        let mut members = membership.members();
+        members.retain(|&id| !membership.is_unstarted(id));
         if to <= level || !members.is_subset(&self.upgraded) {
             let upgraded = &self.upgraded;
             return Err(format!(

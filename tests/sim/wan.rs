@@ -179,7 +179,11 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
     let tuning = Tuning { election_ticks: layout.election_ticks, has_leases: leases };
     Options {
         nodes: 3,
-        by_tokens: false,
+        starts_alone: false,
+        late_members: 0,
+        has_moves: false,
+        // Eviction would write snapshots of the burst, which costs CPU time but no round trip.
+        cache_bytes: u64::MAX,
         clients: 0,
         lockers: 0,
         watches: 0,

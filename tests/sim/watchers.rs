@@ -133,7 +133,8 @@ impl World {
             let Some(connection) = watch.connection.as_mut().filter(is_here) else { continue };
             connection.has_changes |= notified.contains(&number);
             // Skip some reads, to simulate slow clients.
-            if connection.has_changes && self.rng.permille(700) {
+            if connection.has_changes && self.rng.permille(700) && !host.lacks_values(&view.reader)
+            {
                 let may_break = !self.is_healed && self.rng.permille(50);
                 let state = &self.oracle.model.state;
                 watch.read(&view, state, may_break, &mut self.coverage)?;

@@ -161,6 +161,11 @@ impl Process {
     }
 }
 
+/// The member ID of the host with this index.
+pub(crate) fn id_of(host: usize) -> NodeId {
+    NodeId(host as u64 + 1)
+}
+
 /// The index of a node in the list of hosts.
 pub(crate) fn host_index(id: NodeId) -> usize {
     id.0 as usize - 1

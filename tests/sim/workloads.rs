@@ -90,7 +90,7 @@ impl Workload {
 pub(crate) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     let workload = |number: usize| {
         let has_leases = options.has_leases;
-        let padding = options.protocol.padding + crate::compression::padding(options);
+        let padding = options.padding();
         let plain = RandomWorkload { has_leases, padding, ..RandomWorkload::default() };
         match number.checked_sub(options.clients) {
             None => Workload::RandomWorkload(plain),
@@ -131,7 +131,7 @@ impl RandomWorkload {
                 NextOp::Other(Invocation::Query { txn, is_local: rng.coin() })
             }
             15..=18 => {
-                let value = [value, &vec![b'.'; self.padding]].concat();
+                let value = crate::compression::pad(value, self.padding, rng);
                 NextOp::write(&Op::Put { key, value: &value })
             }
             19 | 20 => NextOp::write(&Op::Delete { key }),

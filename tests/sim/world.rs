@@ -12,6 +12,7 @@ use crate::coverage::Coverage;
 use crate::event::{Event, ScheduledEvent};
 use crate::history::Record;
 use crate::host::{Host, Process};
+use crate::member_rules::MemberRules;
 use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
 use crate::oracle::{Oracle, Violation};
@@ -75,30 +76,44 @@ impl World {
         };
         world.coverage.count(size_name(world.options.nodes));
         world.init_versions();
-        for node in 0..world.hosts.len() {
-            if world.options.by_tokens && node > 0 {
-                world.hosts[node].init_learner(&world.options);
-                continue;
-            }
-            world.hosts[node].init(&world.options)?;
-            world.start(node)?;
-        }
+        world.oracle.member_rules = MemberRules::new(world.options.member_key);
+        (0..world.hosts.len()).try_for_each(|node| world.init(node))?;
         for client in 0..world.clients.len() {
             world.schedule(1000, Event::ClientSend { client, request: 0 });
         }
         for number in 0..world.watches.len() {
             world.schedule(1000, Event::Watch { number });
         }
-        if world.options.by_tokens {
+        if world.options.starts_alone {
             // Each lost or reordered message costs a learner one fsync, so one with a slow disk
             // would never catch up. Other seeds add members under faults.
             world.network.deliver_in_order();
-            world.join_by_tokens()?;
+            world.grow()?;
             world.network =
                 Network::new(world.options.net.clone(), world.options.nodes + JOINERS_MAX);
         }
         world.schedule(world.options.nemesis_us, Event::Nemesis);
         Ok(world)
+    }
+
+    /// Initializes a node's data directory, and starts the node if it takes part in the bootstrap.
+    fn init(&mut self, node: usize) -> Result<(), Violation> {
+        let Options { starts_alone, late_members, .. } = self.options;
+        if starts_alone && node > 0 {
+            self.hosts[node].init_learner(&self.options);
+            return Ok(());
+        }
+        if self.options.has_peer_urls() && !starts_alone && node < late_members {
+            self.start_late(node);
+            if self.rng.coin() {
+                // The node is started with `--initial-cluster-state=existing`.
+                self.hosts[node].is_joining = true;
+                self.hosts[node].init_learner(&self.options);
+                return Ok(());
+            }
+        }
+        self.hosts[node].init(&self.options)?;
+        self.start(node)
     }
 
     pub(crate) fn schedule(&mut self, delay: u64, event: Event) {
@@ -107,7 +122,11 @@ impl World {
 
     pub(crate) fn schedule_at(&mut self, at: u64, event: Event) {
         self.next_event += 1;
-        self.queue.push(Reverse(ScheduledEvent { at, number: self.next_event, event }));
+        self.queue.push(Reverse(ScheduledEvent {
+            at,
+            number: self.next_event,
+            event: Box::new(event),
+        }));
     }
 
     /// Advances to the next event and handles it.
@@ -116,7 +135,7 @@ impl World {
         (self.now, self.oracle.clock.now_us) = (due.at, due.at + self.slept_us);
         self.events += 1;
         self.note(due.number ^ due.at << 20);
-        match due.event {
+        match *due.event {
             Event::Tick { node, epoch } => self.tick(node, epoch),
             Event::Turn { node, epoch } => self.turn(node, epoch)?,
             Event::Deliver { to, directory, hello, bytes } => {
@@ -146,6 +165,8 @@ impl World {
             Event::Nemesis => {
                 if !self.is_healed {
                     self.maybe_move();
+                    self.maybe_promote();
+                    self.maybe_manage_urls();
                     self.inject_fault()?;
                     let wait = self.rng.spread(self.options.nemesis_us);
                     self.schedule(wait, Event::Nemesis);
@@ -166,9 +187,13 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, node: usize) -> Result<(), Violation> {
+        let is_absent = self.now < self.hosts[node].absent_until && !self.is_healed;
+        if is_absent || self.hosts[node].is_dead || self.retries_join(node) {
+            return Ok(());
+        }
         self.maybe_restore_image(node);
         let host = &mut self.hosts[node];
-        if host.process.is_some() || host.repair.is_some() || host.is_dead || host.is_superseded {
+        if host.process.is_some() || host.repair.is_some() || host.is_superseded {
             return Ok(());
         }
         if self.options.retunes && self.rng.coin() {
@@ -186,6 +211,9 @@ impl World {
             self.schedule(1000, Event::Repair { node, epoch });
         } else if has_started {
             self.note_version(node);
+            if self.has_compressed_file(node) {
+                self.coverage.count("eviction: compressed value recovered in a file");
+            }
             self.schedule(0, Event::Tick { node, epoch });
         } else if !self.hosts[node].is_dead {
             self.restart_later(node);
@@ -198,9 +226,10 @@ impl World {
         let host = &mut self.hosts[node];
         let paused_until = host.paused_until;
         host.wall_ms += TICK_US / 1000;
-        let was_full = host.may_be_full();
+        let may_idle = self.rng.permille(50);
+        let was_full = may_idle && host.may_be_full();
         let Some(process) = host.alive(epoch) else { return };
-        match process.tick(self.rng.permille(50)) {
+        match process.tick(may_idle) {
             Ok(false) => {}
             Ok(true) => self.hosts[node].commit_bounds.synced(was_full),
             Err(_) => {
@@ -210,6 +239,7 @@ impl World {
         }
         self.update_connections(node);
         self.query_membership(node);
+        self.repair_values(node);
         // As in the real driver, idle ticks wait for the next turn.
         let is_due = |process: &Process| process.input.ticks > process.input.idle_ticks;
         if self.hosts[node].process.as_ref().is_some_and(is_due) {
@@ -353,7 +383,9 @@ impl World {
             }
         }
         self.check_bindings(at)?;
-        self.check_addresses()?;
+        if self.options.has_moves {
+            self.check_addresses()?;
+        }
         self.start_joiners();
         self.stop_superseded(at);
         Ok(())

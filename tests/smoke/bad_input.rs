@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use crate::harness::rng::Rng;
 use crate::harness::{Cluster, QUICRAFT, create_certs, free_ports, until};
 use quicraft::client::{Client, Error, ScanRequest, TIMEOUT_MAX};
 
@@ -33,7 +34,7 @@ fn error_line(output: &Output, code: i32) -> String {
 
 #[test]
 fn a_bad_configuration_is_rejected_with_its_line_number() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     for (text, needles) in [
         ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "valid keys are name, data"]),
         ("\nheartbeat = 5", ["n1.toml:2: heartbeat = \"5\"", "expected a duration"]),
@@ -52,7 +53,7 @@ fn a_bad_configuration_is_rejected_with_its_line_number() {
 
 #[test]
 fn invalid_and_missing_certificates_are_reported_by_file_name() {
-    let cluster = Cluster::prepare(2, "");
+    let cluster = Cluster::builder().size(2).prepare();
     let key = cluster.path("certs/n1.key");
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
     assert!(startup_error(cluster.node_command(0)).contains("n1.key"));
@@ -114,7 +115,7 @@ async fn the_data_of_another_node_or_cluster_is_rejected() {
 
 #[test]
 fn a_full_disk_at_startup_gives_a_clear_error() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     // A file size limit simulates a full disk: WAL preallocation fails.
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' XFSZ; ulimit -f 8; exec \"$0\" node --config n1.toml", QUICRAFT]);
@@ -138,7 +139,7 @@ async fn foreign_clients_and_clients_on_the_peer_port_are_rejected() {
 
 #[tokio::test]
 async fn invalid_keys_and_values_are_rejected_with_the_limit() {
-    let cluster = Cluster::start_with(1, "value_max = \"1KiB\"").await;
+    let cluster = Cluster::builder().settings("value_max = \"1KiB\"").start().await;
     let client = cluster.client().await;
     assert!(matches!(client.put("", "v").await, Err(Error::KeyInvalid { bytes: 0 })));
     assert!(matches!(client.put([b'k'; 4097], "v").await, Err(Error::KeyInvalid { bytes: 4097 })));
@@ -177,13 +178,9 @@ async fn garbage_datagrams_on_both_ports_change_nothing() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut state = 1_u64;
+    let mut rng = Rng::new(1);
     for i in 0..2000 {
-        let mut datagram = vec![0_u8; 1 + i * 7 % 1400];
-        for byte in &mut datagram {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            *byte = (state >> 56) as u8;
-        }
+        let mut datagram = rng.bytes(1 + i * 7 % 1400);
         if i % 3 == 0 {
             datagram[0] |= 0xC0; // QUIC long header, as in the first packet of a connection
         }
@@ -198,7 +195,7 @@ async fn garbage_datagrams_on_both_ports_change_nothing() {
 
 #[test]
 fn a_command_reports_an_unreachable_cluster() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     let output = cluster.cli(&["get", "key"]);
     let line = error_line(&output, 3);
     assert!(line.contains("is the cluster running?"), "{line}");

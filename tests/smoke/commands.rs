@@ -37,7 +37,7 @@ fn script(cluster: &Cluster, args: &[&str], text: &[u8]) -> Output {
 }
 
 async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let cluster = Cluster::builder().mode(bootstrap).start().await;
     let client = cluster.client().await;
     for (key, value) in [("a", "1"), ("b", "2\n"), ("c", "3")] {
         client.put(key, value).await.unwrap();
@@ -66,7 +66,7 @@ async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys(bootstra
 }
 
 async fn a_prefix_is_removed_only_with_yes(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let cluster = Cluster::builder().mode(bootstrap).start().await;
     let client = cluster.client().await;
     for i in 0..600 {
         client.put(format!("user/{i}"), "x").await.unwrap();
@@ -85,7 +85,7 @@ async fn a_prefix_is_removed_only_with_yes(bootstrap: Bootstrap) {
 }
 
 async fn the_undo_command_needs_no_variables(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let cluster = Cluster::builder().mode(bootstrap).start().await;
     run(&cluster, "put a 1");
     let (_, note, _) = run(&cluster, "del --prefix a --yes");
     let undo = note.trim().strip_prefix("to undo: ").unwrap();
@@ -94,7 +94,7 @@ async fn the_undo_command_needs_no_variables(bootstrap: Bootstrap) {
 }
 
 async fn a_script_continues_after_a_failed_line(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let cluster = Cluster::builder().mode(bootstrap).start().await;
     let text =
         b"\xEF\xBB\xBFSET a 'x y'  # a comment\r\n\n# another\nput b \xff\nget a\nget missing\n\
                  pug\nget 'a\nput k\nGET b\nget a -o json\nget --help\nget a b";
@@ -124,7 +124,7 @@ async fn a_script_continues_after_a_failed_line(bootstrap: Bootstrap) {
 }
 
 async fn a_txn_block_in_a_script_runs_atomically(bootstrap: Bootstrap) {
-    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let cluster = Cluster::builder().mode(bootstrap).start().await;
     let run_script = |text: &str| {
         let output = script(&cluster, &[], text.as_bytes());
         let (out, error, code) = outcome(&output);
@@ -182,7 +182,7 @@ async fn endpoints_are_accepted_in_common_formats() {
 
 #[test]
 fn a_full_output_is_an_error_but_a_closed_pipe_is_not() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::builder().prepare();
     for line in
         ["completion bash", "--help", "help", "put --help", "cert show", "--version", "version"]
     {

@@ -4,10 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quicraft::proto::level::Levels;
+use rustix::process::Signal;
 
 use crate::harness::documents::{
-    START, Supervisor, blocks, run_sample, run_transcript, run_until, without_numbers,
+    START, blocks, run_sample, run_transcript, run_until, without_numbers,
 };
+use crate::harness::supervisor::Supervisor;
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
@@ -49,23 +51,22 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
         let samples = blocks(page, "console sample");
         samples.iter().for_each(|transcript| run_sample(dir.path(), transcript));
     }
-    let events = fs::read_to_string(dir.path().join("cluster.out")).unwrap();
+    let events = supervisor.log();
     for event in ["n1 ready", "n1 down (killed by signal 9)", "n1 restarted"] {
         assert!(events.contains(event), "{event} is not in {events}");
     }
-    assert_eq!(supervisor.stop(), Some(0));
+    assert_eq!(supervisor.stop(Signal::INT), Some(0));
 
     // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::restart(dir.path());
     assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
-    assert_eq!(supervisor.stop(), Some(0));
+    assert_eq!(supervisor.stop(Signal::INT), Some(0));
 }
 
-#[cfg(feature = "etcd")]
 #[tokio::test]
 async fn the_commands_and_runbooks_work_with_etcds_flags() {
     use crate::harness::{Bootstrap, Cluster};
-    let cluster = Cluster::start_by(Bootstrap::EtcdFlags, 3, "").await;
+    let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
     let dir = cluster.path("");
     run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
     // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/states` covers it.

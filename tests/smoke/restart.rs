@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::harness::values::incompressible;
 use crate::harness::workload::{Workload, check};
 use crate::harness::{Cluster, IS_OPTIMIZED, until};
 
@@ -34,15 +35,15 @@ async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed() {
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_without_the_memory_map() {
-    kill_all_under_load(&mut Cluster::start_with(1, "log_io = \"write\"").await).await;
+    kill_all_under_load(&mut Cluster::builder().settings("log_io = \"write\"").start().await).await;
 }
 
 #[tokio::test]
 async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state() {
     let settings = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
-    let mut cluster = Cluster::start_with(3, settings).await;
+    let mut cluster = Cluster::builder().size(3).settings(settings).start().await;
     let client = cluster.client().await;
-    let value = vec![7; 200_000];
+    let value = incompressible(200_000);
     client.put("large", &value).await.unwrap();
     until("a snapshot on every node", async || {
         let all = cluster.statuses().await;

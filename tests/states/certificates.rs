@@ -3,10 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, State};
 use crate::harness::short_lived::shorten;
-use crate::harness::{Bootstrap, test_each_bootstrap};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
 
 test_each_bootstrap! {
     a_clock_is_wrong,
@@ -17,7 +16,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Certificates that were issued for join tokens renew themselves, and do not reach this state.
 #[tokio::test]
 async fn a_certificate_expires() {
-    let mut deployment = Deployment::start_by(Bootstrap::Configuration, 3, "").await;
+    let mut deployment = Cluster::builder().size(3).deploy().await;
     let certs = deployment.node_dir(2).join("certs");
     shorten(&certs, "n3", DAY * 10);
     let expiring =
@@ -49,7 +48,7 @@ const CLOCK: &str = "#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <time.h>\
     if (c == CLOCK_REALTIME) t->tv_sec += 3600;\n  return r;\n}\n";
 
 async fn a_clock_is_wrong(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::prepare_by(bootstrap, 3, 0, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).prepare_deployment(0).await;
     let [source, library] = ["clock.c", "clock.so"].map(|name| deployment.cluster.path(name));
     std::fs::write(&source, CLOCK).unwrap();
     let mut compiler = Command::new("cc");

@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -16,8 +17,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
 use crate::harness::relay::Relay;
+use crate::harness::values::incompressible;
 use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, clear_env, etcd_flags, free_ports, until};
+use crate::harness::{Bootstrap, Cluster, ClusterBuilder, clear_env, etcd_flags, until};
 
 /// A cluster with one directory per node. Node 0 is `n1`.
 pub(crate) struct Deployment {
@@ -26,7 +28,7 @@ pub(crate) struct Deployment {
     pub(crate) http: Vec<SocketAddr>,
     /// The test's own settings, which all nodes share.
     extra: String,
-    /// The number of members in `--initial-cluster`.
+    /// The number of initial members.
     initial: usize,
     /// Nodes that are running but cannot be queried.
     excluded: Vec<usize>,
@@ -37,118 +39,93 @@ pub(crate) struct Deployment {
     pub(crate) env: Vec<(String, String)>,
     /// The mismatches found so far, which fail the test when it finishes.
     pub(crate) mismatches: Vec<String>,
+    /// The reason for each retry and each corrective leadership transfer so far.
+    pub(crate) repairs: Vec<String>,
+}
+
+impl ClusterBuilder {
+    /// Starts a deployment, and waits until n1 is the leader.
+    pub(crate) async fn deploy(self) -> Deployment {
+        let mut deployment = self.create_deployment(0).await;
+        for i in 0..deployment.initial {
+            if !deployment.cluster.is_running(i) {
+                deployment.start_node(i);
+            }
+        }
+        deployment.make_n1_leader().await;
+        deployment.until_settled(deployment.initial).await;
+        deployment
+    }
+
+    /// Creates the files of the initial members and of `joiners` nodes that may join later. With
+    /// join tokens, the initial members form a cluster and are then stopped, and the directories of
+    /// the other nodes are empty.
+    pub(crate) async fn prepare_deployment(self, joiners: usize) -> Deployment {
+        let mut deployment = self.create_deployment(joiners).await;
+        deployment.kill_all();
+        deployment
+    }
+
+    /// Creates a deployment whose nodes have only empty directories.
+    pub(crate) fn allocate_deployment(self) -> Deployment {
+        Deployment::new(self.allocate(), self.size, self.settings)
+    }
+
+    async fn create_deployment(self, joiners: usize) -> Deployment {
+        let members = self.size;
+        let all = self.size(members + joiners);
+        if all.mode == Bootstrap::Tokens {
+            let mut deployment = Deployment::new(all.allocate(), members, all.settings);
+            deployment.join_with_tokens(all.delay).await;
+            return deployment;
+        }
+        let deployment = Deployment::new(all.configure(), members, all.settings);
+        (0..all.size).for_each(|i| deployment.prepare_node(i));
+        deployment
+    }
 }
 
 impl Deployment {
-    /// Creates the files of the initial members and of the nodes that may join later.
-    pub(crate) fn prepare(members: usize, joiners: usize, extra: &str) -> Deployment {
-        Deployment::prepare_with_relay(None, (members, joiners), extra)
-    }
-
-    /// Starts a cluster, and waits until n1 is the leader.
-    pub(crate) async fn start(members: usize, extra: &str) -> Deployment {
-        Deployment::prepare(members, 0, extra).start_all().await
-    }
-
-    /// Starts a cluster with a relay between the nodes, and waits until n1 is the leader.
-    pub(crate) async fn start_behind_relay(members: usize, extra: &str) -> Deployment {
-        Deployment::prepare_with_relay(Some(Duration::ZERO), (members, 0), extra).start_all().await
-    }
-
-    /// Like `prepare`. With join tokens, the initial members form a cluster and are then stopped,
-    /// and the directories of the other nodes are empty.
-    pub(crate) async fn prepare_by(
-        bootstrap: Bootstrap,
-        members: usize,
-        joiners: usize,
-        extra: &str,
-    ) -> Deployment {
-        if bootstrap == Bootstrap::Configuration {
-            return Deployment::prepare(members, joiners, extra);
-        }
-        if bootstrap == Bootstrap::EtcdFlags {
-            return Deployment::prepare_with_etcd_flags(members, joiners, extra);
-        }
-        let mut deployment = Deployment::start_with_tokens(members, joiners, extra).await;
-        (0..members).for_each(|i| deployment.cluster.kill9(i));
-        deployment
-    }
-
-    /// Like `start`, for each way of creating the cluster.
-    pub(crate) async fn start_by(bootstrap: Bootstrap, members: usize, extra: &str) -> Deployment {
-        match bootstrap {
-            Bootstrap::Configuration => Deployment::start(members, extra).await,
-            Bootstrap::EtcdFlags => {
-                Deployment::prepare_with_etcd_flags(members, 0, extra).start_all().await
-            }
-            Bootstrap::Tokens => Deployment::start_with_tokens(members, 0, extra).await,
-        }
-    }
-
-    /// Like `start_behind_relay`, with `node.toml` or with etcd's flags.
-    pub(crate) async fn start_behind_relay_by(
-        bootstrap: Bootstrap,
-        members: usize,
-        extra: &str,
-    ) -> Deployment {
-        if bootstrap == Bootstrap::Configuration {
-            return Deployment::start_behind_relay(members, extra).await;
-        }
-        assert!(bootstrap == Bootstrap::EtcdFlags);
-        let mut deployment = Deployment::prepare_with_etcd_flags(members, 0, extra);
-        let ports: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
-        let fronts: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
-        deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
-        deployment.start_all().await
-    }
-
-    fn prepare_with_etcd_flags(members: usize, joiners: usize, extra: &str) -> Deployment {
-        let cluster = Cluster::without_files(Bootstrap::EtcdFlags, members + joiners, "");
-        let mut deployment = Deployment::new(cluster, extra);
-        deployment.initial = members;
-        for i in 0..members + joiners {
-            fs::create_dir_all(deployment.node_dir(i).join("data")).unwrap();
-        }
-        deployment
-    }
-
     pub(crate) fn has_etcd_flags(&self) -> bool {
         self.cluster.bootstrap == Bootstrap::EtcdFlags
     }
 
-    async fn start_with_tokens(members: usize, joiners: usize, extra: &str) -> Deployment {
-        let cluster = Cluster::without_files(Bootstrap::Tokens, members + joiners, "");
-        let mut deployment = Deployment::new(cluster, extra);
-        (0..members + joiners).for_each(|i| fs::create_dir(deployment.node_dir(i)).unwrap());
+    async fn join_with_tokens(&mut self, delay: Option<Duration>) {
         // The administrator uses the certificates of the first machine.
-        std::os::unix::fs::symlink("n1/certs", deployment.cluster.path("certs")).unwrap();
-        for i in 0..members {
+        symlink("n1/certs", self.cluster.path("certs")).unwrap();
+        for i in 0..self.initial {
             let how = match i {
                 0 => "--new".to_owned(),
-                _ => deployment.cluster.token().await.join(" "),
+                _ => self.cluster.token().await.join(" "),
             };
-            deployment.start_node_with(i, &format!("quicraft node {how}"));
-            deployment.cluster.until_voters(i + 1).await;
+            self.start_node_with(i, &format!("quicraft node {how}"));
+            self.cluster.until_voters(i + 1).await;
         }
-        deployment.make_n1_leader().await;
-        deployment.until_settled(members).await;
-        deployment
+        self.until_settled(self.initial).await;
+        if let Some(delay) = delay {
+            self.kill_all();
+            let configs: Vec<_> =
+                (0..self.initial).map(|i| self.node_dir(i).join("node.toml")).collect();
+            self.cluster.insert_relay(delay, &configs);
+        }
     }
 
-    pub(crate) fn new(cluster: Cluster, extra: &str) -> Deployment {
+    fn new(cluster: Cluster, initial: usize, extra: String) -> Deployment {
         let deployment = Deployment {
             http: (0..cluster.len()).map(|_| free_address()).collect(),
-            extra: extra.to_owned(),
+            extra,
             excluded: Vec::new(),
             log_offsets: vec![0; cluster.len()],
             mounts: Vec::new(),
-            initial: cluster.len(),
+            initial,
             env: etcd_flags::variables(&cluster.path("")),
             mismatches: Vec::new(),
+            repairs: Vec::new(),
             cluster,
         };
         fs::create_dir(deployment.bin_dir()).unwrap();
-        std::os::unix::fs::symlink(QUICRAFT, deployment.bin_dir().join("quicraft")).unwrap();
+        (0..deployment.cluster.len()).for_each(|i| fs::create_dir(deployment.node_dir(i)).unwrap());
+        symlink(&deployment.cluster.binary, deployment.bin_dir().join("quicraft")).unwrap();
         deployment
     }
 
@@ -163,39 +140,14 @@ impl Deployment {
         )
     }
 
-    fn prepare_with_relay(
-        delay: Option<Duration>,
-        nodes: (usize, usize),
-        extra: &str,
-    ) -> Deployment {
-        let initial = nodes.0;
-        let all = nodes.0 + nodes.1;
-        let mut cluster = Cluster::prepare_empty(all, "");
-        let ports: Vec<u16> = (0..all).map(|i| peer_port(&cluster, i)).collect();
-        cluster.relay = delay.map(|delay| Relay::start(&ports, delay));
-        let deployment = Deployment::new(cluster, extra);
-        for i in 0..all {
-            let members = if i < initial { 0..initial } else { i..i + 1 };
-            deployment.create_node_dir(i, members);
-            if i < initial {
-                assert!(
-                    deployment
-                        .command(&deployment.node_dir(i), "quicraft node --init")
-                        .status()
-                        .unwrap()
-                        .success()
-                );
-            }
-        }
-        deployment
-    }
-
-    /// Creates the directory and the `node.toml` of node `i`.
-    fn create_node_dir(&self, i: usize, members: std::ops::Range<usize>) {
+    /// Creates the files that node `i` needs for its first start.
+    fn prepare_node(&self, i: usize) {
         let cluster = &self.cluster;
         let dir = self.node_dir(i);
-        fs::create_dir(&dir).unwrap();
-        std::os::unix::fs::symlink("../certs", dir.join("certs")).unwrap();
+        if self.has_etcd_flags() {
+            return fs::create_dir(dir.join("data")).unwrap();
+        }
+        symlink("../certs", dir.join("certs")).unwrap();
         let mut text = format!(
             "name = \"n{}\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n{}",
             i + 1,
@@ -203,24 +155,20 @@ impl Deployment {
             cluster.endpoint(i),
             self.settings(i),
         );
-        for member in members {
-            let front = cluster.relay.as_ref().map(|relay| relay.front_ports[member]);
-            let peer = front.map_or(cluster.peer_endpoint(member), |it| format!("127.0.0.1:{it}"));
-            let id = member + 1;
-            let client = cluster.endpoint(member);
-            text += &format!(
-                "\n[[members]]\nid = {id}\nname = \"n{id}\"\npeer = \"{peer}\"\nclient = \
-                 \"{client}\"\n"
-            );
-        }
+        let members = if i < self.initial { 0..self.initial } else { i..i + 1 };
+        text.extend(members.map(|member| cluster.member_entry(member)));
         fs::write(dir.join("node.toml"), text).unwrap();
+        if i < self.initial {
+            assert!(self.command(&dir, "quicraft node --init").status().unwrap().success());
+        }
     }
 
-    async fn start_all(mut self) -> Deployment {
-        (0..self.cluster.len()).for_each(|i| self.start_node(i));
-        self.make_n1_leader().await;
-        self.until_settled(self.cluster.len()).await;
-        self
+    fn kill_all(&mut self) {
+        for i in 0..self.cluster.len() {
+            if self.cluster.is_running(i) {
+                self.cluster.kill9(i);
+            }
+        }
     }
 
     /// The directory of node `i`, which stands in for its machine.
@@ -273,18 +221,8 @@ impl Deployment {
             line = [line, self.cluster.first_start_flags(i, &self.settings(i)).join(" ")].join(" ");
         }
         self.log_offsets[i] = self.cluster.log(i).len();
-        let log = self.cluster.path(&format!("n{}.log", i + 1));
-        let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(&self.node_dir(i), &line);
-        let child = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        self.cluster.adopt(i, child);
-    }
-
-    /// Transfers leadership to n1, retrying until n1 has caught up and the transfer succeeds.
-    pub(crate) async fn make_n1_leader(&mut self) {
-        let dir = self.cluster.path("");
-        let transfer = || self.exec(&dir, "quicraft transfer n1").status.success();
-        until("leadership transfer to n1", async || transfer().then_some(())).await;
+        self.cluster.spawn_command(i, command.stdout(Stdio::null()));
     }
 
     /// Waits until the cluster consists of this number of voters, all at the highest feature level
@@ -379,7 +317,7 @@ impl Deployment {
         for batch in [0..keys * 3 / 4, keys * 3 / 4..keys] {
             let before = client.status(1).await.unwrap().last_log_index;
             for key in batch {
-                client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
+                client.put(format!("key{key}"), incompressible(100_000)).await.unwrap();
             }
             until("a new snapshot", async || {
                 client.status(1).await.ok().filter(|status| status.snapshot_index > before)
@@ -438,10 +376,6 @@ impl Deployment {
     }
 }
 
-fn peer_port(cluster: &Cluster, i: usize) -> u16 {
-    cluster.peer_endpoint(i).rsplit_once(':').unwrap().1.parse().unwrap()
-}
-
 fn fill(file: &mut File) {
     while file.write_all(&[0; 4096]).is_ok() {}
 }
@@ -464,11 +398,7 @@ const FILL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Drop for Deployment {
     fn drop(&mut self) {
-        for i in 0..self.cluster.len() {
-            if self.cluster.is_running(i) {
-                self.cluster.kill9(i);
-            }
-        }
+        self.kill_all();
         for mount in &self.mounts {
             let _ = Command::new("umount").arg("-l").arg(mount).output();
         }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use quicraft::client::{Client, Error};
 use tokio::time::sleep;
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap, test_each_mode};
+use crate::harness::values::incompressible;
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode};
 use crate::sources::Finding;
 
 test_each_mode! {
@@ -20,8 +20,12 @@ test_each_bootstrap! {
 }
 
 async fn disks_fill_up(bootstrap: Bootstrap) {
-    let mut deployment =
-        Deployment::prepare_by(bootstrap, 3, 0, "snapshot_after = \"1MiB\"\n").await;
+    let mut deployment = Cluster::builder()
+        .size(3)
+        .mode(bootstrap)
+        .settings("snapshot_after = \"1MiB\"\n")
+        .prepare_deployment(0)
+        .await;
     for i in 0..3 {
         deployment.mount_tmpfs(i, 48);
     }
@@ -90,8 +94,12 @@ async fn disks_fill_up(bootstrap: Bootstrap) {
 }
 
 async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstrap) {
-    let mut deployment =
-        Deployment::prepare_by(bootstrap, 3, 0, "snapshot_after = \"1MiB\"\n").await;
+    let mut deployment = Cluster::builder()
+        .size(3)
+        .mode(bootstrap)
+        .settings("snapshot_after = \"1MiB\"\n")
+        .prepare_deployment(0)
+        .await;
     deployment.mount_tmpfs(2, 48);
     (0..3).for_each(|i| deployment.start_node(i));
     deployment.make_n1_leader().await;
@@ -138,7 +146,7 @@ const REJECT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Overwrites the same three keys `puts` times, stopping at the first error.
 async fn write(client: &Client, puts: usize) -> Result<(), Error> {
     for i in 0..puts {
-        client.put(format!("k{}", i % 3), vec![b'v'; 100_000]).await?;
+        client.put(format!("k{}", i % 3), incompressible(100_000)).await?;
     }
     Ok(())
 }

@@ -1,9 +1,7 @@
 //! Health findings for nodes that are down or paused, and after a leader change.
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::documents::run_until;
-use crate::harness::{Bootstrap, test_each_mode, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     a_node_is_frozen_or_down,
@@ -11,10 +9,10 @@ test_each_mode! {
 }
 
 async fn a_node_is_frozen_or_down(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).deploy().await;
     deployment.expect_state(HEALTHY).await;
     let moved = ["healthy: Healthy: 3 of 3 nodes up, leader n2. Tolerates 1 failure"];
-    run_until(&deployment.cluster.path(""), "quicraft transfer n2", |_| true);
+    deployment.make_leader("n2").await;
     deployment
         .expect_state(State { name: "leadership has moved", findings: &moved, ..HEALTHY })
         .await;
@@ -50,7 +48,7 @@ async fn a_node_is_frozen_or_down(bootstrap: Bootstrap) {
 }
 
 async fn a_majority_is_down(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).deploy().await;
     let blocked = State { put: "wait", ..HEALTHY };
     deployment.cluster.kill9(2);
     deployment.cluster.kill9(1);

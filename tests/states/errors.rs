@@ -3,7 +3,6 @@
 
 mod backups;
 mod cli;
-#[cfg(feature = "etcd")]
 mod etcd;
 
 use std::fs;
@@ -14,7 +13,6 @@ use quicraft::disk::ReadDisk;
 use quicraft::wal::{self, Item, RecordContent};
 
 use crate::deployment::Deployment;
-use crate::harness::documents::run_until;
 use crate::harness::joiner::run_until_exit;
 use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 use crate::sources::Finding;
@@ -62,7 +60,7 @@ impl Deployment {
 }
 
 async fn with_a_key(bootstrap: Bootstrap, members: usize) -> Deployment {
-    let deployment = Deployment::start_by(bootstrap, members, "").await;
+    let deployment = Cluster::builder().size(members).mode(bootstrap).deploy().await;
     deployment.run_on(0, "quicraft put key value --timeout 30s");
     deployment
 }
@@ -76,7 +74,7 @@ async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
             let error = deployment.error_of(i, &deployment.start_line(i));
             assert!(error.contains("member remove"), "{error}");
             let remove = format!("quicraft member remove n{}", i + 1);
-            run_until(&deployment.cluster.path(""), &remove, |_| true);
+            deployment.run_with_retries(&remove).await;
             deployment.run_on(i, "rm -rf data");
             deployment.add_member(i, ADD)
         } else {
@@ -192,7 +190,7 @@ fn readmit_n2(deployment: &Deployment, log: &str, on_n3: &str) -> String {
 
 #[tokio::test]
 async fn a_node_that_cannot_be_truncated_exports_its_keys() {
-    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).prepare_deployment(1).await;
     deployment.start_node(0);
     for (key, value) in [("key", "value"), ("later", "first-to-be-lost")] {
         let put = format!("quicraft put {key} {value}");
@@ -249,7 +247,7 @@ async fn a_node_that_lost_acknowledged_entries_rejoins(bootstrap: Bootstrap) {
         }
     };
     if deployment.has_etcd_flags() {
-        run_until(&deployment.cluster.path(""), &finding.command.unwrap(), |_| true);
+        deployment.run_with_retries(&finding.command.unwrap()).await;
         deployment.run_on(i, "rm -r data");
         let line = deployment.add_member(i, ADD);
         deployment.start_node_with(i, &line);
@@ -281,9 +279,7 @@ fn corrupt(dir: &Path, text: &[u8]) {
 
 /// A machine with an empty directory, whose `quicraft node` uses free ports.
 fn empty_machine() -> Deployment {
-    let cluster = Cluster::without_files(Bootstrap::Configuration, 1, "");
-    let deployment = Deployment::new(cluster, "");
-    fs::create_dir(deployment.node_dir(0)).unwrap();
+    let deployment = Cluster::builder().allocate_deployment();
     let [client, peer] = [deployment.cluster.endpoint(0), deployment.cluster.peer_endpoint(0)];
     let config = format!(
         "name = \"n1\"\ndata = \"data\"\nsegment = \"1MiB\"\nclient_listen = \"{client}\"\n\
@@ -353,7 +349,7 @@ async fn data_in_an_old_format_is_restored() {
 
 #[tokio::test]
 async fn a_node_that_bootstrapped_by_mistake_saves_its_keys_and_joins() {
-    let mut deployment = Deployment::prepare(1, 1, "");
+    let mut deployment = Cluster::builder().prepare_deployment(1).await;
     let path = deployment.node_dir(1).join("node.toml");
     fs::write(&path, fs::read_to_string(&path).unwrap().replace("id = 2", "id = 1")).unwrap();
     fs::remove_file(deployment.cluster.path("certs/client.toml")).unwrap();
@@ -376,7 +372,7 @@ async fn a_node_that_bootstrapped_by_mistake_saves_its_keys_and_joins() {
 
 #[tokio::test]
 async fn the_advice_about_tokens_and_their_certificates_works() {
-    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
+    let deployment = Cluster::builder().mode(Bootstrap::Tokens).deploy().await;
     let unknown = deployment.error_of(0, "quicraft token revoke 0123456789abcdef");
     deployment.run_on(0, &suggested(&unknown, "token list"));
     let typo = deployment.exec(&deployment.node_dir(0), "quicraft client grant an --prefix a/");
@@ -400,7 +396,7 @@ async fn the_advice_about_tokens_and_their_certificates_works() {
 
 #[tokio::test]
 async fn a_used_token_is_replaced_and_commands_work_on_every_machine() {
-    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 2, "").await;
+    let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).prepare_deployment(2).await;
     deployment.start_node(0);
     let join = format!("quicraft node {}", deployment.cluster.token().await.join(" "));
     deployment.start_node_with(1, &join);
@@ -453,7 +449,7 @@ async fn an_expired_client_certificate_is_replaced_without_the_ca_key() {
 
 #[tokio::test]
 async fn the_holder_of_a_used_token_is_revoked() {
-    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).prepare_deployment(1).await;
     deployment.start_node(0);
     let node = deployment.cluster.token().await;
     deployment.start_node_with(1, &format!("quicraft node {}", node.join(" ")));

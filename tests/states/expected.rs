@@ -62,7 +62,7 @@ impl Deployment {
             } else {
                 (agreed, rounds) = (None, 0);
                 failed_rounds += 1;
-                self.restore_leader(&state, &findings);
+                self.restore_leader(&state, &findings).await;
                 if start.elapsed() > AGREEMENT_TIMEOUT && failed_rounds >= FAILED_ROUNDS_MIN {
                     self.record_mismatch(&state, &mismatches.join("\n  "));
                     break findings;
@@ -82,14 +82,15 @@ impl Deployment {
     }
 
     /// Moves leadership back to the expected node, because a busy machine can cause an election.
-    fn restore_leader(&self, state: &State<'_>, findings: &[Finding]) {
+    async fn restore_leader(&mut self, state: &State<'_>, findings: &[Finding]) {
         fn leader_in(text: &str) -> Option<&str> {
             text.split_once(", leader ")?.1.split('.').next()
         }
         if let Some(expected) = state.findings.iter().find_map(|it| leader_in(it))
             && findings.iter().filter_map(|it| leader_in(&it.text)).any(|it| it != expected)
         {
-            self.exec(&self.cluster.path(""), &format!("quicraft transfer {expected}"));
+            self.count_repair(format!("{}: {expected} is not the leader", state.name));
+            self.make_leader(expected).await;
         }
     }
 

@@ -6,7 +6,7 @@
 //! commands that findings suggest are run exactly as printed.
 //!
 //! `cargo test --test states -- --nocapture` prints, for each state, how long the sources took to
-//! agree.
+//! agree, and each repair that a test needed.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,6 +26,7 @@ mod errors;
 mod expected;
 mod members;
 mod network;
+mod repairs;
 mod simulated;
 mod single_node;
 mod sources;

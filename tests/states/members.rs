@@ -3,10 +3,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::documents::run_until;
-use crate::harness::{Bootstrap, test_each_mode, test_native_and_etcd};
+use crate::harness::values::incompressible;
+use crate::harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd};
 
 test_each_mode! {
     members_are_added_and_removed,
@@ -19,7 +18,7 @@ test_native_and_etcd! {
 const TWO: &[&str] = &["healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures"];
 
 async fn members_are_added_and_removed(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::prepare_by(bootstrap, 2, 2, "").await;
+    let mut deployment = Cluster::builder().size(2).mode(bootstrap).prepare_deployment(2).await;
     (0..2).for_each(|i| deployment.start_node(i));
     deployment.make_n1_leader().await;
     let two = State { name: "two nodes", findings: TWO, ..HEALTHY };
@@ -55,9 +54,9 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
         .expect_state(State { name: "the learner is back", findings: &four, ..HEALTHY })
         .await;
     deployment.cluster.kill9(3);
-    run_until(&dir, "quicraft member remove n4 --timeout 30s", |_| true);
+    deployment.run_with_retries("quicraft member remove n4 --timeout 30s").await;
     deployment.expect_state(State { name: "the learner is removed", ..HEALTHY }).await;
-    run_until(&dir, "quicraft member remove n3 --timeout 30s", |_| true);
+    deployment.run_with_retries("quicraft member remove n3 --timeout 30s").await;
     deployment.expect_state(State { name: "a voter is removed", ..two }).await;
     deployment.finish();
 }
@@ -65,7 +64,7 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
 async fn a_follower_lags(bootstrap: Bootstrap) {
     // Throttle the snapshot transfer, so that the test can observe the follower catching up.
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"256KiB\"\ntransfer_rate = \"100KiB\"\n";
-    let mut deployment = Deployment::start_by(bootstrap, 3, extra).await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).settings(extra).deploy().await;
     let client = deployment.cluster.client().await;
     deployment.leave_n3_behind(&client, 50).await;
     deployment.start_node(2);
@@ -88,10 +87,11 @@ async fn a_follower_lags(bootstrap: Bootstrap) {
 }
 
 async fn a_wal_is_repaired(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_by(bootstrap, 2, "segment = \"64KiB\"\n").await;
+    let mut deployment =
+        Cluster::builder().size(2).mode(bootstrap).settings("segment = \"64KiB\"\n").deploy().await;
     let client = deployment.cluster.client().await;
     for key in 0..100 {
-        client.put(format!("{key}"), vec![b'v'; 4096]).await.unwrap();
+        client.put(format!("{key}"), incompressible(4096)).await.unwrap();
     }
     (0..2).for_each(|i| deployment.cluster.kill9(i));
     let log = fs::read_dir(deployment.data_path(0, "wal")).unwrap();

@@ -1,15 +1,14 @@
 //! Health findings for partitions between the nodes. Clients can still reach every node.
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_native_and_etcd};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 
 test_native_and_etcd! {
     the_network_is_partitioned,
 }
 
 async fn the_network_is_partitioned(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_behind_relay_by(bootstrap, 3, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).relay().deploy().await;
     // A client learns from n3 itself that n3 is partitioned. The other nodes only see that n3 is
     // unreachable, and n3 knows nothing about them.
     let client_view =

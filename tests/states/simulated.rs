@@ -6,9 +6,8 @@ use quicraft::proto::backup::BackupReport;
 use quicraft::proto::certificate_use::{CertificateIssuer, ExpiringClient};
 use quicraft::proto::report::{Failure, Report};
 
-use crate::deployment::Deployment;
 use crate::expected::matches_pattern;
-use crate::harness::{Bootstrap, test_each_mode, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     the_commands_of_rare_findings_work,
@@ -26,6 +25,7 @@ const CASES: &[Case] = &[
         (n2.is_reached, n2.unreachable_ms) = (false, Some(60_000));
     }),
     ("hangs: n3 has been stalled…", |n3| report(n3).silent_ms = Some(60_000)),
+    ("disk_hung: n3's disk has been hung…", |n3| report(n3).disk_wait_ms = Some(60_000)),
     ("disk_full: 1 disk is full (n3)…", |n3| report(n3).status.is_disk_full = true),
     ("disk_nearly_full: n3's disk…", |n3| report(n3).disk_free_bytes = Some(1 << 20)),
     ("store_nearly_full: n3's store…", |n3| {
@@ -79,7 +79,7 @@ fn backup(view: &mut MemberView) -> &mut BackupReport {
 }
 
 async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).deploy().await;
     let client = deployment.cluster.client().await;
     let healthy = until("the reports of a healthy cluster", async || {
         let members = client.inspect_all().await.into_iter().map(|node| {

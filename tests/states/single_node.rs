@@ -4,9 +4,9 @@ use std::fs;
 
 use quicraft::client::{Client, Error};
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, State};
-use crate::harness::{Bootstrap, test_each_mode, until};
+use crate::harness::values::incompressible;
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     one_node_fills_up,
@@ -16,7 +16,7 @@ const ONE: &[&str] = &["healthy: Healthy: single node n1 up. Tolerates no failur
 
 async fn one_node_fills_up(bootstrap: Bootstrap) {
     let extra = "store_max = \"1MiB\"\nsnapshot_after = \"64KiB\"\n";
-    let mut deployment = Deployment::start_by(bootstrap, 1, extra).await;
+    let mut deployment = Cluster::builder().mode(bootstrap).settings(extra).deploy().await;
     let one = State { name: "one node", findings: ONE, ..HEALTHY };
     deployment.expect_state(one).await;
     let client = deployment.cluster.client().await;
@@ -38,9 +38,8 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
     deployment.expect_state(State { name: "snapshots succeed again", ..one }).await;
 
     for bytes in [64 << 10, 1 << 10, 0] {
-        let value = vec![b'v'; bytes];
         for key in 0.. {
-            match client.put(format!("{bytes}/{key}"), &value[..]).await {
+            match client.put(format!("{bytes}/{key}"), incompressible(bytes)).await {
                 Ok(_) => {}
                 Err(Error::NoSpace) => break,
                 Err(error) => panic!("{error}"),
@@ -63,6 +62,6 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
 /// Writes to the Raft log to trigger a snapshot. The interval grows with the store, up to 256 KiB.
 async fn trigger_snapshot(client: &Client, kilobytes: usize) {
     for _ in 0..kilobytes {
-        client.put("same", vec![b'v'; 1000]).await.unwrap();
+        client.put("same", incompressible(1000)).await.unwrap();
     }
 }

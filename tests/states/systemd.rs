@@ -3,16 +3,15 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
 
 test_each_bootstrap! {
     a_systemd_service_is_restarted_with_systemctl,
 }
 
 async fn a_systemd_service_is_restarted_with_systemctl(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::prepare_by(bootstrap, 3, 0, "").await;
+    let mut deployment = Cluster::builder().size(3).mode(bootstrap).prepare_deployment(0).await;
     let socket = deployment.cluster.path("notify");
     let _systemd = UnixDatagram::bind(&socket).unwrap();
     deployment.env = vec![("NOTIFY_SOCKET".to_owned(), socket.display().to_string())];

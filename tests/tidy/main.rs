@@ -5,6 +5,7 @@
 
 mod alerts;
 mod book;
+mod features;
 #[path = "../harness/files.rs"]
 mod files;
 mod imports;

@@ -151,6 +151,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "format",
             "shared",
             "cache.rs",
+            "disk_usage.rs",
             "compaction",
             "snapshot",
             "transfer",
@@ -180,7 +181,6 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "blocking.rs",
             "port.rs",
             "tls.rs",
             "join.rs",
@@ -381,6 +381,8 @@ pub(crate) const UNSAFE: &[&str] = &[
     "cli/console/command/terminal.rs",
     "cli/console/command/watchdog.rs",
     "cli/console/signals.rs",
+    "compression/dictionary_format.rs",
+    "compression/dictionary_format.rs",
     "disk/signals.rs",
     "disk/map.rs",
     "disk/system.rs",

@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use crate::harness::values::compressible;
 use crate::harness::{Cluster, WAIT_TIMEOUT, clear_env, until};
 use crate::rpc::Connection;
 
@@ -127,9 +128,9 @@ impl Load {
     }
 }
 
-/// A value that is large enough for the load to cause snapshots.
+/// A value that is large enough for the load to cause snapshots, and is compressed if it is put.
 fn value(key: &str) -> String {
-    key.repeat(50)
+    compressible(crc32fast::hash(key.as_bytes()) as usize, 800)
 }
 
 async fn connect(address: SocketAddr) -> Connection {

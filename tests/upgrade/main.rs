@@ -24,6 +24,9 @@ use quicraft::{datadir, node};
 use rustix::process::Signal;
 
 use crate::harness::drop_in::DropIn;
+use crate::harness::storage::{
+    SMALL_CACHE, SMALL_CACHE_BYTES, until_evicted, write_until_dictionary,
+};
 use crate::harness::web::free_address;
 use crate::harness::{Bootstrap, Cluster, QUICRAFT, until};
 use crate::load::Load;
@@ -41,14 +44,21 @@ async fn a_cluster_created_with_tokens_is_upgraded_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_etcds_flags_is_upgraded_under_load() {
     let mut members = DropIn::cluster::<3>();
-    members.iter_mut().for_each(|member| member.start(previous_binary()));
+    for member in &mut members {
+        member.env.push(("QUICRAFT_VALUE_CACHE", format!("{}KiB", SMALL_CACHE_BYTES >> 10)));
+        member.env.push(("QUICRAFT_SNAPSHOT_AFTER", "64KiB".to_owned()));
+        member.start(previous_binary());
+    }
     for member in &members {
         member.put("started", "yes").await;
     }
+    let put = async |value: String| _ = members[0].put("sample", &value).await;
+    write_until_dictionary(put, || members.iter().map(DropIn::log).collect()).await;
     let load = Load::start_etcd(&members.each_ref().map(|member| member.client)).await;
     load.until_progress().await;
 
     for (i, member) in members.iter_mut().enumerate() {
+        until_evicted(member.pid(), &member.data(), SMALL_CACHE_BYTES).await;
         let ids = member.ids().await;
         load.drain(i, async {
             member.stop(Signal::TERM).await;
@@ -73,8 +83,10 @@ async fn upgrade(bootstrap: Bootstrap) {
     let (mut cluster, etcd) = start_previous_release(bootstrap).await;
     let supported = cluster.statuses().await[0].level_supported;
     until_level(&mut cluster, supported).await;
+    cluster.add_dictionary().await;
     let load = Load::start(&cluster, &etcd).await;
     load.until_progress().await;
+    cluster.until_evicted().await;
 
     // A node can be rolled back until the feature level rises.
     let follower = (cluster.leader().await + 1) % 3;
@@ -101,6 +113,7 @@ async fn upgrade(bootstrap: Bootstrap) {
 
     until_level(&mut cluster, Levels::OWN.highest).await;
     load.until_progress().await;
+    cluster.until_evicted().await;
     let requests = load.finish().await;
     cluster.converge().await;
     println!("{bootstrap:?}: level {supported} to {}, {requests}", Levels::OWN.highest);
@@ -124,10 +137,9 @@ fn previous_binary() -> PathBuf {
 
 /// Starts three nodes of the previous release. Also returns the addresses of their etcd ports.
 async fn start_previous_release(bootstrap: Bootstrap) -> (Cluster, [SocketAddr; 3]) {
-    let extra = "etcd_tls = \"off\"\nsegment = \"256KiB\"\nsnapshot_after = \"512KiB\"\n";
-    let mut cluster = Cluster::without_files(bootstrap, 3, extra);
-    cluster.binary = previous_binary();
-    cluster.create().await;
+    let extra = &format!("etcd_tls = \"off\"\nsegment = \"256KiB\"\n{SMALL_CACHE}");
+    let options = Cluster::builder().size(3).mode(bootstrap).settings(extra);
+    let mut cluster = options.binary(previous_binary()).start().await;
     let etcd = [free_address(), free_address(), free_address()];
     for (i, address) in etcd.iter().enumerate() {
         assert!(cluster.term(i).await.success());

@@ -19,6 +19,7 @@ use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::usage::Load;
 use crate::proto::users::MetadataOp;
+use crate::raft::Term;
 use crate::server::{Caller, Service, retry_until};
 use crate::store::{ClusterMetadata, TxnOutcome};
 
@@ -84,7 +85,7 @@ impl Call {
         Call { deadline: Instant::now() + REQUEST_TIMEOUT, ..self.clone() }
     }
 
-    /// Restarts the request timeout, once the request has been received in full.
+    /// Restarts the request timeout, after a wait that does not depend on the cluster.
     pub(super) fn reset_deadline(&mut self) {
         self.deadline = Instant::now() + REQUEST_TIMEOUT;
     }
@@ -116,7 +117,7 @@ impl Call {
     /// Returns a read view from which a stream can read key changes.
     ///
     /// # Errors
-    /// If this node has been without a leader for too long. Only clients that require a leader get
+    /// If this node is stalled or has long had no leader. Only clients that require a leader get
     /// `no leader`, because etcd client libraries do not reopen a stream after that error.
     pub(super) fn read_changes(&self) -> Result<ReadView> {
         self.service().read_changes().map_err(|_| {
@@ -150,6 +151,30 @@ impl Call {
         Ok(self.shared.header(self.read_view(&[], false).await?.at))
     }
 
+    /// Runs a request that the leader confirms with a quorum. Unless this node is that leader, it
+    /// also runs `catch_up`, at the same time if possible, so that the local revision covers every
+    /// write acknowledged before the call.
+    pub(super) async fn with_catch_up<T, F: Future<Output = Result<()>>>(
+        &self,
+        request: impl Future<Output = Result<T>>,
+        catch_up: impl FnOnce() -> F,
+    ) -> Result<T> {
+        let Some(term) = self.leader_term() else {
+            return Ok(tokio::try_join!(request, Box::pin(catch_up()))?.0);
+        };
+        let response = request.await?;
+        if self.leader_term() != Some(term) {
+            Box::pin(catch_up()).await?;
+        }
+        Ok(response)
+    }
+
+    /// The current term, if this node is its leader.
+    fn leader_term(&self) -> Option<Term> {
+        let (leader, term) = self.service().membership.leader()?;
+        (leader.0 == self.service().node_id()).then_some(term)
+    }
+
     /// Waits briefly until the local store has every write acknowledged before the call. For
     /// methods that describe this member, and so must respond even if it has no quorum or lags.
     pub(super) async fn try_catch_up(&self) {
@@ -172,9 +197,24 @@ impl Call {
         let applied = self.service().apply(&self.caller, op, self.deadline).await;
         let outcome = applied.map_err(errors::of_write)?;
         if let Outcome::Written { revision, .. } = outcome {
-            self.catch_up(Revision(revision)).await?;
+            self.wait_for_revision(Revision(revision)).await?;
         }
         Ok(outcome)
+    }
+
+    /// Applies an operation that creates no revision, and waits until local reads reflect it.
+    pub(super) async fn apply_without_revision(&self, op: &Op<'_>) -> Result<()> {
+        let term = self.leader_term();
+        let outcome = self.apply(op).await?;
+        if outcome != Outcome::Done {
+            return Err(errors::of_outcome(outcome));
+        }
+        let visible = if term.is_some() && term == self.leader_term() {
+            self.service().wait_until_published(self.deadline).await
+        } else {
+            self.service().catch_up(&self.shared.frontend, self.deadline).await
+        };
+        visible.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
 
     /// Applies a put, a delete or a lease revocation. Returns the response header, and whether the
@@ -204,7 +244,7 @@ impl Call {
             return Ok(Err(outcome));
         };
         let done = TxnOutcome { revision: Revision(revision), has_changed };
-        let view = self.catch_up(done.revision).await?;
+        let view = self.wait_for_revision(done.revision).await?;
         // The transaction was applied, so report an unknown outcome instead of a rejection.
         self.wait_for_memory().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
         let Op::Transact(txn) = op else { unreachable!("the operation must be a transaction") };
@@ -224,7 +264,8 @@ impl Call {
         let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
         let scans_values = long_reads::compares_many_values(txn);
         let chosen =
-            long_reads::run_limited(is_long, scans_values, self.deadline, choose).await??;
+            long_reads::run_limited(self.service(), is_long, scans_values, self.deadline, choose)
+                .await??;
         for index in chosen.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
                 // Revision 0 here means that the client requested a negative revision.
@@ -241,6 +282,11 @@ impl Call {
     /// Returns etcd's users and roles, including every acknowledged change to them.
     pub(super) async fn users(&self) -> Result<Arc<ClusterMetadata>> {
         self.catch_up_all().await?;
+        self.local_users()
+    }
+
+    /// Returns this node's copy of etcd's users and roles, which may be stale.
+    pub(super) fn local_users(&self) -> Result<Arc<ClusterMetadata>> {
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
     }
 
@@ -336,10 +382,8 @@ impl Call {
 
     /// Applies a change to users or roles, and returns them once this node has applied it.
     pub(super) async fn change_users(&self, op: MetadataOp) -> Result<Arc<ClusterMetadata>> {
-        match self.apply(&Op::Users(op)).await? {
-            Outcome::Done => self.users().await,
-            outcome => Err(errors::of_outcome(outcome)),
-        }
+        self.apply_without_revision(&Op::Users(op)).await?;
+        self.local_users()
     }
 
     /// Waits until the client has read enough earlier responses for a large response to fit in the
@@ -359,15 +403,14 @@ impl Call {
     }
 
     /// Waits until the local store has reached an acknowledged revision.
-    pub(super) async fn catch_up(&self, revision: Revision) -> Result<ReadView> {
-        let caught_up =
-            retry_until(self.deadline, || self.service().read_from(&self.caller, revision));
-        caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
+    pub(super) async fn wait_for_revision(&self, revision: Revision) -> Result<ReadView> {
+        let view = timeout_at(self.deadline, self.service().wait_for_revision(revision));
+        view.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
 }
 
-/// [`Call::try_catch_up`] for the requests of one stream, which are handled one at a time. After a
-/// failure it pauses, so that a lagging node does not hold up keep-alives and watch events.
+/// [`Call::try_catch_up`] for the request batches of one stream. After a failure it pauses, so that
+/// a lagging node does not hold up keep-alives and watch events.
 #[derive(Default)]
 pub(super) struct StreamCatchUp {
     failed_at: Option<Instant>,

@@ -98,6 +98,8 @@ pub(super) const AUTH_OLD_REVISION: Error =
 pub(super) const PERMISSIONS_CHANGED: Error =
     Error(Code::Unavailable, "the user's permissions have changed");
 pub(super) const NO_LEADER: Error = Error(Code::Unavailable, "no leader");
+pub(super) const TOO_MANY_CONNECTIONS: Error = Error(Code::Unavailable, "too many connections");
+pub(super) const TOO_MANY_WATCHES: Error = Error(Code::Unavailable, "too many watches");
 pub(super) const TOO_MANY_REQUESTS: Error = Error(Code::ResourceExhausted, "too many requests");
 /// The results of a read-only transaction exceed the response size limit.
 pub(super) const RESPONSE_TOO_LARGE: Error =
@@ -117,7 +119,7 @@ pub(super) const UNKNOWN_OUTCOME: Error =
 pub(super) fn of_exceeded_pool(ExceedsPool { bytes, bytes_max }: ExceedsPool) -> Status {
     Status::resource_exhausted(format!(
         "etcdserver: the response is too large: it needs {} MiB of memory, and this node allows {} \
-         MiB; request fewer keys, or request them in key order over gRPC",
+         MiB; request fewer keys, or request them in key order",
         bytes.div_ceil(1 << 20),
         bytes_max >> 20
     ))

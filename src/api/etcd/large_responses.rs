@@ -3,8 +3,7 @@
 //! | response | memory |
 //! |---|---|
 //! | up to 256 KiB | encoded whole |
-//! | larger, over gRPC | streamed from the store in chunks |
-//! | larger, as JSON | encoded whole, in reserved working memory |
+//! | larger | streamed from the store in chunks |
 //! | sorted by anything but the key | an index of the rows, in reserved working memory |
 //!
 //! A response that needs more working memory than the node has is rejected.
@@ -17,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
 use super::errors::{self, Result};
-use super::long_reads;
 use super::wire::chunked::{self, RESERVED_STALL_TIMEOUT, STALL_TIMEOUT};
 use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
@@ -56,8 +54,8 @@ where
 }
 
 impl Output {
-    /// Returns the framed message, or streams it and then returns nothing. `reservation` holds the
-    /// memory that the message already uses.
+    /// Returns the framed message, or streams it and then returns nothing. The reservation holds
+    /// the memory that the message already uses.
     ///
     /// # Errors
     /// If the message does not fit in memory, or memory does not become available in time.
@@ -65,13 +63,12 @@ impl Output {
         self,
         call: &Call,
         message: &RowMessage<'_>,
-        mut reservation: Reservation,
+        _reservation: Reservation,
         sort_bytes: usize,
     ) -> Result<Bytes> {
-        reserve_for(call, message, &mut reservation, sort_bytes).await?;
-        if message.bytes() <= WHOLE_BYTES_MAX || call.is_json {
-            let frame = long_reads::run(message.bytes() > WHOLE_BYTES_MAX, || message.frame())?;
-            return Ok(if call.is_json { holding(frame, reservation) } else { frame });
+        wait_to_send(call, message).await?;
+        if message.bytes() <= WHOLE_BYTES_MAX {
+            return message.frame();
         }
         let service = Arc::clone(&call.shared.service);
         let is_reserved = sort_bytes > WHOLE_BYTES_MAX;
@@ -88,21 +85,12 @@ impl Output {
     }
 }
 
-/// Waits until there is memory to send `message`, whose sorted rows take `sort_bytes`.
+/// Waits until there is memory to send `message`.
 ///
 /// # Errors
 /// As [`Output::send`].
-pub(super) async fn reserve_for(
-    call: &Call,
-    message: &RowMessage<'_>,
-    reservation: &mut Reservation,
-    sort_bytes: usize,
-) -> Result<()> {
+pub(super) async fn wait_to_send(call: &Call, message: &RowMessage<'_>) -> Result<()> {
     responses::frame_length(message.bytes())?;
-    let json_bytes = json_bytes(call, message.bytes(), message.rows());
-    if json_bytes > WHOLE_BYTES_MAX {
-        reserve(call, reservation, sort_bytes + json_bytes).await?;
-    }
     wait_for_space(call, message.bytes()).await
 }
 
@@ -135,7 +123,7 @@ pub(super) async fn reserve(
     reserved.map_err(|_| errors::TOO_MANY_REQUESTS)?.map_err(errors::of_exceeded_pool)
 }
 
-/// The memory that the JSON gateway needs for a message with this many rows; 0 for a gRPC call.
+/// The memory that the JSON gateway needs for an unchunked message with this many rows; 0 for gRPC.
 pub(super) fn json_bytes(call: &Call, message_bytes: usize, rows: usize) -> usize {
     if call.is_json { 3 * message_bytes + JSON_ROW_BYTES * rows } else { 0 }
 }
@@ -158,5 +146,5 @@ impl AsRef<[u8]> for ReservedFrame {
 
 /// A response up to this size is encoded whole, and does not wait for earlier responses to be read.
 pub(super) const WHOLE_BYTES_MAX: usize = 256 << 10;
-/// The memory of a row's fields while they are converted to JSON.
-const JSON_ROW_BYTES: usize = 1024;
+/// The memory of a row's field names and numbers in JSON, in a buffer that grows by doubling.
+const JSON_ROW_BYTES: usize = 256;

@@ -13,7 +13,7 @@
 //!   after startup, a node serves only the `Health` and `Cluster` services, and snapshots.
 //! - Errors have etcd's status codes and messages, because clients match on both (`errors`).
 //! - A write whose outcome is unknown fails with `Unavailable`.
-//! - Connections, streams per connection, open requests and memory per principal are bounded.
+//! - Connections, streams and watches are limited by their memory, not by their number.
 
 mod call;
 mod certificates;
@@ -39,7 +39,7 @@ use std::sync::Arc;
 use super::http::Site;
 use super::port;
 use crate::quic::Keyring;
-use crate::server::{Phase, Service, Settings, TcpLimiter};
+use crate::server::{Service, Settings, TcpLimiter};
 use crate::tls::ExternalKeyring;
 pub use endpoint::fuzz;
 use endpoint::routes;
@@ -85,20 +85,15 @@ impl Port {
         native: super::quic::Frontend,
         keyring: Keyring,
     ) -> io::Result<port::PortGuard> {
-        let activity = Arc::clone(&service.activity);
         let external = Arc::clone(&self.external);
         let shared =
             Shared::new(service, site, native, &self.settings, keyring, external, routes::calls);
         let shared = Arc::new(shared.with_jwt(self.jwt.clone()));
-        let limiter = TcpLimiter::for_etcd(self.settings.memory);
-        let acquire = move || match activity.phase() {
-            Phase::Stopping => None,
-            _ => Some(limiter.acquire_or_restrict()),
-        };
+        let limiter = TcpLimiter::for_etcd(Arc::clone(&shared.service.limits.accounts.etcd));
         self.port.serve(
             "api",
             self.settings.etcd.threads,
-            acquire,
+            &limiter,
             move |stream, permit, is_tls| {
                 endpoint::connection::serve(stream, is_tls, Arc::clone(&shared), permit)
             },

@@ -1,33 +1,47 @@
 //! Hashes and verifies passwords with bcrypt.
 //!
-//! Because bcrypt is deliberately slow, it runs on blocking threads, a few at a time. Verification
-//! takes equally long for a user who does not exist.
+//! Because bcrypt is deliberately slow, requests wait for a thread in arrival order. The limit on
+//! the memory of open requests bounds that queue.
+//!
+//! After a restart, many clients log in with the same password. A correct password is therefore
+//! remembered for as long as any login is in progress.
+//!
+//! # Invariants
+//!
+//! - Verification takes equally long for a user who does not exist.
+//! - A remembered password is looked up only after the wait for a thread, and a wrong password is
+//!   always hashed. Guessing is therefore no faster while other clients log in.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
-use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::errors::{self, Result};
-use crate::api::blocking::spawn_blocking_with;
+use crate::lock::Mutex;
 use crate::proto::users::Secret;
+use crate::server::{SlowWork, WorkClass};
 
-/// Limits the number of running and queued bcrypt computations.
 pub(super) struct Passwords {
-    waiting: Semaphore,
-    working: Arc<Semaphore>,
+    pool: SlowWork,
+    cost: u32,
+    /// Owned by the logins in progress.
+    verified: Mutex<Weak<Digests>>,
 }
 
+/// The digests of correct passwords, each salted with its bcrypt hash.
+type Digests = Mutex<BTreeSet<[u8; 32]>>;
+
 impl Passwords {
-    pub(super) fn new() -> Passwords {
-        let waiting = Semaphore::new(WAITING_MAX);
-        let working = Semaphore::new(CONCURRENT_HASHES_MAX);
-        Passwords { waiting, working: Arc::new(working) }
+    pub(super) fn new(pool: SlowWork, cost: u32) -> Passwords {
+        Passwords { pool, cost, verified: Mutex::default() }
     }
 
     /// Hashes a new password.
     pub(super) async fn hash(&self, password: String) -> Result<Secret> {
-        let hashed = self.work(move || bcrypt::non_truncating_hash(password, COST)).await?;
+        let cost = self.cost;
+        let hash = move || bcrypt::non_truncating_hash(password, cost);
+        let hashed = self.pool.run(WorkClass::Password, hash).await.ok_or(errors::STOPPED)?;
         hashed.map(Secret).map_err(|_| {
             let text = format!("etcdserver: password exceeds {PASSWORD_BYTES_MAX} bytes");
             Status::new(Code::InvalidArgument, text)
@@ -36,56 +50,67 @@ impl Passwords {
 
     /// Verifies a password against its hash. `hash` is `None` if the user does not exist.
     pub(super) async fn verify(&self, password: String, hash: Option<Secret>) -> Result<bool> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Ok(false);
+        }
         let is_known = hash.is_some();
-        let Secret(hash) = hash.unwrap_or_else(|| Secret(DUMMY_HASH.to_owned()));
-        let compared = self.work(move || bcrypt::non_truncating_verify(password, &hash)).await?;
-        Ok(compared.unwrap_or(false) && is_known)
+        let hash = hash.map_or_else(|| self.dummy_hash(), |Secret(hash)| hash);
+        let verified = self.verified();
+        let verify = move || {
+            let digest = digest(&password, &hash);
+            let is_remembered = verified.lock().contains(&digest);
+            let is_correct = is_remembered
+                || bcrypt::non_truncating_verify(password, &hash).unwrap_or(false) && is_known;
+            verified.lock().extend(is_correct.then_some(digest));
+            is_correct
+        };
+        Ok(self.pool.run(WorkClass::Password, verify).await.ok_or(errors::STOPPED)?)
     }
 
-    async fn work<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T> {
-        let _waiting = self.waiting.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
-        let working = Arc::clone(&self.working).acquire_owned().await;
-        let working = working.map_err(|_| errors::STOPPED)?;
-        spawn_blocking_with(working, work).await.map_err(|_| errors::STOPPED.into())
+    fn verified(&self) -> Arc<Digests> {
+        let mut shared = self.verified.lock();
+        let verified = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&verified);
+        verified
+    }
+
+    /// A valid hash that is verified in place of an unknown user's hash.
+    fn dummy_hash(&self) -> String {
+        format!("$2b${:02}$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW", self.cost)
     }
 }
 
-/// The maximum number of passwords that are hashed concurrently.
-const CONCURRENT_HASHES_MAX: usize = 2;
-/// The maximum number of requests that run or wait for bcrypt; further ones are rejected.
-const WAITING_MAX: usize = 64;
-/// The bcrypt cost (log2 of the number of rounds), as in etcd.
-const COST: u32 = 10;
+fn digest(password: &str, hash: &str) -> [u8; 32] {
+    blake3::keyed_hash(blake3::hash(hash.as_bytes()).as_bytes(), password.as_bytes()).into()
+}
+
 /// The maximum password length. bcrypt would ignore further bytes.
 const PASSWORD_BYTES_MAX: usize = 71;
-/// A valid hash that matches no password, verified in place of an unknown user's hash.
-const DUMMY_HASH: &str = "$2b$10$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-    use std::time::Duration;
-
-    use tokio::time::timeout;
-
     use super::*;
+    use crate::server::MemoryBudget;
+
+    fn passwords() -> Passwords {
+        Passwords::new(SlowWork::new(MemoryBudget::AMPLE), 4)
+    }
 
     #[tokio::test]
-    async fn cancelled_work_keeps_its_permit() {
-        let passwords = Passwords::new();
-        let (end, ended) = mpsc::channel::<()>();
-        let work = passwords.work(move || ended.recv());
-        assert!(timeout(Duration::ZERO, work).await.is_err());
-        assert_eq!(passwords.working.available_permits(), CONCURRENT_HASHES_MAX - 1);
-        drop(end);
+    async fn a_password_is_remembered_only_during_other_logins() {
+        let passwords = passwords();
+        let verify = || passwords.verify("secret".to_owned(), Some(Secret("no hash".to_owned())));
+        let other_login = passwords.verified();
+        other_login.lock().insert(digest("secret", "no hash"));
+        assert!(verify().await.unwrap());
+        drop(other_login);
+        assert!(!verify().await.unwrap());
     }
 
     #[tokio::test]
     async fn only_the_correct_password_is_accepted() {
-        let passwords = Passwords::new();
+        let passwords = passwords();
+        let other_login = passwords.verified();
         let hash = passwords.hash("secret".to_owned()).await.unwrap();
         let verify = async |password: &str, hash: Option<&Secret>| {
             passwords.verify(password.to_owned(), hash.cloned()).await.unwrap()
@@ -94,7 +119,8 @@ mod tests {
         assert!(!verify("Secret", Some(&hash)).await);
         assert!(!verify("secret", None).await);
         assert!(!verify("secret", Some(&Secret("no hash".to_owned()))).await);
-        assert!(bcrypt::non_truncating_verify("", DUMMY_HASH).is_ok(), "a valid hash");
+        assert_eq!(*other_login.lock(), [digest("secret", &hash.0)].into());
+        assert!(bcrypt::non_truncating_verify("", &passwords.dummy_hash()).is_ok(), "a valid hash");
         let long = passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.is_ok());

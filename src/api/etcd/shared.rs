@@ -18,7 +18,7 @@ use crate::api::tls::Acceptors;
 use crate::metrics::Calls;
 use crate::pki::{Identity, Role};
 use crate::proto::command::Revision;
-use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_TOTAL_FACTOR};
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_OPERATIONS_TOTAL_MAX, TXN_TOTAL_FACTOR};
 use crate::quic::Keyring;
 use crate::server::{Caller, EtcdPort, Service, Settings};
 use crate::tls::ExternalKeyring;
@@ -75,7 +75,7 @@ impl Shared {
             settings: settings.etcd.clone(),
             has_etcd_flags: settings.etcd_member.is_some(),
             space_alarm: SpaceAlarm::new(settings.etcd_member.is_some()),
-            passwords: Passwords::new(),
+            passwords: Passwords::new(service.limits.slow_work.clone(), settings.etcd.bcrypt_cost),
             waiters: Waiters::new(settings.memory.pending_write_bytes()),
             progress: settings.etcd.progress,
             frontend: Arc::new(service.caller(Identity::client(&name, FRONTEND_NAME, Role::Admin))),
@@ -114,7 +114,8 @@ impl Shared {
 
     /// An upper bound on the list items of a valid request, such as a transaction's operations.
     pub(super) fn request_items_max(&self) -> usize {
-        (2 * TXN_TOTAL_FACTOR * self.service.limits.txn_operations_max).max(REQUEST_ITEMS_MIN)
+        (2 * TXN_TOTAL_FACTOR * self.service.limits.txn_operations_max)
+            .clamp(REQUEST_ITEMS_MIN, TXN_OPERATIONS_TOTAL_MAX)
     }
 
     /// The maximum size of a request message.

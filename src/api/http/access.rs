@@ -25,7 +25,6 @@ use crate::tls;
 pub(crate) enum Requester {
     /// A client on the etcd port. Only a UI token is accepted, because on that port a certificate
     /// may identify an etcd user with fewer permissions than its role.
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "this build has no etcd port"))]
     EtcdPort,
     /// A client on a listener for etcd's metrics and probes.
     MetricsListener,
@@ -67,7 +66,6 @@ pub(super) fn authenticate<'a, B>(
 }
 
 /// Whether the request may read the metrics on the etcd port.
-#[cfg(feature = "etcd")]
 pub(crate) fn may_scrape<B>(site: &Site, request: &Request<B>) -> bool {
     has_metrics_token(site, request)
         && super::hosts::are_allowed(request, |name| site.is_own_name(name))

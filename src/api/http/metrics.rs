@@ -17,7 +17,6 @@ pub(super) async fn native(site: &Site, headers: &HeaderMap) -> Response<Body> {
 }
 
 /// Serves the metrics that etcd dashboards and alerts expect, in etcd's format.
-#[cfg(feature = "etcd")]
 pub(super) async fn of_etcd(site: &Site) -> Response<Body> {
     match site.overview.service() {
         Some(service) => respond(move || metrics::of_etcd(&service).render(None)).await,

@@ -42,14 +42,9 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 
-pub(super) use access::Requester;
-#[cfg(feature = "etcd")]
-pub(super) use access::may_scrape;
-#[cfg(feature = "etcd")]
+pub(super) use access::{Requester, may_scrape};
 pub(super) use response::{BusyBody, full};
-#[cfg(feature = "etcd")]
-pub(super) use routes::is_probe;
-pub(super) use routes::respond;
+pub(super) use routes::{is_probe, respond};
 pub use site::Site;
 
 use self::connection::Listener;
@@ -89,14 +84,9 @@ fn serve(port: Port, listener: Listener) -> io::Result<port::PortGuard> {
     let limiter = TcpLimiter::for_http();
     let listener = Arc::new(listener);
     // One dedicated thread is enough, and it responds however busy the other frontends are.
-    let guard = port.serve(
-        "http",
-        1,
-        move || limiter.acquire(),
-        move |stream, permit, is_tls| {
-            connection::serve(stream, is_tls, Arc::clone(&listener), permit)
-        },
-    )?;
+    let guard = port.serve("http", 1, &limiter, move |stream, permit, is_tls| {
+        connection::serve(stream, is_tls, Arc::clone(&listener), permit)
+    })?;
     guard.hold(port);
     Ok(guard)
 }

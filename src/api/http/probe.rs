@@ -100,7 +100,7 @@ pub(super) fn health(facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
 fn health_problem(facts: &CheckInputs, query: Query<'_>) -> Option<&'static str> {
     let node = &facts.condition;
     let is_local = query.is("serializable", "true");
-    let reads = if is_local { node.local_read_ok } else { node.quorum_read_ok };
+    let read = if is_local { Check::SerializableRead } else { Check::LinearizableRead };
     for (alarm, is_raised, reason) in [
         ("NOSPACE", node.alarms.no_space, "ALARM NOSPACE"),
         ("CORRUPT", node.alarms.corrupt, "ALARM CORRUPT"),
@@ -113,5 +113,5 @@ fn health_problem(facts: &CheckInputs, query: Query<'_>) -> Option<&'static str>
     if !node.has_leader && !is_local {
         return Some("RAFT NO LEADER");
     }
-    (!reads).then_some("RANGE ERROR:etcdserver: request timed out")
+    facts.evaluate(read).is_err().then_some("RANGE ERROR:etcdserver: request timed out")
 }

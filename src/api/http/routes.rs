@@ -38,7 +38,7 @@ impl Route<'_> {
             "/health" => Route::Health,
             "/version" => Route::Version,
             "/metrics" | "/metrics/quicraft" => Route::Metrics,
-            "/metrics/etcd" if cfg!(feature = "etcd") => Route::MetricsOfEtcd,
+            "/metrics/etcd" => Route::MetricsOfEtcd,
             "/api/v1/whoami" => Route::Whoami,
             _ => {
                 if let Some(check) = path.strip_prefix("/livez/") {
@@ -150,10 +150,7 @@ async fn dispatch<B>(
             return Err(unauthorized("the node's metrics_token is required\n"));
         }
         Route::Metrics => metrics::native(site, request.headers()).await,
-        #[cfg(feature = "etcd")]
         Route::MetricsOfEtcd => metrics::of_etcd(site).await,
-        #[cfg(not(feature = "etcd"))]
-        Route::MetricsOfEtcd => not_found(),
         Route::Whoami => {
             let api_request = authenticate(site, requester, request)?;
             let left = api_request.until.saturating_duration_since(Instant::now()).as_secs();

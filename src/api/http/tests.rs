@@ -27,6 +27,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         is_learner: false,
         local_read_ok: true,
         quorum_read_ok: true,
+        are_writes_stalled: false,
         alarms,
     };
     let alone = NodeCondition { has_leader: false, quorum_read_ok: false, ..good };
@@ -37,6 +38,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
     let learner = NodeCondition { is_learner: true, ..good };
     // A stuck node still knows its leader, but cannot complete a quorum read.
     let hung = NodeCondition { quorum_read_ok: false, ..good };
+    let stalled = NodeCondition { are_writes_stalled: true, ..good };
     let none = NodeCondition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
     for (state, phase, silence_s, condition, expected) in [
@@ -44,6 +46,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         ("no quorum", Running, 0, alone, [200, 503, 503, 200]),
         ("learner", Running, 0, learner, [200, 503, 200, 200]),
         ("full disk", Running, 0, full, [200, 200, 503, 200]),
+        ("hung disks", Running, 0, stalled, [200, 503, 503, 200]),
         ("data differs", Running, 0, corrupt, [200, 503, 503, 200]),
         ("expired certificate", Running, 0, expired, [200, 200, 503, 200]),
         ("slow event loop", Running, 29, hung, [200, 503, 503, 200]),

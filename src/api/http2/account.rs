@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use http::Request;
 
-use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX, STREAMS_MAX};
+use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX};
 use crate::quic::Meter;
 
 /// The memory limits that a connection shares with other connections.
@@ -25,19 +25,22 @@ use crate::quic::Meter;
 pub(in crate::api) struct Quota {
     /// The limit for everything that the connection's account covers.
     pub(in crate::api) streams: Arc<Meter>,
+    /// The value below which the limit of `streams` never falls.
+    pub(in crate::api) guaranteed_bytes: usize,
     /// The limit for the windows of request bodies that exceed the initial window.
     pub(in crate::api) uploads: Arc<Meter>,
-    /// Recognizes a health probe, which is served even if the limits are reached.
+    /// Recognizes a probe (monitoring or a backup), which is served even if the limits are reached.
     pub(in crate::api) is_probe: fn(&Request<()>) -> bool,
-    /// Whether the connection serves only health probes.
-    pub(in crate::api) is_for_probes: bool,
+    /// Called for each request. Returns false if the connection may serve only probes.
+    pub(in crate::api) admit: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Quota {
     /// The advertised stream limit. A single connection reaches it before the memory limit, so its
     /// client waits instead of having streams refused.
     pub(super) fn streams_max(&self) -> usize {
-        (self.streams.bytes_max() / 4 * 3 / STREAM_BYTES).clamp(16, STREAMS_MAX)
+        let bytes = self.streams.effective_bytes_max().min(HEAVY_BYTES_MAX);
+        (bytes / 4 * 3 / STREAM_BYTES).max(16)
     }
 
     /// The initial receive window of a stream.
@@ -48,7 +51,7 @@ impl Quota {
     /// The receive window of the connection: the bytes that can still arrive after the server has
     /// reduced the initial window.
     pub(super) fn connection_window(&self) -> usize {
-        (self.streams.bytes_max() / 16).clamp(2 * DEFAULT_WINDOW_BYTES, 8 << 20)
+        (self.guaranteed_bytes / 16).clamp(2 * DEFAULT_WINDOW_BYTES, 8 << 20)
     }
 }
 
@@ -76,8 +79,12 @@ impl Account {
 
     /// Charges a new stream. The last part of the quota is kept for connections with few streams.
     pub(super) fn try_charge_stream(&mut self, bytes: usize) -> bool {
-        let is_light = self.used <= self.quota.streams.bytes_max() / 1024;
-        self.try_charge_below(bytes, if is_light { 100 } else { STREAMS_PERCENT })
+        let streams = &self.quota.streams;
+        if self.used <= (streams.effective_bytes_max() / 1024).min(LIGHT_BYTES_MAX) {
+            return self.try_charge(bytes);
+        }
+        streams.bytes() < HEAVY_BYTES_MAX / 100 * STREAMS_PERCENT
+            && self.try_charge_below(bytes, STREAMS_PERCENT)
     }
 
     /// Charges request data, unless the quota is exhausted.
@@ -157,12 +164,17 @@ pub(super) fn stream_bytes(header_bytes: usize) -> usize {
 pub(super) const STREAM_BYTES: usize = 9 << 10;
 /// The size of the header list, and of the request body, that [`STREAM_BYTES`] includes.
 pub(super) const SHORT_BYTES: usize = 1 << 10;
-/// The memory that a connection may use without drawing on the quota. The limit on connections
-/// bounds the total.
+/// The memory that a connection may use without drawing on the quota. It is part of the charge
+/// for the connection itself.
 pub(super) const FREE_BYTES: usize = 24 << 10;
 /// The number of health probes that a connection may have open beyond its limits.
 pub(super) const PROBES_MAX: usize = 4;
 /// How much an account draws in advance.
 pub(super) const STEP_BYTES: usize = 64 << 10;
+/// The limit that connections with many streams see, however much memory is free: a stream costs
+/// its client only a few bytes.
+const HEAVY_BYTES_MAX: usize = 208 << 20;
+/// A connection that uses more memory has many streams.
+const LIGHT_BYTES_MAX: usize = 2 << 20;
 const THROTTLE_PERCENT: usize = 75;
 const STREAMS_PERCENT: usize = 87;

@@ -19,7 +19,7 @@ use super::dispatch::Frames;
 use super::frame::{self, ErrorCode};
 use super::incoming::Incoming;
 use super::keep_alive::{Action, KeepAlive, TICK};
-use super::limits::{BURST_BYTES_MAX, CLOSE_TIMEOUT, LINGER_TIMEOUT, READ_BYTES};
+use super::limits::{BURST_BYTES_MAX, CLOSE_TIMEOUT, IDLE_BYTES_MAX, LINGER_TIMEOUT, READ_BYTES};
 use super::reply::Responder;
 use super::streams::{AbortOnDrop, Streams, excess};
 use crate::task::Boxed;
@@ -191,11 +191,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if self.written == self.output.len() {
                 self.output.clear();
                 self.written = 0;
-                // Shrink the buffer, so that an idle connection holds little memory.
                 self.output.shrink_to(BURST_BYTES_MAX);
                 let mut streams = self.frames.streams.lock();
                 streams.connection = None;
                 std::mem::swap(&mut self.output, &mut streams.out);
+                if self.output.is_empty() {
+                    // An idle connection must hold little memory.
+                    for buffer in [&mut self.output, &mut streams.out] {
+                        if buffer.capacity() > IDLE_BYTES_MAX {
+                            *buffer = Vec::with_capacity(IDLE_BYTES_MAX);
+                        }
+                    }
+                }
                 streams.wake_next();
             }
             if self.output.is_empty() {

@@ -219,7 +219,7 @@ impl Frames {
                     self.new_requests.push((id, request));
                 } else {
                     frame::reset(&mut streams.out, start.stream, ErrorCode::Refused);
-                    if streams.account.quota.is_for_probes {
+                    if !(streams.account.quota.admit)() {
                         // Make the client send its requests to another server.
                         drop(streams);
                         self.start_shutdown();

@@ -21,7 +21,13 @@ use crate::quic::Meter;
 pub(in crate::api) fn read_frames(input: &[u8]) -> usize {
     let meters = [Meter::new(256 << 10), Meter::new(64 << 10)];
     let [streams, uploads] = meters.clone();
-    let quota = Quota { streams, uploads, is_probe: |_| false, is_for_probes: false };
+    let quota = Quota {
+        guaranteed_bytes: streams.bytes_max(),
+        streams,
+        uploads,
+        is_probe: |_| false,
+        admit: Arc::new(|| true),
+    };
     let streams = Streams::new(quota);
     let mut frames = Frames::new(Arc::clone(&streams));
     let mut unread = Vec::new();

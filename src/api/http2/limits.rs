@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-/// The maximum number of open streams, including those with a blocked response.
-pub(super) const STREAMS_MAX: usize = 20_480;
 /// The maximum size of a request's header list. A longer list gets status 431.
 pub(super) const HEADER_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of an encoded header block. A longer block closes the connection, because HPACK
@@ -14,6 +12,8 @@ pub(super) const BLOCK_BYTES_MAX: usize = 4 * HEADER_BYTES_MAX;
 pub(super) const DEFAULT_WINDOW_BYTES: usize = (64 << 10) - 1;
 /// The size of the output buffer. When it is full, responses wait in their tasks.
 pub(super) const OUT_BYTES_MAX: usize = 64 << 10;
+/// The capacity that each output buffer keeps while there is nothing to send.
+pub(super) const IDLE_BYTES_MAX: usize = 1 << 10;
 /// Writes below this size (one TLS record) are deferred until the other ready tasks have run.
 pub(super) const BURST_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of bytes per read from the socket.

@@ -359,7 +359,13 @@ async fn run(seed: u64) -> [usize; 2] {
     let [streams_max, uploads_max] =
         [random.pick(&[256 << 10, 2 << 20, 64 << 20]), random.pick(&[64 << 10, 1 << 20])];
     let [streams, uploads] = [streams_max, uploads_max].map(Meter::new);
-    let quota = Quota { streams, uploads, is_probe: |_| false, is_for_probes: false };
+    let quota = Quota {
+        guaranteed_bytes: streams.bytes_max(),
+        streams,
+        uploads,
+        is_probe: |_| false,
+        admit: Arc::new(|| true),
+    };
     let server = Arc::new(Server {
         quota,
         wakers: Mutex::default(),

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use super::account::{Account, PROBES_MAX, Quota, STREAM_BYTES, stream_bytes};
 use super::blocked::{BlockedResponses, Position};
 use super::frame::{self, ErrorCode, Header};
-use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES};
+use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX};
 use super::uploads::{Upload, Uploads};
 use crate::lock::Mutex;
 use crate::quic::IdMap;
@@ -115,7 +115,7 @@ impl State {
         header_bytes: usize,
     ) -> Option<Admission> {
         let bytes = stream_bytes(header_bytes);
-        let has_capacity = self.open.len() < self.streams_max && !self.account.quota.is_for_probes;
+        let has_capacity = self.open.len() < self.streams_max && (self.account.quota.admit)();
         if has_capacity && self.account.try_charge_stream(bytes) {
             return Some(Admission { bytes, is_probe: false });
         }
@@ -319,6 +319,10 @@ impl State {
         }
         self.blocked.remove(id, &mut stream.position);
         let window = window.min(self.send_window).max(0) as usize;
+        if data.remaining().min(window) > frame::PAYLOAD_BYTES_MAX && !self.account.is_low() {
+            // Growing the buffer frame by frame would copy a large response twice more.
+            self.out.reserve_exact(FULL_OUT_BYTES.saturating_sub(self.out.len()));
+        }
         let length = data.remaining().min(window).min(frame::PAYLOAD_BYTES_MAX);
         stream.credit -= length as i64;
         self.send_window -= length as i64;
@@ -392,7 +396,7 @@ fn check_window(bytes: i64) -> Result<(), ErrorCode> {
     if bytes > i64::from(SEND_WINDOW_MAX) { Err(ErrorCode::FlowControl) } else { Ok(()) }
 }
 
-/// The capacity of an output buffer beyond the part that every connection keeps.
+/// The capacity of an output buffer beyond the part that is charged with a blocked socket.
 pub(super) fn excess(buffer: &Vec<u8>) -> usize {
     buffer.capacity().saturating_sub(BURST_BYTES_MAX)
 }
@@ -413,3 +417,5 @@ impl Drop for AbortOnDrop {
 /// The initial send window of a connection and of its streams.
 const SEND_WINDOW_BYTES: i64 = DEFAULT_WINDOW_BYTES as i64;
 pub(super) const SEND_WINDOW_MAX: u32 = 0x7fff_ffff;
+/// The output buffer with the frame that fills it.
+const FULL_OUT_BYTES: usize = OUT_BYTES_MAX + frame::HEADER_BYTES + frame::PAYLOAD_BYTES_MAX;

@@ -57,10 +57,11 @@ async fn echo(request: Request<Incoming>) -> EchoResponse {
 fn quota(streams: usize, uploads: usize) -> Quota {
     let is_probe = |request: &Request<()>| request.uri().query() == Some("probe");
     Quota {
+        guaranteed_bytes: streams,
         streams: Meter::new(streams),
         uploads: Meter::new(uploads),
         is_probe,
-        is_for_probes: false,
+        admit: Arc::new(|| true),
     }
 }
 
@@ -457,7 +458,7 @@ async fn long_headers_are_charged() {
 
 #[tokio::test]
 async fn a_connection_for_probes_sends_other_requests_away() {
-    let quota = Quota { is_for_probes: true, ..ample() };
+    let quota = Quota { admit: Arc::new(|| false), ..ample() };
     let (mut client, _server) = Frames::start_with(quota, pending()).await;
     client.post(1, COMPLETE, "/?probe").await;
     client.next(frame::HEADERS).await;

@@ -64,10 +64,10 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
     let size = service.store_size();
-    families.set("etcd_server_quota_backend_bytes", size.plain_bytes_max);
-    families.set("etcd_mvcc_db_total_size_in_bytes", size.plain_bytes);
+    families.set("etcd_server_quota_backend_bytes", size.plain_bytes_max.0);
+    families.set("etcd_mvcc_db_total_size_in_bytes", size.plain_bytes.0);
     // Report no fragmentation: memory is reclaimed automatically, so defrag alerts must not fire.
-    families.set("etcd_mvcc_db_total_size_in_use_in_bytes", size.plain_bytes);
+    families.set("etcd_mvcc_db_total_size_in_use_in_bytes", size.plain_bytes.0);
     families.set("etcd_debugging_mvcc_keys_total", status.keys);
     families.set("etcd_debugging_mvcc_watcher_total", status.watches);
     families.set("etcd_debugging_mvcc_current_revision", status.revision);

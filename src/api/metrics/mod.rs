@@ -10,7 +10,6 @@
 //!   to do when the value is high.
 
 mod clients;
-#[cfg(feature = "etcd")]
 mod etcd;
 mod family;
 mod native;
@@ -21,7 +20,6 @@ pub use family::{Families, Scrape};
 pub use native::native;
 
 /// Collects the metrics that etcd dashboards and alerts query.
-#[cfg(feature = "etcd")]
 pub fn of_etcd(service: &crate::server::Service) -> Families {
     let mut families = etcd::families(service, &service.status());
     native::add_external_expiry(&mut families, service);

@@ -193,8 +193,8 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_store_bytes", status.store_bytes);
     families.set("quicraft_store_dead_bytes", numbers.dead_bytes);
     let size = service.store_size();
-    families.set("quicraft_store_max_bytes", size.stored_bytes_max);
-    families.set("quicraft_store_plain_bytes", size.plain_bytes);
+    families.set("quicraft_store_max_bytes", size.stored_bytes_max.0);
+    families.set("quicraft_store_plain_bytes", size.plain_bytes.0);
     families.set("quicraft_revision", status.revision);
     families.set("quicraft_oldest_revision", status.oldest_revision);
     families.set("quicraft_sessions", numbers.sessions);
@@ -251,6 +251,8 @@ fn add_clients(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_watches", status.watches);
     families.set("quicraft_watch_lag_revisions", service.watch_lag());
     families.set("quicraft_watches_compacted_total", service.metrics.watches_compacted.get());
+    let quorum_waits = service.metrics.calls.get().map_or(0, |calls| calls.quorum_waits.get());
+    families.set("quicraft_etcd_quorum_waits_total", quorum_waits);
     let certificates = add_external_expiry(families, service);
     let (authorities, own): (Vec<_>, Vec<_>) =
         status.certificates.iter().partition(|certificate| certificate.name == "ca");

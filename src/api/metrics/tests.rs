@@ -35,7 +35,6 @@ fn the_document_lists_the_metrics_in_their_order() {
     assert_eq!(names(&families()), listed("\n## All metrics\n"));
 }
 
-#[cfg(feature = "etcd")]
 #[test]
 fn the_document_lists_the_metrics_for_etcd_in_their_order() {
     let service = service();

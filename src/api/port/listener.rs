@@ -83,6 +83,8 @@ impl Drop for Listener {
 
 fn tcp(address: SocketAddr, clients: &str) -> io::Result<Listener> {
     let socket = TcpListener::bind(address)?;
+    // All clients reconnect at once after a restart. The kernel caps the backlog at `somaxconn`.
+    SockRef::from(&socket).listen(i32::MAX)?;
     socket.set_nonblocking(true)?;
     if address.port() == 0 {
         let chosen = socket.local_addr()?;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use super::read_ahead::read_ahead;
 use super::streams::Stream;
 use super::watch;
-use crate::api::blocking::read_ahead;
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
@@ -53,7 +53,7 @@ async fn respond(
         let mut stamps = reader.stamps(page.iter().map(Change::revision));
         view.users.certificates.resolve_common_names(&mut stamps);
         permit.end().await;
-        let (loaded, _permit) = read_ahead(watch::file_reads(&page, false)).await;
+        let (loaded, _permit) = read_ahead(service, watch::file_reads(&page, false)).await;
         let changes = watch::changes(&page, false, &loaded)?;
         if stream.reply(request_id, &Reply::History { changes, stamps }).is_err() {
             break;

@@ -16,6 +16,7 @@ mod gets;
 mod history;
 mod load;
 mod page;
+mod read_ahead;
 mod requests;
 mod rows;
 mod scan;

@@ -248,7 +248,10 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
         FrameKind::Scan => task::spawn(scan::run(number, frame.body.to_vec(), stream)),
         FrameKind::History => task::spawn(history::run(number, frame.body.to_vec(), stream)),
         FrameKind::Watch => task::spawn(watch::run(frame, stream)),
-        _ => task::spawn(snapshot::run(number, stream)),
+        _ => {
+            let is_partial = decode(&frame, "snapshot request").unwrap_or(false);
+            task::spawn(snapshot::run(number, is_partial, stream))
+        }
     };
     Ok(())
 }

@@ -7,10 +7,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::gets::reply;
+use super::read_ahead::read_ahead;
 use super::rows;
 use super::streams::Stream;
-use super::txn::LONG_READS;
-use crate::api::blocking::{read_ahead, spawn_blocking_with};
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
@@ -19,7 +18,7 @@ use crate::proto::command::Revision;
 use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
-use crate::server::Service;
+use crate::server::{Service, WorkClass};
 use crate::store::{Range, ReadAhead, Reader, Row, Value};
 
 /// The position of a scan between two pages.
@@ -77,7 +76,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         };
         let rows = page(scan, &ready, at, &mut cursor);
         let reads = ReadAhead::of(rows.iter().map(|row| row.value));
-        let (loaded, _permit) = read_ahead(reads).await;
+        let (loaded, _permit) = read_ahead(service, reads).await;
         let rows = match rows.iter().map(|it| rows::row(it, &loaded)).collect::<Result<Vec<_>, _>>()
         {
             Ok(rows) => rows,
@@ -113,11 +112,12 @@ async fn count(
     reader: Reader,
     at: Revision,
 ) -> Option<Reply<'static>> {
-    let (permit, reader) = if let Ok(permit) = timeout(READER_TIMEOUT, LONG_READS.acquire()).await {
-        (permit.ok()?, reader)
+    let acquire = || service.limits.slow_work.acquire(WorkClass::LongRead);
+    let (permit, reader) = if let Ok(permit) = timeout(READER_TIMEOUT, acquire()).await {
+        (permit, reader)
     } else {
         drop(reader);
-        let permit = LONG_READS.acquire().await.ok()?;
+        let permit = acquire().await;
         match reopen_reader(service, at) {
             Ok(reader) => (permit, reader),
             Err(refusal) => return Some(Reply::Refused(refusal)),
@@ -125,7 +125,7 @@ async fn count(
     };
     let (from, to) = (scan.from.to_vec(), scan.to.map(|to| to.to_vec()));
     let count = move || reader.range(KeyRange::between(&from, to.as_deref()), at).count();
-    let count = spawn_blocking_with(permit, count).await.ok()?;
+    let count = permit.spawn(count).await?;
     Some(Reply::ScanEnd { rows: count.min(scan.limit), revision: at.0, more: count > scan.limit })
 }
 

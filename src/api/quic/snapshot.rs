@@ -13,9 +13,10 @@ use crate::proto::client::{Refusal, Reply};
 use crate::server::{Action, Attempt, SnapshotReader, SourceError};
 
 /// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
-pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
+/// With `is_partial`, the snapshot may have lost values.
+pub(super) async fn run(request_id: u64, is_partial: bool, stream: Arc<Stream>) {
     let mut attempt = stream.caller.attempt(Action::snapshot());
-    match send(request_id, &stream, &mut attempt).await {
+    match send(request_id, is_partial, &stream, &mut attempt).await {
         Ok(()) => {
             // The client has disconnected before the transfer, unless the attempt is recorded.
             attempt.discard();
@@ -31,13 +32,25 @@ pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
 
 /// Sends the snapshot file. Stops early if the client disconnects or the file becomes unreadable;
 /// in the latter case, the client detects that its copy is truncated.
-async fn send(request_id: u64, stream: &Stream, attempt: &mut Attempt) -> Result<(), Refusal> {
+async fn send(
+    request_id: u64,
+    is_partial: bool,
+    stream: &Stream,
+    attempt: &mut Attempt,
+) -> Result<(), Refusal> {
     let snapshots = &stream.service.snapshots;
     // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
     let mut keep_alives = interval(KEEP_ALIVE_INTERVAL);
-    let mut taken = pin!(stream.service.snapshot(&stream.caller));
-    let index = loop {
+    let mut taken = pin!(async {
+        let index = if is_partial {
+            stream.service.snapshot(&stream.caller).await?
+        } else {
+            stream.service.intact_snapshot(&stream.caller).await?
+        };
+        Ok::<_, Refusal>((index, SnapshotReader::open_backup(snapshots, index, is_partial).await))
+    });
+    let (index, opened) = loop {
         tokio::select! {
             taken = &mut taken => break taken?,
             _ = keep_alives.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
@@ -48,7 +61,7 @@ async fn send(request_id: u64, stream: &Stream, attempt: &mut Attempt) -> Result
             stream.service.inbox.update(|input| input.snapshot_is_corrupt = true);
         }
     };
-    let mut file = SnapshotReader::open(snapshots, index).await.map_err(|error| {
+    let mut file = opened.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         report_corruption(&error);
         // Reply `Busy`, so that the client retries and gets a different snapshot.

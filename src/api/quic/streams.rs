@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::gets::{Gets, Recipient, reply};
-use crate::api::blocking::read_ahead;
+use super::read_ahead::read_ahead;
 use crate::lock::Mutex;
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Mailbox, ReadView, Response};
@@ -456,7 +456,7 @@ pub(super) async fn send_replies(stream: &Stream) {
             biased;
             () = stream.mailbox.notifier().notified() => {}
             _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => {
-                let (loaded, _permit) = read_ahead(stream.take_file_reads()).await;
+                let (loaded, _permit) = read_ahead(&stream.service, stream.take_file_reads()).await;
                 stream.read_deferred(&loaded);
             }
         }

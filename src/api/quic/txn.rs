@@ -8,12 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::streams::{STREAM_REPLY_BYTES, Stream};
 use super::{gets, rows};
-use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::metrics;
 use crate::node::{ReadView, Response};
@@ -24,7 +22,7 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Operand, Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
-use crate::server::{Caller, Reservation, Service};
+use crate::server::{Caller, Reservation, Service, WorkClass, WorkPermit};
 use crate::store::{ReadMode, StepResult, TxnOutcome, Unreadable};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
@@ -74,7 +72,9 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let Applied { view, done, succeeded } = applied;
     // Drop the read view, so that a stalled client does not keep obsolete store memory allocated.
     drop(view);
-    let Some(permit) = long_read_permit(stream, has_rows).await else { return Ok(()) };
+    let Some((permit, reservation)) = long_read_permit(stream, has_rows).await else {
+        return Ok(());
+    };
     let view = service.read_from(&stream.caller, done.revision).await;
     let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
@@ -84,22 +84,19 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let revision = if succeeded.is_none() { view.at } else { done.revision };
     let applied = Applied { view, done: TxnOutcome { revision, ..done }, succeeded };
     let stream = Arc::clone(stream);
-    let sent = spawn_blocking_with(permit, move || {
+    let sent = permit.spawn(move || {
+        let _reservation = reservation;
         if let Ok(txn) = txn_of(&frame) {
             applied.send(request_id, &txn, &stream);
         }
     });
-    // Joining the thread fails only while the node is shutting down.
-    let _ = sent.await;
+    sent.await;
     Ok(())
 }
 
 /// Waits for a thread, for working memory and for space for the reply. Returns `None` if the client
 /// has disconnected.
-async fn long_read_permit(
-    stream: &Stream,
-    has_rows: bool,
-) -> Option<(SemaphorePermit<'static>, Reservation)> {
+async fn long_read_permit(stream: &Stream, has_rows: bool) -> Option<(WorkPermit, Reservation)> {
     let working = &stream.service.limits.working;
     // The rows are collected, converted and encoded.
     let bytes = if has_rows { 3 * rows_bytes_max(&stream.service) } else { 0 };
@@ -110,7 +107,7 @@ async fn long_read_permit(
         if timeout(RESERVE_TIMEOUT, reserved).await.is_err() {
             continue;
         }
-        let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
+        let permit = stream.service.limits.slow_work.acquire(WorkClass::LongRead).await;
         // Other replies may have used up the space in the meantime.
         if !stream.caller.account.replies.is_full() {
             return Some((permit, reservation));
@@ -312,7 +309,5 @@ const ROWS_BYTES_MAX: usize = 4 * RESULTS_BYTES_MAX;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
 const STEPS_MAX: usize = 4096;
-/// Limits concurrent reads of large results, each of which may occupy a CPU.
-pub(super) static LONG_READS: Semaphore = Semaphore::const_new(2);
 /// The approximate encoded size of a row's revisions and length prefixes.
 const ROW_OVERHEAD_BYTES: usize = 24;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::read_ahead::read_ahead;
 use super::streams::Stream;
 use super::{gets, rows};
-use crate::api::blocking::read_ahead;
 use crate::api::subscription::Subscription;
 use crate::metrics::Op;
 use crate::proto;
@@ -60,7 +60,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
                 Some(permit) => {
                     // Other watches must not wait for the disk.
                     permit.end().await;
-                    Box::pin(read_ahead(reads)).await
+                    Box::pin(read_ahead(service, reads)).await
                 }
                 None => Default::default(),
             };

@@ -35,7 +35,8 @@ use super::port::{Port, PortGuard};
 use super::tls::Acceptors;
 use crate::pki::Credentials;
 use crate::proto::standby::StandbyStatus;
-use crate::server::{EtcdUrl, Settings, TcpLimiter, TcpPermit};
+use crate::quic::Descriptor;
+use crate::server::{ClientMemory, EtcdUrl, Settings, TcpLimiter, TcpPermit};
 use crate::tls::ExternalKeyring;
 
 /// The client and metrics listeners of a standby.
@@ -65,6 +66,8 @@ impl Proxy {
         let external = ExternalKeyring::load(etcd.external.clone()).map_err(io::Error::other)?;
         let (external, router) =
             (Arc::new(external), Arc::new(Router { own, ..Router::default() }));
+        // The takeover imports the store while clients are still connected.
+        let memory = ClientMemory::new(settings.memory, settings.memory.store_bytes() / 2);
         let mut ports = Vec::new();
         for (urls, is_metrics) in [(&etcd.listen, false), (&etcd.metrics_listen, true)] {
             let Some(port) = Port::bind_urls(urls, etcd, "etcd clients")? else { continue };
@@ -75,12 +78,15 @@ impl Proxy {
                 has_certificate_users: etcd.has_certificate_users,
                 is_metrics,
             });
-            let limiter = TcpLimiter::for_etcd(settings.memory);
-            let acquire = move || Some(limiter.acquire_or_restrict());
+            let limiter = if is_metrics {
+                TcpLimiter::for_http()
+            } else {
+                TcpLimiter::for_etcd(Arc::clone(&memory))
+            };
             let serve =
                 move |stream, permit, is_tls| Arc::clone(&listener).serve(stream, permit, is_tls);
             let guard =
-                port.serve("standby", if is_metrics { 1 } else { etcd.threads }, acquire, serve)?;
+                port.serve("standby", if is_metrics { 1 } else { etcd.threads }, &limiter, serve)?;
             ports.push((port, guard));
         }
         let dialer = Arc::new(Dialer::new(settings));
@@ -122,7 +128,7 @@ impl Listener {
         permit: Arc<TcpPermit>,
         is_tls: bool,
     ) -> io::Result<()> {
-        let is_for_probes = self.is_metrics || permit.is_for_probes();
+        let is_for_probes = self.is_metrics;
         let client =
             Client { is_tls, is_for_probes, may_be_user: is_tls && self.has_certificate_users };
         if !is_tls {
@@ -143,6 +149,8 @@ impl Listener {
         let (reader, writer) = tokio::io::split(stream);
         let stream = TokioIo::new(tokio::io::join(io::Cursor::new(start).chain(reader), writer));
         let service = service_fn(|request| {
+            let client =
+                Client { is_for_probes: client.is_for_probes || !permit.admit(), ..client };
             let (router, busy) = (Arc::clone(&self.router), permit.start_request());
             async move {
                 let response = router.respond(client, request).await;
@@ -153,6 +161,8 @@ impl Listener {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.max_concurrent_streams(STREAMS_MAX).serve_connection(stream, service).await
         } else {
+            // An HTTP/1 request is forwarded over a separate connection.
+            let _upstream = Descriptor::track();
             http1::Builder::new().timer(TokioTimer::new()).serve_connection(stream, service).await
         };
         served.map_err(io::Error::other)

@@ -13,7 +13,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
@@ -22,6 +21,7 @@ use tonic::{Code, Status};
 use crate::api::etcd::FORWARDED;
 use crate::api::etcd::messages::etcdserverpb::WatchResponse;
 use crate::lock::Mutex;
+use crate::quic::connect_tcp;
 use crate::server::{EtcdUrl, Settings};
 use crate::tls::{self, ExternalFiles};
 use crate::{task, text};
@@ -59,7 +59,7 @@ impl Dialer {
         choice: usize,
         protocol: &[u8],
     ) -> Result<TokioIo<Box<dyn Stream>>, Error> {
-        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(&url.address)).await??;
+        let tcp = timeout(CONNECT_TIMEOUT, connect_tcp(&url.address)).await??;
         tcp.set_nodelay(true)?;
         if !url.is_https() {
             return Ok(TokioIo::new(Box::new(tcp)));

@@ -13,7 +13,6 @@ pub(super) mod health;
 pub(super) mod log_level;
 pub(super) mod login;
 pub(super) mod member;
-#[cfg(feature = "etcd")]
 pub(super) mod migrate;
 pub(super) mod probe;
 mod role;

@@ -4,6 +4,7 @@
 //! leaves no data behind unless the whole file is intact. The file format is defined in `store`.
 
 mod etcd;
+mod partial;
 mod sources;
 mod target;
 
@@ -49,8 +50,11 @@ pub(crate) enum SnapshotCommand {
         /// Replace FILE if it exists, once the new backup is complete
         #[arg(long)]
         overwrite: bool,
+        /// If values are lost, list their keys and save all other keys, without the history
+        #[arg(long)]
+        skip_unreadable: bool,
         #[command(flatten, next_help_heading = "Cluster")]
-        flags: ClientFlags,
+        flags: Box<ClientFlags>,
     },
     /// Verify a snapshot's checksums and summarize its contents
     Inspect {
@@ -144,7 +148,9 @@ fn hide_node_setting(arg: Arg) -> Arg {
 /// Runs a `quicraft snapshot` subcommand.
 pub(crate) fn run(command: SnapshotCommand) -> Result {
     match command {
-        SnapshotCommand::Save { file, overwrite, flags } => save(&file, overwrite, &flags),
+        SnapshotCommand::Save { file, overwrite, skip_unreadable, flags } => {
+            save(&file, overwrite, skip_unreadable, &flags)
+        }
         SnapshotCommand::Inspect { file, skip_hash_check, output } => {
             inspect(&file, &PointFlags { skip_hash_check, ..PointFlags::default() }, output)
         }
@@ -166,20 +172,24 @@ fn inspect(path: &Path, flags: &PointFlags, format: Format) -> Result {
 }
 
 /// Downloads a snapshot to a staging file, verifies it, and only then moves or copies it to `path`.
-fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
+fn save(path: &Path, overwrite: bool, skip_unreadable: bool, flags: &ClientFlags) -> Result {
     let target = Target::open(path, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
     let mut staged = target.staging_file()?;
     let started = unix_time(SystemTime::now());
-    let saved =
-        flags.with_client(false, async |client, _| match download(client, &mut staged).await {
+    let saved = flags.with_client(false, async |client, _| {
+        match download(client, &mut staged, skip_unreadable).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
             Err(failure) => Err(health::explain(failure, client, health::CommandKind::Read).await),
             done => done,
-        });
-    let cluster = saved.map_err(|failure| target.staging_failure(failure))?;
+        }
+    });
+    let (cluster, is_partial) = saved.map_err(|failure| target.staging_failure(failure))?;
+    if is_partial {
+        partial::omit_lost_values(&staged, path, &target)?;
+    }
     let copy = staged.try_clone()?;
     let dir = dir_of(path, copy);
     let mut about = describe(&dir, path)?;
@@ -208,28 +218,42 @@ fn snapshot_failed(client: &Client) -> Failure {
 }
 
 /// Downloads a snapshot into the file. Restarts with a new snapshot if the node fails mid-transfer.
-/// Returns the cluster's name.
-async fn download(client: &Client, staged: &mut File) -> Result<String> {
+/// Returns the cluster's name, and whether the snapshot has lost values.
+async fn download(
+    client: &Client,
+    staged: &mut File,
+    skip_unreadable: bool,
+) -> Result<(String, bool)> {
     let cluster = client.local_status().await?.cluster;
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(200));
     let mut tries = 1;
+    let mut is_partial = false;
     loop {
         bar.set_message("waiting for the cluster to take a snapshot");
         staged.set_len(0)?;
         staged.rewind()?;
-        match download_once(client, staged, &bar).await {
+        match download_once(client, staged, is_partial, &bar).await {
+            Err(Failure::Client(Error::Invalid { .. })) if skip_unreadable && !is_partial => {
+                is_partial = true;
+            }
             Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
             result => {
                 bar.finish_and_clear();
-                return result.map(|()| cluster);
+                return result.map(|()| (cluster, is_partial));
             }
         }
     }
 }
 
-async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Result {
-    let mut stream = client.snapshot().await?;
+async fn download_once(
+    client: &Client,
+    staged: &File,
+    is_partial: bool,
+    bar: &ProgressBar,
+) -> Result {
+    let mut stream =
+        if is_partial { client.partial_snapshot().await? } else { client.snapshot().await? };
     let (_, bytes) = stream.header().await?;
     let style = ProgressStyle::with_template(
         "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",

@@ -17,7 +17,6 @@ const EXAMPLES: &[&str] = &[
     "quicraft node --join 10.0.0.1:7001  # join an existing cluster",
     "quicraft node --init  # first start of an initial member listed in node.toml",
     "quicraft node  # every later start",
-    #[cfg(feature = "etcd")]
     "quicraft etcd --data-dir /var/lib/etcd",
     "quicraft cert init --cluster orders",
     "quicraft cert node n1 --host 10.0.0.1 --host n1.example",

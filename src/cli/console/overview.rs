@@ -36,8 +36,7 @@ pub(crate) fn add_to(definition: Command) -> Command {
     for (group, names) in GROUPS {
         let _ = write!(help, "\n{header}{group}:{header:#}\n");
         for name in *names {
-            // A build without the `etcd` feature lacks that command.
-            let Some(command) = definition.find_subcommand(name) else { continue };
+            let command = definition.find_subcommand(name).expect("a group lists only commands");
             let about = command.get_about().expect("every command must have a help summary");
             let _ = writeln!(help, "  {literal}{name:12}{literal:#}{about}");
         }

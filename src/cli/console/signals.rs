@@ -80,7 +80,6 @@ fn listen(number: Number) -> io::Result<Signal> {
 
 /// Terminates this process with `signal`, as if it had no handler. Returns if this is the first
 /// process of a container, which the kernel protects from such signals.
-#[cfg(feature = "etcd")]
 pub(crate) fn terminate_by(signal: Number) {
     // SAFETY: restoring the default action and raising a signal involve no memory of this process.
     unsafe {

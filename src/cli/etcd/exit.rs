@@ -17,9 +17,12 @@ pub(super) fn on_stopped(error: Error) -> Result {
             warn!("data-dir used by this member must be removed");
             return Ok(());
         }
-        Error::Superseded { by } => {
-            format!("according to {by}, this member has already been bootstrapped with other data")
-        }
+        Error::Superseded { by } => format!(
+            "according to {by}, this member has already been bootstrapped with other data. Check \
+             --data-dir, and that its volume is mounted. If a majority has lost its data, see \
+             `quicraft manual members.md#majority-without-its-data`. If the other members have a \
+             quorum"
+        ),
         Error::Outgrown { by, .. } => format!(
             "the data directory was emptied or rolled back after the member at {by} joined, and \
              must not form a second cluster. It keeps any writes made since then (see `quicraft \

@@ -6,12 +6,14 @@ use super::values::{self, Values};
 use crate::cli::console::Result;
 use crate::config::Config;
 use crate::diagnostics::{EtcdLogging, LogOutput, Rotation};
+use crate::proto::size::PlainBytes;
 use crate::server::JwtSettings;
 
 /// Changes to the configuration that has been loaded from the translated keys.
 #[derive(Debug, Default)]
 pub(super) struct Extras {
     jwt: Option<JwtSettings>,
+    bcrypt_cost: Option<u32>,
     has_gateway: bool,
     has_strict_reconfig: bool,
     logging: EtcdLogging,
@@ -26,6 +28,7 @@ impl Extras {
         let token = values.text("auth-token").unwrap_or("simple");
         Ok(Extras {
             jwt: jwt(token, warnings).map_err(|why| values.error("auth-token", why))?,
+            bcrypt_cost: bcrypt_cost(values, warnings),
             has_gateway: values.is_not_false("enable-grpc-gateway"),
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
@@ -37,13 +40,24 @@ impl Extras {
     pub(super) fn apply(self, config: &mut Config) {
         let settings = &mut config.settings;
         settings.etcd.jwt = self.jwt;
+        settings.etcd.bcrypt_cost = self.bcrypt_cost.unwrap_or(settings.etcd.bcrypt_cost);
         settings.etcd.has_gateway = self.has_gateway;
         settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
-        settings.quota_bytes = self.quota;
+        settings.quota_bytes = self.quota.map(PlainBytes);
         settings.value_cache_bytes = self.value_cache_bytes;
         settings.store_bytes_max = settings.store_bytes_max.min(self.quota.unwrap_or(u64::MAX));
         config.etcd_logging = Some(self.logging);
     }
+}
+
+/// As in etcd, an invalid cost selects the default.
+fn bcrypt_cost(values: &Values, warnings: &mut Vec<String>) -> Option<u32> {
+    let given = values.integer("bcrypt-cost")?;
+    let cost = u32::try_from(given).ok().filter(|cost| (4..=31).contains(cost));
+    if cost.is_none() {
+        warnings.push(format!("--bcrypt-cost {given} is not between 4 and 31; using the default"));
+    }
+    cost
 }
 
 /// Parses `simple` or `jwt,NAME=VALUE,…`.

@@ -155,9 +155,10 @@ pub(super) static TABLE: &[Row] = &[
         "By default, history is kept until a client compacts it",
     ),
     honored("max-request-bytes N", "Limits a value. The default is 1.5 MiB, the maximum 64 MiB"),
-    honored("max-txn-ops N", "The default is 128, the maximum 4096"),
+    honored("max-txn-ops N", "The default is 128, the maximum 32768"),
     honored("auth-token TYPE", "`simple` or `jwt,OPTIONS`, with any `sign-method` except ES512"),
     honored("auth-token-ttl N", "In seconds. The default is 300"),
+    honored("bcrypt-cost N", "Applies to new passwords. The default is 10"),
     honored("watch-progress-notify-interval DURATION", "The default is `10m`"),
     honored("warning-unary-request-duration DURATION", "The threshold of the slow-request log"),
     honored("log-level LEVEL, log-format FORMAT", "The defaults are `info` and `json`"),
@@ -196,10 +197,7 @@ pub(super) static TABLE: &[Row] = &[
         "client-cert-file FILE, client-key-file FILE",
         "A node does not connect to its own client port",
     ),
-    no_effect(
-        "self-signed-cert-validity N, bcrypt-cost N",
-        "The lifetime of generated certificates and the cost of password hashes are fixed",
-    ),
+    no_effect("self-signed-cert-validity N", "The lifetime of generated certificates is fixed"),
     no_effect(
         "logger NAME, log-output TARGET, log-package-levels LEVELS, debug",
         "Replaced by `--log-outputs` and `--log-level`",

@@ -101,7 +101,10 @@ fn flags_become_settings() {
         ),
         ("--experimental-watch-progress-notify-interval=5s", "etcd_progress=5000ms"),
         ("--quota-backend-bytes 0x1000000", "store_max=16777216"),
-        ("--max-txn-ops 100000 --max-request-bytes 1000000000", "txn_max=4096 value_max=67108864B"),
+        (
+            "--max-txn-ops 100000 --max-request-bytes 1000000000",
+            "txn_max=32768 value_max=67108864B",
+        ),
         (
             "--auto-compaction-mode revision --auto-compaction-retention 5m",
             "history_revisions=unlimited history_age=unlimited",

@@ -113,6 +113,7 @@ fn no_data(dir: &Path) -> String {
     nodes.sort();
     match &nodes[..] {
         [] => format!("{} is not a node's data directory", dir.display()),
+        [only] => format!("{} is not a node's data directory: specify {only}", dir.display()),
         nodes => format!(
             "{} contains the data directories of several nodes: specify one of {}",
             dir.display(),

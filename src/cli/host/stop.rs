@@ -28,7 +28,6 @@ use crate::diagnostics;
 static RECEIVED: OnceLock<Number> = OnceLock::new();
 
 /// The signal that requested the shutdown, if one did.
-#[cfg(feature = "etcd")]
 pub(crate) fn received_signal() -> Option<Number> {
     RECEIVED.get().copied()
 }

@@ -22,6 +22,7 @@ use crate::cli::console::{
     terminal_text,
 };
 use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key};
+use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::text::shell_quote;
 
 /// Arguments of `quicraft undelete`.
@@ -91,9 +92,9 @@ struct Plan {
     changed: Staging,
     /// The keys that are skipped because they had a lease.
     with_lease: Staging,
-    /// An estimate of the memory that the writes take, and of what they make reclaimable.
-    added_bytes: u64,
-    replaced_bytes: u64,
+    /// An estimate of what the writes add to the store, and of what they make reclaimable.
+    added_bytes: PlainBytes,
+    replaced_bytes: PlainBytes,
 }
 
 struct Progress {
@@ -126,9 +127,10 @@ impl Plan {
                 report_skipped(&row.key, HAS_CHANGED);
                 self.changed.push(&row)?;
             } else {
-                let bytes = |value: &[u8]| (row.key.len() + value.len()) as u64 + KEY_BYTES;
+                let bytes =
+                    |value: &[u8]| PlainBytes((row.key.len() + value.len()) as u64) + KEY_BYTES;
                 self.added_bytes += bytes(&row.value);
-                self.replaced_bytes += current.map_or(0, |value| bytes(value));
+                self.replaced_bytes += current.map(|value| bytes(value)).unwrap_or_default();
                 self.wanted.push(&row)?;
             }
         }
@@ -186,16 +188,17 @@ impl Plan {
             report => report?,
         };
         let needed = self.added_bytes.saturating_sub(self.replaced_bytes);
-        if let Some(available) = leader.store_available_bytes.filter(|it| *it < needed) {
+        if let Some(available) = leader.restorable_bytes.filter(|it| *it < needed) {
             return Err(Failure::refused(format!(
                 "nothing was restored, because the keys need {} and the store has space for {}: \
                  raise store_max, delete other keys, or restore a smaller range",
-                human_bytes(needed),
-                human_bytes(available)
+                human_bytes(needed.0),
+                human_bytes(available.0)
             )));
         }
-        // The threshold is 75%, but other clients write too.
-        let is_tight = leader.status.store_bytes + self.added_bytes > leader.store_bytes_max / 2;
+        // The threshold is 75%, but other clients write too. The values may be incompressible.
+        let size_max = StoredBytes(leader.status.store_bytes) + self.added_bytes.stored(0);
+        let is_tight = size_max > StoredBytes(leader.store_bytes_max / 2);
         Ok(is_tight || leader.store_limited_by.is_some())
     }
 }
@@ -245,4 +248,4 @@ fn report_skipped(key: &[u8], reason: &str) {
 
 const HAS_CHANGED: &str = "it has another value (use --overwrite to replace it)";
 /// The approximate memory of a key in the store, in addition to its name and value.
-const KEY_BYTES: u64 = 128;
+const KEY_BYTES: PlainBytes = PlainBytes(128);

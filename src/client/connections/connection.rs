@@ -151,6 +151,10 @@ impl Link {
         self.connection.remote_address()
     }
 
+    pub(in crate::client) fn rtt(&self) -> Duration {
+        self.connection.rtt()
+    }
+
     /// Whether requests can still be sent.
     pub(in crate::client) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)

@@ -9,13 +9,12 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::dial_error::DialError;
 use crate::proto::address::{check_address, host_of};
 use crate::proto::{UPGRADE_PATH, UPGRADE_PROTOCOL};
-use crate::quic::{Connection, Upgraded};
+use crate::quic::{Connection, Upgraded, connect_tcp};
 use crate::{text, tls};
 
 /// The credentials for a cluster's etcd port, as `etcdctl` takes them; see
@@ -119,7 +118,7 @@ impl EtcdCredentials {
             #[cfg(unix)]
             "unix" | "unixs" => Box::new(tokio::net::UnixStream::connect(address).await?),
             _ => {
-                let stream = TcpStream::connect(address).await?;
+                let stream = connect_tcp(address).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

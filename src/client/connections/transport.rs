@@ -25,6 +25,7 @@ use crate::proto::closing::Closing;
 use crate::proto::encode;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::handshake::Hello;
+use crate::quic::fallback::PathMonitor;
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PortKind, WriterDriver};
 use crate::task;
 
@@ -61,11 +62,11 @@ impl Transport {
     }
 
     /// Starts the fallback to TCP for a silent node, in case only UDP is blocked.
-    pub(in crate::client) fn on_silence(&self, addr: SocketAddr) {
+    pub(in crate::client) fn on_silence(&self, link: &Link) {
         if let Transport::Native(port) = self
             && let Some(routes) = quic::fallback::routes(&port.endpoint)
         {
-            routes.on_silence(addr);
+            routes.test(link.remote_address(), link.rtt());
         }
     }
 
@@ -137,10 +138,11 @@ impl NativePort {
         address: &str,
         name: Option<&str>,
     ) -> Result<Arc<Link>, DialError> {
-        let found = quic::resolve(&self.endpoint, address).await;
-        let found = found.map_err(|error| DialError::unreachable(address, error.to_string()))?;
         let mut timeout_limit = ROUND_MIN;
         loop {
+            let found = quic::resolve(&self.endpoint, address).await;
+            let found =
+                found.map_err(|error| DialError::unreachable(address, error.to_string()))?;
             let dialled = quic::race(&found, |&addr| self.dial_one(address, addr, name));
             match timeout(timeout_limit, dialled).await {
                 Ok(result) => return result.map_err(|errors| DialError::combine(address, errors)),
@@ -164,7 +166,11 @@ impl NativePort {
         };
         let connection = connection.map_err(|error| failed(&error))?;
         let identity = quic::identity_of(&connection).map_err(|error| failed(&error))?;
-        let (link, reader) = greet(address, &connection, Some(identity.name())).await?;
+        let mut monitor = PathMonitor::new(quic::fallback::routes(endpoint), &connection);
+        let (link, reader) = tokio::select! {
+            greeted = greet(address, &connection, Some(identity.name())) => greeted?,
+            never = monitor.run() => match never {},
+        };
         let own = Arc::clone(&link);
         let keyring = self.keyring.clone();
         let renewing = renewal::run(self.files.clone(), keyring.clone(), Arc::clone(&link));
@@ -172,6 +178,7 @@ impl NativePort {
             tokio::select! {
                 () = own.read(reader) => {}
                 () = renewing => {}
+                never = monitor.run() => match never {},
                 reason = quic::invalidated(&connection, &keyring) => {
                     own.close(&reason.to_string());
                 }

@@ -12,6 +12,7 @@
 
 use crate::node::Node;
 use crate::proto::client::Refusal;
+use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::raft::RoleKind;
 
 /// The state of the backpressure on writes and on applying entries.
@@ -24,6 +25,8 @@ pub(super) struct Backpressure {
     /// The size to which the shards may grow during the running compaction, which duplicates all
     /// writes made in the meantime.
     pub(super) compacting_bytes_max: u64,
+    /// The size of the unsaved values when they first exceeded their limit at a failed snapshot.
+    unsaved_at_failure: u64,
     pin: Option<Pin>,
 }
 
@@ -51,9 +54,9 @@ impl Node {
         let bytes = self.store.bytes() + self.growth.store_bytes;
         // The write that fills the store may exceed the limit by one value.
         let excess_max = self.settings.value_bytes_max as u64 + EXCESS_BYTES;
-        let plain_bytes = bytes + saved_before + own_bytes + saved_bytes;
+        let plain_bytes = StoredBytes(bytes + own_bytes).plain(saved_before + saved_bytes);
         let is_too_large = bytes + own_bytes > max.saturating_add(excess_max)
-            || self.arena_quota().is_some_and(|it| plain_bytes > it.saturating_add(excess_max));
+            || self.arena_quota().is_some_and(|it| plain_bytes > it + PlainBytes(excess_max));
         if is_too_large && self.growth.is_none() && !self.will_free_space() {
             return Err(Refusal::NoSpace);
         }
@@ -97,17 +100,33 @@ impl Node {
         if self.must_compact() || self.has_outgrown_pin() || bytes > self.compacting_bytes_max() {
             return None;
         }
-        if self.store.unsaved_bytes() / 5 > self.unsaved_bytes_max() / 4 {
-            return None;
+        let unsaved = self.store.unsaved_bytes();
+        if self.blocks_applying(unsaved) {
+            // While snapshots fail, deletes and compactions are still applied.
+            let is_unchanged = self.snapshots.backoff.failures > 0
+                && unsaved <= self.snapshots.backpressure.unsaved_at_failure;
+            return is_unchanged.then_some(bytes + EXCESS_BYTES);
         }
         let used = self.store.counted_bytes() + self.store.retired_bytes();
         let free = self.ceiling_bytes().saturating_sub(used);
-        let step = free.max(self.limit_bytes() / RECLAIM_DIVISOR);
+        let step = free.max(self.limit_bytes() / RECLAIM_DIVISOR).min(self.disk_apply_bytes_max()?);
         Some(bytes.saturating_add(step).min(self.compacting_bytes_max()))
     }
 
+    fn blocks_applying(&self, unsaved_bytes: u64) -> bool {
+        unsaved_bytes / 5 > self.unsaved_bytes_max() / 4
+    }
+
+    /// Lets entries that add no long values pass, because a failed snapshot has evicted nothing.
+    pub(super) fn tolerate_unsaved(&mut self) {
+        let tolerated = self.snapshots.backpressure.unsaved_at_failure;
+        if self.snapshots.backoff.failures == 0 || !self.blocks_applying(tolerated) {
+            self.snapshots.backpressure.unsaved_at_failure = self.store.unsaved_bytes();
+        }
+    }
+
     /// The most memory for values beyond the cache, which the next snapshot will evict.
-    fn unsaved_bytes_max(&self) -> u64 {
+    pub(super) fn unsaved_bytes_max(&self) -> u64 {
         let limit = self.limit_bytes();
         limit.saturating_sub(self.store.counted_bytes()).max(limit / 8)
     }

@@ -1,7 +1,9 @@
 //! Decides how much of the Raft log is retained although the snapshots cover it.
 //!
-//! The log is always kept back to the older snapshot, so that the node can recover from either
-//! snapshot. Earlier entries are kept for the members and the backup archive that still need them.
+//! The log is kept back to the older snapshot, so that the node can recover from either snapshot,
+//! unless disk space is short.
+//!
+//! Earlier entries are kept for the members and the backup archive that still need them.
 //! Followers do the same, from the members' reports, because any of them may become the leader.
 //!
 //! # Invariants
@@ -9,9 +11,8 @@
 //! - Retention is bounded by the memory of the log's index, and by the free disk space.
 //! - A member that exceeds the bound loses only its own claim, and later receives a snapshot.
 
-use crate::node::{Node, Output};
+use crate::node::{Node, Output, SnapshotAt};
 use crate::raft::{Event, Index};
-use crate::wal::DiskSpace;
 
 /// The most log that is retained for one member or for the archive.
 #[derive(Clone, Copy)]
@@ -27,6 +28,7 @@ impl Node {
         if self.snapshots.purge_ticks == 0 && self.snapshots.older > self.log.base().0 {
             self.purge_unneeded(output);
         }
+        self.purge_if_disk_full(output);
     }
 
     pub(super) fn purge_unneeded(&mut self, output: &mut Output) {
@@ -35,10 +37,12 @@ impl Node {
     }
 
     /// On a full disk, purges the log up to the newest snapshot instead of the older one.
-    pub(in crate::node) fn purge_if_disk_full(&mut self, output: &mut Output) {
+    fn purge_if_disk_full(&mut self, output: &mut Output) {
         let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_corrupt);
-        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.disk_space, newest) {
-            self.purge_log(newest.index, output);
+        let is_needed =
+            |at: &&SnapshotAt| !self.disk_usage.has_headroom() && self.log.is_freed_by(at.index);
+        if let Some(newest) = newest.filter(is_needed) {
+            self.purge_log(newest.index.min(self.retain_log_after()), output);
         }
     }
 
@@ -56,15 +60,22 @@ impl Node {
         let is_automatic = self.settings.replay_bytes.is_some();
         // Beyond the size of the store, sending a snapshot is cheaper than sending the log.
         let store_bytes = if is_automatic { self.store.bytes() } else { 0 };
-        let bound = Bound {
+        let ample = Bound {
             entries: self.settings.memory.snapshot_entries.saturating_mul(INTERVALS_MAX),
             bytes: interval.saturating_mul(INTERVALS_MAX).max(store_bytes),
         };
+        // A member that is slightly behind must not need a snapshot, for which it has no space.
+        let has_reserve = !self.disk_usage.is_wal_full();
+        let least = if has_reserve { self.store.reclaim_step_bytes() } else { 0 };
+        let scarce = Bound { bytes: least, ..ample };
+        let bound = if self.disk_usage.headroom_bytes > 0 { ample } else { scarce };
         let followers = self.raft.followers().into_iter().filter(|it| it.is_alive);
         // A follower that is behind the log is receiving a snapshot, and needs the log after it.
         let active = followers.map(|it| it.match_index.max(base));
         let active = active.chain(self.snapshots.sent.map(|(index, _)| index));
-        let active = active.chain(self.archive_needs_after(interval.min(self.replay_bytes_max())));
+        let has_space = self.disk_usage.headroom_bytes / 2 > interval.min(self.replay_bytes_max());
+        let archive =
+            self.archive_needs_after().map(|it| (it, if has_space { ample } else { scarce }));
         // A member may stay down for long, so it gets at most half of the available disk space.
         let lasting = Bound {
             entries: bound.entries / 2,
@@ -72,9 +83,12 @@ impl Node {
         };
         let members = self.raft.membership().members().into_iter();
         let members = members.filter(|id| is_automatic && *id != self.raft.id());
-        let reported = members.map(|id| self.reported_index(id).unwrap_or(base));
-        let claims = active.map(|it| (it, bound)).chain(reported.map(|it| (it, lasting)));
-        let granted = claims.filter(|&(after, bound)| self.can_retain(after, bound));
+        let reported = members.map(|id| {
+            let is_close = self.is_running(id) && scarce.bytes > lasting.bytes;
+            (self.reported_index(id).unwrap_or(base), if is_close { scarce } else { lasting })
+        });
+        let claims = active.map(|it| (it, bound)).chain(reported);
+        let granted = claims.chain(archive).filter(|&(after, bound)| self.can_retain(after, bound));
         granted.map(|(after, _)| after).min().unwrap_or(Index(u64::MAX))
     }
 

@@ -14,7 +14,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Error, OpenOptions, Opening, covered, load_newest, open, replay, snapshots_dir};
+use super::{
+    Error, OpenOptions, Opening, accept_lost_values, covered, load_newest, open, replay,
+    snapshots_dir,
+};
 use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
 use crate::proto::command::Level;
@@ -91,8 +94,13 @@ pub(super) fn start(
     options: OpenOptions,
     mut notes: Vec<String>,
 ) -> Result<Opening, Error> {
-    let found = load_newest(&options)?;
+    let mut found = load_newest(&options)?;
     log.discard_through(covered(&found));
+    // An older snapshot and the WAL are preferred, because they restore lost values.
+    if !log.is_repairable() || !log.missing().is_empty() {
+        found = accept_lost_values(&options, found)?;
+        log.discard_through(covered(&found));
+    }
     let is_repairable = log.is_repairable();
     if is_repairable && log.missing().is_empty() {
         notes.extend(log.corruptions().iter().map(|corruption| {
@@ -137,7 +145,13 @@ pub(super) fn start_snapshot(
     let snapshot = open_partial(&options, recovered.base.0)?;
     let snapshot = snapshot.filter(|it| membership.members().len() > 1 && it.wanted().is_some());
     let lost = snapshot.is_none().then(|| gap.to_string());
-    let repair = Repair::new(options, None, lost, &membership);
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    let lacks_space = dir.sizes().first().is_some_and(|it| dir.fits_only_after_discarding(*it));
+    let mut repair = Repair::new(options, None, lost, &membership);
+    if lacks_space || dir.is_discarded() {
+        // Rebuilt shards might not fit, or nothing could be reused, so ask for a snapshot first.
+        repair.declining.extend(membership.members());
+    }
     Ok(Opening::Repair(Box::new(Repair { snapshot, intact_log: Some(log), ..repair })))
 }
 

@@ -81,7 +81,9 @@ impl State {
             State::Store { store, .. } => {
                 store.rebase(rebase);
                 let meta = meta(store.applied_index());
-                store.checkpoint().write(to, &meta, pace, &mut || ())
+                let mut checkpoint = store.checkpoint();
+                checkpoint.copies = snapshot::Copies::One;
+                checkpoint.write(to, &meta, pace, &mut || ())
             }
         }
     }

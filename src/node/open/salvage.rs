@@ -48,26 +48,18 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
         return Err(Error::Older(dir.to_owned()));
     }
-    salvage_from(disk, dir, &offline_snapshots(disk, dir))
-}
-
-fn salvage_from(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    snapshots: &snapshot::Dir,
-) -> Result<Salvaged, Error> {
-    let found = snapshots.newest(Options::OFFLINE)?;
+    let found = offline_snapshots(disk, dir).newest(Options::OFFLINE)?;
     let (store, covered) = match found.loaded {
         Some((store, meta)) => (store, Some((meta.index, meta.term))),
         None => (Store::new(Options::OFFLINE)?, None),
     };
-    let (salvaged, base) = replay(disk, dir, store, covered, |_| true)?;
+    let (salvaged, base) = replay(disk, dir, store, covered, |_, _| true)?;
     covers(dir, covered.unwrap_or_default().0, &found.corrupt, base).map(|()| salvaged)
 }
 
-/// Like [`salvage`], but if no intact snapshot reaches the WAL, uses the intact shards of the
-/// newest snapshot. The WAL is then replayed until a command depends on a lost key. Some values of
-/// the result may be unreadable.
+/// Like [`salvage`], but if no intact snapshot reaches the WAL, uses the intact parts of a
+/// corrupt one. The WAL is then replayed until a command depends on a lost key or value. Some
+/// values of the result may be unreadable.
 ///
 /// # Errors
 /// As [`salvage`], but [`Error::Gap`] only if no snapshot has an intact main file.
@@ -76,17 +68,22 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
         Err(gap @ Error::Gap { .. }) => gap,
         salvaged => return salvaged,
     };
-    // Values that stay in files are verified one by one, so a corrupt file loses only some keys.
-    if let Ok(salvaged) = salvage_from(disk, dir, &snapshots_dir(disk, dir)) {
-        return Ok(salvaged);
+    let snapshots = offline_snapshots(disk, dir);
+    if let Some((store, meta)) = snapshots.newest_with_lost_values(Options::OFFLINE)?.loaded {
+        let covered = Some((meta.index, meta.term));
+        let (salvaged, base) = replay(disk, dir, store, covered, has_values)?;
+        if meta.index >= base {
+            return Ok(salvaged);
+        }
     }
-    let snapshot =
-        SnapshotRepair::open_newest(&offline_snapshots(disk, dir), Index(0), Options::OFFLINE)?;
+    let snapshot = SnapshotRepair::open_newest(&snapshots, Index(0), Options::OFFLINE)?;
     let snapshot = snapshot.ok_or(gap)?;
     let (corrupt, all) = snapshot.shards();
     let &SnapshotMeta { index, term, .. } = snapshot.meta();
     let (store, intact) = snapshot.salvage();
-    let is_known = |command: &Command<'_>| is_independent(command, &intact);
+    let is_known = |store: &Store, command: &Command<'_>| {
+        is_independent(command, &intact) && has_values(store, command)
+    };
     let (salvaged, _) = replay(disk, dir, store, Some((index, term)), is_known)?;
     let loss = match corrupt {
         0 => format!("the WAL does not continue the snapshot at index {index}"),
@@ -96,6 +93,14 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
         ),
     };
     Ok(Salvaged { loss: Some(loss), ..salvaged })
+}
+
+/// Whether the existing values on which a command depends are readable.
+fn has_values(store: &Store, command: &Command<'_>) -> bool {
+    match command {
+        Command::Write { op, .. } | Command::WriteOnce { op, .. } => store.check_values(op).is_ok(),
+        _ => true,
+    }
 }
 
 /// Whether a command has the same effect without the keys outside the `intact` shards.
@@ -129,16 +134,18 @@ fn replay(
     dir: &Path,
     mut store: Store,
     covered: Option<(Index, Term)>,
-    is_known: impl Fn(&Command<'_>) -> bool,
+    is_known: impl Fn(&Store, &Command<'_>) -> bool,
 ) -> Result<(Salvaged, Index), Error> {
     let at = covered.unwrap_or_default();
     let mut last = at;
+    let mut loss = None;
     let mut committed_revision = store.revision();
     let report = wal::read(disk, &datadir::wal_dir(dir), covered, |report, meta, body| {
         if meta.index != last.0.next() {
             return Ok(());
         }
         if !apply(dir, &mut store, meta, body, &is_known)? {
+            loss = Some(format!("entry {} depends on lost data", meta.index));
             return Ok::<_, Error>(());
         }
         last = (meta.index, meta.term);
@@ -149,7 +156,7 @@ fn replay(
     })?;
     let committed = report.hard_state.commit_index.max(at.0).min(last.0);
     let corruption = report.corruptions.into_iter().next();
-    let salvaged = Salvaged { store, last, committed, committed_revision, corruption, loss: None };
+    let salvaged = Salvaged { store, last, committed, committed_revision, corruption, loss };
     Ok((salvaged, report.base.0))
 }
 
@@ -159,14 +166,14 @@ pub(super) fn apply(
     store: &mut Store,
     meta: wal::EntryMeta,
     body: &[u8],
-    is_known: impl Fn(&Command<'_>) -> bool,
+    is_known: impl Fn(&Store, &Command<'_>) -> bool,
 ) -> Result<bool, Error> {
     let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
     match decoded {
-        DecodedEntry::Command(_, command, _) if !is_known(&command) => return Ok(false),
+        DecodedEntry::Command(_, command, _) if !is_known(store, &command) => return Ok(false),
         DecodedEntry::Command(owner, command, stamp) => {
-            if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = &command {
-                store.check_values(op).map_err(store::Error::from)?;
+            if !has_values(store, &command) {
+                return Err(store::Error::from(store::Unreadable).into());
             }
             store.apply_stamped(index, owner, &command, stamp);
         }
@@ -184,8 +191,27 @@ pub(super) fn apply(
     Ok(true)
 }
 
+/// The newest intact snapshot. If the WAL does not lead from there to a newer snapshot that has
+/// only lost values, that snapshot has more data.
+fn truncation_base(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<(Index, Term)>, Error> {
+    let snapshots = snapshots_dir(disk, dir);
+    let intact = snapshots.newest_intact()?;
+    let mut last = intact.unwrap_or_default().0;
+    wal::read(disk, &datadir::wal_dir(dir), intact, |_, meta, _| {
+        if meta.index == last.next() {
+            last = meta.index;
+        }
+        Ok::<(), Error>(())
+    })?;
+    if snapshots.list()?.first().is_none_or(|(newest, _)| *newest <= last) {
+        return Ok(intact);
+    }
+    let partial = snapshots.newest_with_lost_values(Options::OFFLINE)?.loaded;
+    Ok(partial.map(|(_, meta)| (meta.index, meta.term)).filter(|at| at.0 > last).or(intact))
+}
+
 /// Checks that [`truncate_log`] would keep the members and their roles. Returns the last entry of
-/// the newest intact snapshot, and the owner of the WAL.
+/// the snapshot that the WAL continues, and the owner of the WAL.
 ///
 /// # Errors
 /// [`Error::MembershipLost`], [`wal::Error::Locked`] while the node is running, and I/O errors.
@@ -194,7 +220,7 @@ pub fn check_truncation(
     dir: &Path,
 ) -> Result<((Index, Term), wal::Identity), Error> {
     let snapshots = snapshots_dir(disk, dir);
-    let covered = snapshots.newest_intact()?;
+    let covered = truncation_base(disk, dir)?;
     let at = covered.unwrap_or_default();
     let mut last = at.0;
     let report = wal::read(disk, &datadir::wal_dir(dir), covered, |_, meta, _| {

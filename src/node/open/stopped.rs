@@ -45,7 +45,7 @@ impl StoppedNode {
             if meta.index > report.hard_state.commit_index.max(snapshot_index) {
                 uncommitted.push_back((meta, body.to_vec()));
             } else if meta.index == store.applied_index().next() {
-                apply(dir, &mut store, meta, body, |_| true)?;
+                apply(dir, &mut store, meta, body, |_, _| true)?;
                 applied_term = meta.term;
             }
             Ok::<_, Error>(())
@@ -89,6 +89,6 @@ impl StoppedNode {
     pub fn apply_next(&mut self) -> Result<bool, Error> {
         let Some((meta, body)) = self.uncommitted.pop_front() else { return Ok(false) };
         self.applied_term = meta.term;
-        apply(&self.dir, &mut self.store, meta, &body, |_| true)
+        apply(&self.dir, &mut self.store, meta, &body, |_, _| true)
     }
 }

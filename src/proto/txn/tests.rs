@@ -22,6 +22,17 @@ fn check<const N: usize>(steps: [Step<'_>; N]) -> Result<(), TxnError> {
 }
 
 #[test]
+fn a_put_collides_with_any_of_several_overlapping_ranges() {
+    let keys = ["a", "b", "c", "d"];
+    for case in 0..4_usize.pow(7) {
+        let [key, bounds @ ..]: [_; 7] = std::array::from_fn(|it| keys[case >> (2 * it) & 3]);
+        let collides = bounds.chunks(2).any(|range| (range[0]..range[1]).contains(&key));
+        let steps = bounds.chunks(2).map(|range| delete(range[0], range[1])).chain([put(key)]);
+        assert_eq!(Txn { steps: steps.collect() }.check(4).is_err(), collides, "{key}: {bounds:?}");
+    }
+}
+
+#[test]
 fn no_key_is_written_twice_on_any_path() {
     let twice = Err(TxnError::DuplicateKey);
     assert_eq!(check([put("a"), put("b")]), Ok(()));
@@ -67,4 +78,16 @@ fn branches_nest_properly_and_have_limits() {
         check([Step::If { compares: vec![one], then: 0, otherwise: 0 }]),
         Err(TxnError::Key)
     );
+}
+
+#[test]
+fn only_what_older_nodes_reject_is_large() {
+    let delete = Step::Delete { keys: KeyRange::key(b"k"), previous: false };
+    let of = |then: u32, otherwise: u32, copies: usize| {
+        let mut steps = vec![branch(then, otherwise)];
+        steps.resize(1 + (then + otherwise) as usize, delete.clone());
+        Txn { steps: vec![steps; copies].concat() }
+    };
+    assert!(!of(4096, 4096, 1).is_large());
+    assert!(of(4097, 0, 1).is_large() && of(4096, 4096, 2).is_large());
 }

@@ -63,7 +63,7 @@ impl Permission {
     }
 
     /// What these permissions allow a certificate with the `readonly` role.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "storage")]
     pub(crate) fn read_only(all: Vec<Permission>) -> Vec<Permission> {
         all.into_iter().filter(|it| it.reads).map(|it| Permission { writes: false, ..it }).collect()
     }

@@ -3,6 +3,7 @@
 //! A TCP connection is *trusted* while it carries an authenticated QUIC connection, so the port's
 //! connection limit bounds the trusted ones. The untrusted ones are limited in number and in time
 //! here, and in memory by [`Tunnel`]. Closing one is harmless, because its dialer connects again.
+//! Both kinds are also limited by the [`DescriptorBudget`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use super::wire;
 use crate::lock::Mutex;
 use crate::proto::PROBE_ALPN;
 use crate::quic::tunnel::{Batch, Tunnel};
+use crate::quic::{Descriptor, DescriptorBudget};
 use crate::task;
 
 /// The TCP port of an endpoint.
@@ -46,6 +48,8 @@ struct Stream {
     untrusted_since: Option<Instant>,
     /// Dropping this sender closes the connection.
     _close: oneshot::Sender<()>,
+    /// Completes once the socket is closed.
+    released: oneshot::Receiver<()>,
 }
 
 /// Keeps the TCP connection of a QUIC connection trusted, until it is dropped.
@@ -113,7 +117,7 @@ impl TcpPort {
 
     /// Returns the connections that start with a TLS handshake, which are otherwise closed.
     pub(crate) fn tls_connections(&self) -> mpsc::Receiver<std::net::TcpStream> {
-        let (sender, receiver) = mpsc::channel(UNTRUSTED_MAX);
+        let (sender, receiver) = mpsc::channel(1);
         *self.tls_handler.lock() = Some(sender);
         receiver
     }
@@ -151,8 +155,9 @@ impl TcpPort {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
-                        self.make_space().await;
-                        self.admit(stream, from.ip(), tag);
+                        if self.make_space().await {
+                            self.admit(stream, from.ip(), tag);
+                        }
                         next_review = next_review.min(Instant::now() + AGE_BEFORE_EVICTION);
                     }
                     // The process may have run out of file descriptors.
@@ -183,26 +188,36 @@ impl TcpPort {
         age.clamp(AGE_BEFORE_EVICTION, REVIEW_INTERVAL)
     }
 
-    /// Waits until there are fewer untrusted connections than the limit.
-    async fn make_space(&self) {
-        while let Some((tag, since)) = self.next_to_evict() {
+    /// Evicts a connection if the port is full. Returns false if all connections are trusted.
+    async fn make_space(&self) -> bool {
+        while self.is_full() {
+            let Some((tag, since)) = self.next_to_evict() else { return false };
             if since.elapsed() >= AGE_BEFORE_EVICTION {
-                self.streams.lock().remove(&tag);
+                let released = self.streams.lock().remove(&tag).map(|stream| stream.released);
+                if let Some(released) = released {
+                    let _ = released.await;
+                }
             } else {
                 sleep_until(since + AGE_BEFORE_EVICTION).await;
             }
         }
+        true
     }
 
-    /// At the limit, the oldest untrusted connection of the address that has the most.
+    fn is_full(&self) -> bool {
+        let descriptors = DescriptorBudget::current();
+        let streams = self.streams.lock();
+        let untrusted = streams.values().filter(|it| it.untrusted_since.is_some()).count();
+        untrusted >= UNTRUSTED_MAX.min(descriptors.unauthenticated_max())
+            || streams.len() >= DescriptorBudget::TUNNELS_MIN && descriptors.is_exhausted()
+    }
+
+    /// The oldest untrusted connection of the address that has the most.
     fn next_to_evict(&self) -> Option<(u32, Instant)> {
         let streams = self.streams.lock();
         let untrusted =
             streams.iter().filter_map(|(&tag, it)| Some((it.ip, tag, it.untrusted_since?)));
         let untrusted: Vec<_> = untrusted.collect();
-        if untrusted.len() < UNTRUSTED_MAX {
-            return None;
-        }
         let mut counts = BTreeMap::<IpAddr, usize>::new();
         untrusted.iter().for_each(|(ip, ..)| *counts.entry(*ip).or_default() += 1);
         let chosen =
@@ -212,11 +227,14 @@ impl TcpPort {
 
     fn admit(self: &Arc<Self>, stream: TcpStream, ip: IpAddr, tag: u32) {
         let (close, closed) = oneshot::channel();
+        let (release, released) = oneshot::channel();
+        let descriptor = Descriptor::track();
         let state = Stream {
             ip: address_group(ip),
             tunnel: None,
             untrusted_since: Some(Instant::now()),
             _close: close,
+            released,
         };
         self.streams.lock().insert(tag, state);
         let port = Arc::clone(self);
@@ -229,6 +247,7 @@ impl TcpPort {
                 _ = closed => {}
             }
             port.streams.lock().remove(&tag);
+            drop((descriptor, release));
         });
     }
 
@@ -249,9 +268,10 @@ impl TcpPort {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first == [TLS_HANDSHAKE] {
-            if let Some(handler) = &*self.tls_handler.lock() {
-                // A full queue closes the connection.
-                let _ = handler.try_send(stream.into_std()?);
+            let handler = self.tls_handler.lock().clone();
+            if let Some(handler) = handler {
+                // The connection stays untrusted while it waits, and is closed without a receiver.
+                let _ = handler.send(stream.into_std()?).await;
                 return Ok(());
             }
             // A TLS record has a type, a version and a length (RFC 8446, 5.1).

@@ -6,11 +6,14 @@
 //! QUIC connection migration (RFC 9000, 9). Open connections therefore survive it, and an
 //! unauthenticated sender cannot redirect them.
 //!
-//! `wire` has the greeting and the UDP probe.
+//! `monitor` decides when the path of a connection is tested, `wire` has the greeting and the UDP
+//! probes, and `stalls` overrules probes that pass while QUIC makes no progress.
 
 #[cfg(feature = "server")]
 mod listener;
+mod monitor;
 mod routes;
+mod stalls;
 pub(crate) mod wire;
 
 use std::io::{self, IoSliceMut};
@@ -24,6 +27,7 @@ use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 
 #[cfg(feature = "server")]
 pub(crate) use self::listener::{Authenticated, TcpPort, address_group, is_tcp};
+pub(crate) use self::monitor::PathMonitor;
 pub(crate) use self::routes::Routes;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;
@@ -128,9 +132,16 @@ impl AsyncUdpSocket for FallbackSocket {
             other if over_tcp == 0 => return other,
             _ => 0,
         };
-        for (meta, buffer) in metas.iter().zip(buffers).take(over_udp) {
-            if let Some(id) = wire::probe_id(&buffer[..meta.len]) {
-                self.routes.on_probe_response(meta.addr, id);
+        for (meta, buffer) in metas.iter_mut().zip(buffers).take(over_udp) {
+            let mut has_other_packets = false;
+            for datagram in buffer[..meta.len].chunks(meta.stride.max(1)) {
+                match wire::parse_response(datagram) {
+                    Some((probe, id)) => self.routes.on_probe_response(meta.addr, probe, id),
+                    None => has_other_packets = true,
+                }
+            }
+            if !has_other_packets {
+                meta.len = 0;
             }
         }
         Poll::Ready(Ok(over_tcp + over_udp))

@@ -1,8 +1,8 @@
 //! Chooses between UDP and TCP for each address that an endpoint dials.
 //!
-//! An address has a route, and a task, only from the time that a dial or a request is slow until
-//! UDP has proved to work or the address is no longer used. Probes are sent from the endpoint's own
-//! socket, because a firewall may treat other ports differently.
+//! An address has a route, and a task, only from the start of a test until UDP has proved to work
+//! or the address is no longer used. Probes are sent from the endpoint's own socket, because a
+//! firewall may treat other ports differently.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,10 +17,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::wire;
+use super::stalls::{Stalls, Traffic};
+use super::wire::{self, Probe};
 use crate::lock::Mutex;
 use crate::quic::Error;
-use crate::quic::resolve::race;
+use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::task;
 
@@ -31,13 +32,38 @@ pub(crate) struct Routes {
     received: mpsc::Sender<Batch>,
     runtime: Handle,
     routes: Mutex<BTreeMap<SocketAddr, Arc<Route>>>,
+    stalls: Mutex<Stalls>,
 }
 
 struct Route {
     addr: SocketAddr,
     state: watch::Sender<State>,
     probe_id: u64,
-    probe_response: Notify,
+    size_passed: Notify,
+    handshake_passed: Notify,
+}
+
+/// The parameters of a test of the UDP path.
+#[derive(Clone, Copy)]
+struct Test {
+    /// The traffic that must pass.
+    traffic: Traffic,
+    /// Whether that traffic is known to make no progress.
+    is_stalled: bool,
+    /// The time from the first probes to the TCP connection, in addition to two round trips.
+    head_start: Duration,
+    /// Zero if it is unknown.
+    rtt: Duration,
+}
+
+impl Test {
+    const HANDSHAKE: Test = Test {
+        traffic: Traffic::Handshake,
+        is_stalled: false,
+        head_start: UDP_HEAD_START,
+        rtt: Duration::ZERO,
+    };
+    const DATA: Test = Test { traffic: Traffic::Data, ..Test::HANDSHAKE };
 }
 
 /// Datagrams use UDP in every state but `Tcp`.
@@ -45,7 +71,7 @@ struct Route {
 enum State {
     /// Both paths are being tested.
     Testing,
-    /// TCP has failed, is slow to connect, or is not needed.
+    /// TCP has failed, or is slow to connect.
     NoTcp,
     /// Handshakes in progress are being abandoned, because they cannot change their path.
     Switching,
@@ -60,7 +86,14 @@ impl Routes {
         udp: Weak<dyn AsyncUdpSocket>,
         received: mpsc::Sender<Batch>,
     ) -> Routes {
-        Routes { local, udp, received, runtime: Handle::current(), routes: Mutex::default() }
+        Routes {
+            local,
+            udp,
+            received,
+            runtime: Handle::current(),
+            routes: Mutex::default(),
+            stalls: Mutex::default(),
+        }
     }
 
     pub(crate) fn uses_tcp(&self, addr: SocketAddr) -> bool {
@@ -68,8 +101,29 @@ impl Routes {
     }
 
     /// Moves the connections to `addr` to TCP, unless it responds over UDP.
-    pub(crate) fn on_silence(self: &Arc<Self>, addr: SocketAddr) {
-        self.get_or_start(addr, UDP_HEAD_START);
+    pub(crate) fn test(self: &Arc<Self>, addr: SocketAddr, rtt: Duration) {
+        self.get_or_start(addr, Test { rtt, ..Test::DATA });
+    }
+
+    /// Like [`Routes::test`], but a lasting stall moves the connections despite the responses.
+    pub(super) fn on_stall(self: &Arc<Self>, addr: SocketAddr, rtt: Duration) {
+        self.get_or_start(addr, Test { is_stalled: true, rtt, ..Test::DATA });
+    }
+
+    pub(super) fn on_progress(&self, addr: SocketAddr) {
+        if !self.uses_tcp(addr) {
+            self.stalls.lock().on_progress(self.as_sent(addr), Traffic::Data, Instant::now());
+        }
+    }
+
+    /// Records that a handshake was completed or rejected.
+    pub(in crate::quic) fn on_handshake(&self, addr: SocketAddr) {
+        if !self.uses_tcp(addr) {
+            self.stalls.lock().on_progress(self.as_sent(addr), Traffic::Handshake, Instant::now());
+            if let Some(route) = self.get(addr) {
+                route.handshake_passed.notify_waiters();
+            }
+        }
     }
 
     /// Waits until a handshake with `addr` can start.
@@ -98,7 +152,8 @@ impl Routes {
         loop {
             let is_rejected = error.is_some();
             let head_start = if is_rejected { Duration::ZERO } else { UDP_HEAD_START };
-            let route = self.get_or_start(addr, head_start);
+            let test = Test { is_stalled: true, head_start, ..Test::HANDSHAKE };
+            let route = self.get_or_start(addr, test);
             let is_decided = |state: &State| match state {
                 State::Testing => false,
                 State::NoTcp => is_rejected,
@@ -123,9 +178,14 @@ impl Routes {
         true
     }
 
-    pub(super) fn on_probe_response(&self, from: SocketAddr, id: u64) {
-        if let Some(route) = self.get(from).filter(|route| route.probe_id == id) {
-            route.probe_response.notify_waiters();
+    pub(super) fn on_probe_response(&self, from: SocketAddr, probe: Probe, id: u64) {
+        if let Some(route) = self.get(from).filter(|route| route.probe_id == id)
+            && !self.stalls.lock().is_held_down(route.addr, Instant::now())
+        {
+            match probe {
+                Probe::Size => route.size_passed.notify_waiters(),
+                Probe::Handshake => route.handshake_passed.notify_waiters(),
+            }
         }
     }
 
@@ -143,7 +203,7 @@ impl Routes {
         }
     }
 
-    fn get_or_start(self: &Arc<Self>, addr: SocketAddr, head_start: Duration) -> Arc<Route> {
+    fn get_or_start(self: &Arc<Self>, addr: SocketAddr, test: Test) -> Arc<Route> {
         let addr = self.as_sent(addr);
         let start = || {
             let mut id = [0; 8];
@@ -153,29 +213,30 @@ impl Routes {
                 addr,
                 state: watch::Sender::new(State::Testing),
                 probe_id: u64::from_le_bytes(id),
-                probe_response: Notify::new(),
+                size_passed: Notify::new(),
+                handshake_passed: Notify::new(),
             });
             let _context = self.runtime.enter();
-            task::spawn(Arc::clone(self).run(Arc::clone(&route), head_start));
+            task::spawn(Arc::clone(self).run(Arc::clone(&route), test));
             route
         };
         Arc::clone(self.routes.lock().entry(addr).or_insert_with(start))
     }
 
     /// The task of a route. It also exits when the socket is dropped.
-    async fn run(self: Arc<Self>, route: Arc<Route>, head_start: Duration) {
+    async fn run(self: Arc<Self>, route: Arc<Route>, test: Test) {
         let work = async {
-            let mut next = self.choose(&route, head_start).await;
+            let mut next = self.choose(&route, test).await;
             while let Some(stream) = next
                 && self.carry(&route, stream).await
             {
                 route.state.send_replace(State::Testing);
                 next = tokio::select! {
                     biased;
-                    () = self.probe(&route) => None,
+                    () = self.probe(&route, Traffic::Handshake) => None,
                     new = route.await_connection(reconnect(self.local, route.addr)) => match new {
                         Some(stream) => Some(stream),
-                        None => self.choose(&route, UDP_HEAD_START).await,
+                        None => self.choose(&route, Test::HANDSHAKE).await,
                     },
                 };
             }
@@ -189,19 +250,33 @@ impl Routes {
     }
 
     /// Returns a TCP connection if it is established before UDP responds.
-    async fn choose(&self, route: &Route, head_start: Duration) -> Option<TcpStream> {
+    async fn choose(&self, route: &Route, test: Test) -> Option<TcpStream> {
+        let rtt = test.rtt.min(RTT_MAX);
         let over_tcp = async {
-            sleep(head_start).await;
+            sleep(test.head_start + 2 * rtt).await;
             let started = Instant::now();
-            let stream = self.connect(route).await?;
-            // The first probe may have been lost, or the node may have been paused or starting.
-            self.send_probe(route);
-            sleep(started.elapsed().clamp(LAST_PROBE_TIMEOUT_MIN, RETRY_DELAY)).await;
+            let repeat = async {
+                self.repeat_probes(route, test.traffic).await;
+                std::future::pending().await
+            };
+            let stream = tokio::select! {
+                connected = self.connect(route) => connected?,
+                never = repeat => never,
+            };
+            let last_timeout = started.elapsed().clamp(LAST_PROBE_TIMEOUT_MIN, RETRY_DELAY) + rtt;
+            // The earlier probes may have been lost, or the node may have been paused or starting.
+            self.repeat_probes(route, test.traffic).await;
+            sleep(last_timeout).await;
             Ok(stream)
         };
         let pause = tokio::select! {
             biased;
-            () = self.probe(route) => RETRY_DELAY,
+            () = self.probe(route, test.traffic) => {
+                if test.is_stalled {
+                    self.stalls.lock().report(route.addr, test.traffic, test.rtt, Instant::now());
+                }
+                return None;
+            }
             connected = over_tcp => match connected {
                 Ok(stream) => return Some(stream),
                 Err(pause) => pause,
@@ -255,29 +330,48 @@ impl Routes {
     async fn wait_for_udp(&self, route: &Route) {
         let mut responses = 0;
         while responses < RESPONSES_BEFORE_RETURN {
-            let probe = timeout(PROBE_INTERVAL, self.probe(route));
+            let probe = timeout(PROBE_INTERVAL, self.probe(route, Traffic::Handshake));
             let (response, ()) = tokio::join!(probe, sleep(PROBE_INTERVAL));
             responses = if response.is_ok() { responses + 1 } else { 0 };
         }
     }
 
-    /// Sends a probe, and completes when a response arrives.
-    async fn probe(&self, route: &Route) {
-        let response = route.probe_response.notified();
-        self.send_probe(route);
-        response.await;
+    /// Sends probes, and completes when their responses show that `traffic` can pass.
+    async fn probe(&self, route: &Route, traffic: Traffic) {
+        let (size, handshake) = (route.size_passed.notified(), route.handshake_passed.notified());
+        self.send_probes(route, traffic);
+        size.await;
+        if traffic == Traffic::Handshake {
+            handshake.await;
+        }
     }
 
-    fn send_probe(&self, route: &Route) {
+    async fn repeat_probes(&self, route: &Route, traffic: Traffic) {
+        for _ in 0..REPEATS {
+            sleep(REPEAT_INTERVAL).await;
+            self.send_probes(route, traffic);
+        }
+    }
+
+    /// Sends two probes in one call, as QUIC sends its data, because some packet filters and
+    /// drivers drop only such batches.
+    fn send_probes(&self, route: &Route, traffic: Traffic) {
         let Some(udp) = self.udp.upgrade() else { return };
-        // A probe that cannot be sent is treated as lost.
-        let _ = udp.try_send(&Transmit {
-            destination: route.addr,
-            ecn: None,
-            contents: &wire::probe(route.probe_id),
-            segment_size: None,
-            src_ip: None,
-        });
+        let second = match traffic {
+            Traffic::Handshake => wire::handshake_probe(route.probe_id),
+            Traffic::Data => wire::probe(route.probe_id),
+        };
+        let probes = [wire::probe(route.probe_id), second].concat();
+        for contents in probes.chunks(udp.max_transmit_segments() * wire::PROBE_BYTES) {
+            // A probe that cannot be sent is treated as lost.
+            let _ = udp.try_send(&Transmit {
+                destination: route.addr,
+                ecn: None,
+                contents,
+                segment_size: Some(wire::PROBE_BYTES).filter(|bytes| *bytes < contents.len()),
+                src_ip: None,
+            });
+        }
     }
 }
 
@@ -318,6 +412,11 @@ async fn reconnect(local: SocketAddr, addr: SocketAddr) -> Option<TcpStream> {
 
 /// The time from the start of a dial to its first probe, and from a probe to the TCP connection.
 const UDP_HEAD_START: Duration = Duration::from_millis(50);
+/// Limits the delay of a test, because a pause inflates the estimate of the round-trip time.
+const RTT_MAX: Duration = Duration::from_millis(500);
+/// How often probes are repeated before a fallback, so that random loss does not cause one.
+const REPEATS: usize = 10;
+const REPEAT_INTERVAL: Duration = Duration::from_millis(2);
 const LAST_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,11 +1,15 @@
-//! The greeting on a TCP connection, and the probe that tests a UDP path.
+//! The greeting on a TCP connection, and the probes that test a UDP path.
 //!
 //! The dialer sends [`GREETING`] and its UDP port (2 bytes, big-endian), and the listener responds
 //! with [`GREETING`]. HTTP and TLS servers reject the greeting immediately.
 //!
-//! A probe is a packet of an unknown version, to which every QUIC server responds with a Version
-//! Negotiation packet that echoes the connection IDs (RFC 9000, 6.1). Both have the size that QUIC
-//! requires of a path.
+//! A *size probe* is a packet of an unknown version, to which every QUIC server responds with a
+//! Version Negotiation packet that echoes the connection IDs (RFC 9000, 6.1). Both have the size
+//! that QUIC requires of a path.
+//!
+//! A *handshake probe* is a version 1 Initial packet, which a firewall that blocks QUIC drops. Its
+//! destination connection ID is too short (RFC 9000, 7.2), so quinn rejects it with another Initial
+//! packet, without creating a connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -77,28 +81,53 @@ pub(crate) fn canonical(mut addr: SocketAddr) -> SocketAddr {
     addr
 }
 
-/// A long-header packet with a version that is reserved to force negotiation (RFC 9000, 15).
+/// The kinds of probes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Size,
+    Handshake,
+}
+
+/// A size probe: a long-header packet with a version that is reserved to force negotiation (RFC
+/// 9000, 15). Its type is not Initial, so the rate limit for new connections does not apply.
 pub(crate) fn probe(id: u64) -> Vec<u8> {
-    let mut packet = [&[0xc0], &RESERVED_VERSION[..], &[8], &id.to_le_bytes(), PROBE_MARK].concat();
+    let mut packet = [&[0xe0], &RESERVED_VERSION[..], &[8], &id.to_le_bytes(), PROBE_MARK].concat();
     packet.resize(PROBE_BYTES, 0);
     packet
 }
 
-/// The ID of the probe to which this datagram responds, if it is such a response.
-pub(super) fn probe_id(datagram: &[u8]) -> Option<u64> {
-    let [0x80..=0xff, 0, 0, 0, 0, ids @ ..] = datagram else { return None };
-    let id = ids.strip_prefix(PROBE_MARK)?.strip_prefix(&[8])?;
-    Some(u64::from_le_bytes(*id.first_chunk()?))
+/// A handshake probe: an Initial packet without a token (RFC 9000, 17.2.2).
+pub(super) fn handshake_probe(id: u64) -> Vec<u8> {
+    const TWO_BYTE_VARINT: u16 = 0x4000;
+    let start = b"\xc0\0\0\0\x01\x05probe";
+    let mut packet = [start, HANDSHAKE_PROBE_MARK, &id.to_le_bytes(), &[0]].concat();
+    let length = PROBE_BYTES - packet.len() - size_of::<u16>();
+    packet.extend((TWO_BYTE_VARINT | length as u16).to_be_bytes());
+    packet.resize(PROBE_BYTES, 0);
+    packet
 }
 
-/// Extends the response to a probe to the size of the probe, so that it tests the return path's
-/// MTU.
+/// The kind and the ID of the probe to which this datagram responds, if it is such a response.
+pub(super) fn parse_response(datagram: &[u8]) -> Option<(Probe, u64)> {
+    let [0x80..=0xff, 0, 0, 0, version, ids @ ..] = datagram else { return None };
+    let (probe, id) = match version {
+        0 => (Probe::Size, ids.strip_prefix(PROBE_MARK)?.strip_prefix(&[8])?),
+        1 => (Probe::Handshake, ids.strip_prefix(HANDSHAKE_PROBE_MARK)?),
+        _ => return None,
+    };
+    Some((probe, u64::from_le_bytes(*id.first_chunk()?)))
+}
+
+/// Extends the response to a size probe to the size of the probe, so that it tests the return
+/// path's MTU.
 pub(super) fn pad_probe_response(datagram: &[u8]) -> Option<Vec<u8>> {
-    probe_id(datagram)?;
+    parse_response(datagram).filter(|(probe, _)| *probe == Probe::Size)?;
     Some(datagram.iter().chain([0x0a].iter().cycle()).take(PROBE_BYTES).copied().collect())
 }
 
 const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
-/// The source connection ID of a probe, preceded by its length.
+/// The source connection ID of a size probe, preceded by its length.
 const PROBE_MARK: &[u8] = b"\x09quicraft?";
-const PROBE_BYTES: usize = 1200;
+/// The same for a handshake probe, whose source connection ID ends with the probe's ID.
+const HANDSHAKE_PROBE_MARK: &[u8] = b"\x11quicraft?";
+pub(super) const PROBE_BYTES: usize = 1200;

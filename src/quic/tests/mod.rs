@@ -1,8 +1,10 @@
 //! Loopback tests of accepted and rejected connections, and of the frames sent on them.
 
+pub(super) mod dns;
+mod fallback;
 mod handshake;
 mod partial_frames;
-pub(super) mod resolve;
+mod resolve;
 mod streams;
 
 use std::fs;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::auth::{Access, Verb};
@@ -16,9 +16,8 @@ use crate::proto::range::{KeyRange, prefix_end};
 use crate::proto::usage::{Du, Grouping, Ranking, Size};
 use crate::server::usage::groups;
 use crate::server::usage::sizes::SizeTable;
-use crate::server::{Caller, Service};
+use crate::server::{Caller, Service, WorkClass};
 use crate::store::SizeCursor;
-use crate::task;
 
 impl Service {
     /// Measures the keys with a prefix. Without a quorum, it measures this node's state.
@@ -36,8 +35,8 @@ impl Service {
         let keys = KeyRange::between(&grouping.prefix, end.as_deref());
         let accesses = [Access::range(Verb::Read, keys)];
         caller.authorize(&accesses)?;
-        let permit = timeout(QUEUE_TIMEOUT, MEASUREMENTS.acquire()).await;
-        let permit = permit.ok().and_then(Result::ok).ok_or(Refusal::BUSY)?;
+        let permit = self.limits.slow_work.acquire(WorkClass::Measurement);
+        let permit = timeout(QUEUE_TIMEOUT, permit).await.map_err(|_| Refusal::BUSY)?;
         let confirmed = self.read(caller, &accesses, Consistency::Linearizable);
         let (at, may_be_stale) = match timeout(QUORUM_TIMEOUT, confirmed).await {
             Ok(Ok(view)) => (view.at, false),
@@ -47,13 +46,9 @@ impl Service {
             }
         };
         let service = Arc::clone(self);
-        let (sender, measured) = oneshot::channel();
-        task::spawn_blocking(move || {
-            let sizes = service.measure(grouping, at, || sender.is_closed());
-            drop(permit);
-            // Ignore the error: the request was cancelled.
-            let _ = sender.send(sizes);
-        });
+        // Dropping the receiver cancels the measurement.
+        let (sender, _receiver) = oneshot::channel::<()>();
+        let measured = permit.spawn(move || service.measure(grouping, at, || sender.is_closed()));
         let prefixes = measured.await.unwrap_or(Err(Refusal::BUSY))?;
         let node = self.published().status.name.clone();
         Ok(Du { node, revision: at.0, may_be_stale, prefixes })
@@ -82,8 +77,6 @@ impl Service {
     }
 }
 
-/// Limits concurrent measurements, each of which occupies a CPU.
-static MEASUREMENTS: Semaphore = Semaphore::const_new(1);
 /// How long a request waits for earlier measurements.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a quorum to confirm that this node's state is current.

@@ -60,10 +60,7 @@ impl Service {
         }
         let users = self.users().ok_or(Refusal::BUSY)?;
         check(&users, name, &change).map_err(invalid)?;
-        #[cfg(feature = "etcd")]
         let external = Some(crate::pki::Identity::external_name(name));
-        #[cfg(not(feature = "etcd"))]
-        let external = None;
         Ok(Box::new(ClientChange { name: name.to_owned(), external, change }))
     }
 }

@@ -9,8 +9,9 @@
 pub(super) mod dial_back;
 pub(super) mod path_probe;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
@@ -21,7 +22,7 @@ use crate::node::{Admission, PeerRejection};
 use crate::pki::{self, IdentityKind};
 use crate::proto::address::check_address;
 use crate::proto::client::ClusterFingerprint;
-use crate::proto::limits::CONTACT_BYTES_MAX;
+use crate::proto::limits::{CONTACT_BYTES_MAX, MEMBERS_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
 use crate::raft::{DataId, NodeId, PeerState, Term};
@@ -40,6 +41,10 @@ pub struct AdmissionState {
     revocations: watch::Sender<Arc<Revocations>>,
     /// The reason this node must shut down, if another node has reported one.
     shutdown_reason: Mutex<Option<Error>>,
+    /// A peer whose cluster has completed the bootstrap that this node was waiting for.
+    bootstrapped_peer: Mutex<Option<String>>,
+    /// The peers that belong to another cluster, and when each last proved it.
+    foreign_peers: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The remote node of a peer connection.
@@ -70,6 +75,8 @@ impl AdmissionState {
             leader_elected: Notify::new(),
             revocations: watch::Sender::default(),
             shutdown_reason: Mutex::default(),
+            bootstrapped_peer: Mutex::default(),
+            foreign_peers: Mutex::default(),
         }
     }
 
@@ -110,6 +117,37 @@ impl AdmissionState {
     /// Requests shutdown because the other nodes bootstrapped the cluster without this one.
     pub fn missed_bootstrap(&self) {
         self.shut_down(Error::Superseded { by: "the already bootstrapped cluster".to_owned() });
+    }
+
+    pub(super) fn bootstrapped_peer(&self) -> Option<String> {
+        self.bootstrapped_peer.lock().clone()
+    }
+
+    pub(super) fn set_bootstrapped_peer(&self, name: &str) {
+        *self.bootstrapped_peer.lock() = Some(name.to_owned());
+    }
+
+    /// Records that a peer has the data of another cluster, unless this node has no cluster yet or
+    /// the table is full.
+    pub(super) fn record_foreign_peer(&self, name: &str) {
+        let is_bound = self.admission.borrow().is_bound();
+        let mut peers = self.foreign_peers.lock();
+        if is_bound && (peers.len() < MEMBERS_MAX || peers.contains_key(name)) {
+            peers.insert(name.to_owned(), Instant::now());
+        }
+    }
+
+    /// The peers that belong to another cluster, except namesakes of connected members. An initial
+    /// member stays listed after it has stopped, because it would appear never to have started.
+    pub(super) fn foreign_peers(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<String> {
+        let admission = self.admission.borrow().clone();
+        let mut peers = self.foreign_peers.lock();
+        peers.retain(|name, seen| match admission.id_of(name) {
+            Some(id) if id == admission.own() || is_connected(id) => false,
+            Some(id) if admission.is_unstarted(id) => true,
+            Some(_) | None => seen.elapsed() < FOREIGN_TTL,
+        });
+        peers.keys().cloned().collect()
     }
 
     /// Takes the pending shutdown reason, if any.
@@ -245,6 +283,8 @@ fn short_digest(value: &impl Serialize) -> u64 {
     u64::from_le_bytes(*digest.as_ref().first_chunk().expect("SHA-256 digest is 32 bytes"))
 }
 
+/// How long a peer of another cluster is reported after its last connection.
+const FOREIGN_TTL: Duration = Duration::from_secs(5);
 /// How long a new connection from a removed node stays open.
 const FENCED_GRACE: Duration = Duration::from_secs(2);
 /// How long a node must remain unknown before its rejection is logged.

@@ -148,7 +148,8 @@ async fn open_snapshot(job: &Job) -> Result<SnapshotReader, String> {
         Refusal::NoSpace => "cannot write a snapshot: free space on this node's disk",
         _ => "cannot take a snapshot: this node has no leader, or is overloaded",
     })?;
-    SnapshotReader::open(&job.service.snapshots, index).await.map_err(|it| unreadable(job, &it))
+    let opened = SnapshotReader::open_backup(&job.service.snapshots, index, false).await;
+    opened.map_err(|it| unreadable(job, &it))
 }
 
 /// Sends the snapshot at the configured transfer rate, until it ends or the upload stops.

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+use super::stall::StallDetector;
 use crate::health::{Finding, Severity, evaluate};
+use crate::proto::command::Revision;
 use crate::server::Service;
 use crate::text;
 
@@ -20,11 +22,17 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     let mut ticker = interval(INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut lines = lines.lock().await;
+    let mut stall = StallDetector::default();
     loop {
         ticker.tick().await;
-        let facts = service.collect_reports(Duration::ZERO).await;
+        // The node's own report can block on a disk that is not yet known to be hung.
+        let reports = timeout(2 * INTERVAL, service.collect_reports(Duration::ZERO));
+        let Ok(facts) = reports.await else { continue };
         let evaluation = evaluate(&facts);
         let status = service.status();
+        let highest = facts.members.iter().filter_map(|it| Some(it.status()?.revision)).max();
+        let [own, highest] = [status.revision, highest.unwrap_or(0)].map(Revision);
+        service.watches.set_stalled_at(stall.update(own, highest, Instant::now()));
         let logs_all = status.leader.is_none_or(|leader| leader == status.node_id);
         let is_reachable = |name: &str| {
             let mut members = facts.members.iter();

@@ -5,3 +5,4 @@
 
 pub(super) mod evaluation;
 pub(super) mod overview;
+mod stall;

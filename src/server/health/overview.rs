@@ -132,6 +132,7 @@ impl Service {
             is_learner: members.any(|it| it.id == own && it.kind == MemberKind::Learner),
             local_read_ok: published.view.is_some(),
             quorum_read_ok,
+            are_writes_stalled: *self.monitoring.findings.write_stall().borrow(),
             alarms,
         }
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::batching::{Batching, Writes};
+use super::former_cluster::ElectionDelay;
 use super::notices::Notices;
 use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
@@ -49,6 +50,7 @@ pub(crate) struct Driver {
     /// The membership version last applied to the peer links and to connection admission.
     pub(crate) members: Option<MembersVersion>,
     pub(crate) leaderless: Leaderless,
+    pub(super) election_delay: ElectionDelay,
     pub(crate) first_member: FirstMemberProbe,
     pub(crate) notices: Notices,
     pub(crate) timing: Timing,
@@ -143,6 +145,7 @@ impl Driver {
         }
         input.ticks = ticks.total;
         self.service.inbox.take(input);
+        self.election_delay.filter(input, &self.node, &self.links);
         input.idle_ticks = ticks.idle;
         input.has_watchers = self.service.watches.hub.watchers() > 0;
         let entries = input.messages.iter().flat_map(|(_, batch)| batch).map(|batch| batch.len());
@@ -157,12 +160,16 @@ impl Driver {
         if let Some(reason) = self.service.membership.take_shutdown_reason() {
             return Err(reason);
         }
+        if let Some(index) = reports.restart_from {
+            return Err(Error::SnapshotNeedsRestart { index });
+        }
         self.timing.was_sync_early = reports.is_sync_silent;
         input.persisted = reports.persisted;
         self.syncs.ended_ns = self.syncs.ended_ns.max(reports.persisted_ns);
         input.compacted = reports.compacted;
         input.checkpoints = reports.checkpoints;
         input.snapshot_is_corrupt |= reports.snapshot_is_corrupt;
+        input.remainder = reports.remainder;
         input.now_ms = wall_clock_ms();
         if input.checkpoints.iter().any(Option::is_some) {
             self.service.metrics.checkpoints.succeeded_s.set(input.now_ms / 1000);
@@ -173,7 +180,6 @@ impl Driver {
     /// Queues the turn's messages, snapshots and forwarded requests for the peers.
     fn send(&mut self, output: &mut Output, started_ns: u64) {
         self.send_sync_time(started_ns);
-        self.value_repair.maybe_start(&self.service, &self.links, started_ns);
         output.resources.drain(..).for_each(|(to, own)| self.links.send_resources(to, &own));
         self.timing.sending(&output.messages);
         self.links.send(output.messages.drain(..));
@@ -228,6 +234,7 @@ impl Driver {
         self.publish();
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
+        self.value_repair.maybe_start(&self.node, &self.service, &self.links, started_ns);
         self.report(output);
         self.notices.log_due(&self.node, &self.service.auditor);
         let Service { metrics, monitoring, .. } = &*self.service;
@@ -307,8 +314,12 @@ impl Driver {
     /// Publishes the node's status and read view for other tasks, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
+        let applied_index = self.status.applied_index;
         let view = self.node.read_view();
         let numbers = self.node.stats();
+        let store_bytes = self.status.store_bytes + numbers.transient_bytes;
+        self.service.limits.accounts.etcd.set_store_bytes(store_bytes);
+        self.service.compressor.use_newest(view.reader.dictionaries());
         let mut newest = Some(view.clone());
         let mut users = Some(Arc::clone(self.node.users()));
         self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
@@ -338,6 +349,11 @@ impl Driver {
                 self.replay_until = None;
                 self.service.activity.enter(Phase::Running);
             }
+        }
+        self.service.turn_published.notify_waiters();
+        // After the swap, `self.status` belongs to the previous turn.
+        if self.status.applied_index != applied_index {
+            self.service.entries_published.notify_waiters();
         }
     }
 
@@ -379,7 +395,9 @@ impl Driver {
         let membership = self.node.core().membership();
         let is_blank = membership.members().is_empty();
         let is_bootstrapping = membership.is_bootstrapping();
-        let is_time = is_blank || now >= leaderless.since + leaderless.timeout;
+        let is_time = is_blank
+            || self.election_delay.needs_discovery(&self.node)
+            || now >= leaderless.since + leaderless.timeout;
         if is_time && now >= leaderless.next_discovery {
             leaderless.next_discovery = now + DISCOVERY_INTERVAL;
             for (name, addresses) in self.node.known_nodes() {
@@ -389,7 +407,13 @@ impl Driver {
         if is_bootstrapping && now >= leaderless.next_log {
             leaderless.next_log = now + LOG_INTERVAL;
             let missing = self.links.missing().join(", ");
-            if !missing.is_empty() {
+            if let Some(peer) = self.service.membership.bootstrapped_peer() {
+                tracing::warn!(
+                    "not bootstrapping a new cluster, because the cluster already exists according \
+                     to {peer}; waiting for its leader. If this member has lost its data, see \
+                     `quicraft manual members.md#majority-without-its-data`"
+                );
+            } else if !missing.is_empty() {
                 let needed = match self.node.core().member_key() {
                     crate::raft::MemberKey::Name => "all",
                     crate::raft::MemberKey::PeerUrls => "a majority of the",

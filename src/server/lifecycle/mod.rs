@@ -7,6 +7,7 @@
 mod batching;
 pub(super) mod check;
 pub(super) mod driver;
+mod former_cluster;
 pub(super) mod new_service;
 pub(super) mod notices;
 pub(super) mod repair;

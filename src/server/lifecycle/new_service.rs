@@ -21,8 +21,8 @@ use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
     Accounts, AdmissionState, Auditor, DialBack, Findings, Gates, Inbox, Overview, ProbeCache,
-    Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource,
-    Traffic, TransferFailures, Trends, Watches,
+    Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SlowWork,
+    SnapshotSource, Traffic, TransferFailures, Trends, Watches,
 };
 use crate::store::snapshot;
 
@@ -50,16 +50,7 @@ impl Service {
             access_rules.update(users);
             membership.set_revocations(&users.enrollment.revocations);
         }
-        let limits = Limits {
-            working: WorkingMemory::new(settings.memory.working_bytes()),
-            archive_bytes: settings.memory.archive_bytes(),
-            accounts: Accounts::within(settings.memory),
-            gates,
-            value_bytes_max: settings.value_bytes_max,
-            txn_operations_max: settings.txn_operations_max,
-            store_bytes_max: settings.store_bytes_max,
-            quota_bytes: settings.quota_bytes,
-        };
+        let limits = limits(settings, gates, state.published.status.store_bytes);
         let monitoring = Monitoring {
             traffic: Traffic::default(),
             undelivered: TransferFailures::default(),
@@ -88,13 +79,15 @@ impl Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),
             pulse: Default::default(),
             published: Mutex::new(state.published),
+            turn_published: Default::default(),
+            entries_published: Default::default(),
             membership,
             configured_members: settings.members.clone(),
             keyring,
             access_rules,
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
-            compressor: Compressor::default(),
+            compressor: Compressor::new(settings.compresses),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
             etcd_urls: urls::advertised(settings),
             id_sources: IdSources::new(settings),
@@ -110,5 +103,21 @@ impl Service {
             enrollment,
             ui: UiAccess { http: settings.http.clone(), tokens: Arc::clone(&overview.tokens) },
         }
+    }
+}
+
+fn limits(settings: &Settings, gates: Gates, store_bytes: u64) -> Limits {
+    let accounts = Accounts::within(settings.memory);
+    accounts.etcd.set_store_bytes(store_bytes);
+    Limits {
+        working: WorkingMemory::new(settings.memory.working_bytes(), &accounts.etcd),
+        slow_work: SlowWork::new(settings.memory),
+        archive_bytes: settings.memory.archive_bytes(),
+        accounts,
+        gates,
+        value_bytes_max: settings.value_bytes_max,
+        txn_operations_max: settings.txn_operations_max,
+        store_bytes_max: settings.store_bytes_max,
+        quota_bytes: settings.quota_bytes,
     }
 }

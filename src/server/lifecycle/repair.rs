@@ -2,6 +2,7 @@
 //! its intact entries and shards to other repairing nodes, and fetches what it is missing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,6 @@ use crate::server::activity::clock_ms;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
-use crate::store::snapshot;
 use crate::task;
 use crate::text::counted;
 use crate::wal::Batch;
@@ -47,7 +47,7 @@ pub(crate) async fn run(
     mut repair: Box<Repair>,
     settings: &Settings,
     mut links: Links,
-    service: &Service,
+    service: &Arc<Service>,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
 ) -> Result<RunOutcome, Error> {
@@ -213,14 +213,14 @@ fn start_fetch(
     connection: Connection,
     wanted: RepairRequest,
     repair: &Repair,
-    service: &Service,
+    service: &Arc<Service>,
 ) -> Receiver<RepairData> {
     let (sender, receiver) = mpsc::channel(1);
-    let dir = service.snapshots.dir.clone();
+    let service = Arc::clone(service);
     let cluster = repair.cluster();
     task::spawn(async move {
         tokio::select! {
-            _ = fetch_from(&connection, wanted, dir, cluster, &sender) => {}
+            _ = fetch_from(&connection, wanted, &service, cluster, &sender) => {}
             () = sender.closed() => {}
         }
     });
@@ -231,7 +231,7 @@ fn start_fetch(
 async fn fetch_from(
     connection: &Connection,
     wanted: RepairRequest,
-    dir: snapshot::Dir,
+    service: &Service,
     cluster: [u8; 16],
     sender: &Sender<RepairData>,
 ) -> Option<()> {
@@ -242,7 +242,7 @@ async fn fetch_from(
         }
         RepairRequest::Snapshot(want) => {
             let stored =
-                fetch::request_snapshot(connection, want, dir, cluster).await.transpose()?;
+                fetch::request_snapshot(connection, want, service, cluster).await.transpose()?;
             let stored = stored.map_err(|error| error.to_string());
             return sender.send(RepairData::Snapshot(stored)).await.ok();
         }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::RunOutcome;
 use super::driver::{Driver, Leaderless};
+use super::former_cluster::{ElectionDelay, delay_single_member};
 use super::new_service::InitialState;
 use super::notices::Notices;
 use super::repair::{self, wait_for_space};
@@ -17,7 +18,6 @@ use crate::disk::OsDisk;
 use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
-use crate::raft::DataId;
 use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
 use crate::server::health::evaluation;
@@ -29,6 +29,7 @@ use crate::server::peers::dialler::{LinkContext, ServeDialed};
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
+use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{accept, addresses, intake};
 use crate::server::service::{audit, dictionaries, seen_writer, urls};
 use crate::server::settings::setup::{move_wal, open_options, own_member};
@@ -105,16 +106,18 @@ pub async fn run(
             let Opened { node, writer, notes, promise } = *opened;
             notes.iter().for_each(|note| tracing::warn!("{note}"));
             background.spawn(Box::pin(shorten_promise(promise)));
-            wait_for_former_cluster(settings, Admission::of(&node)).await;
+            delay_single_member(settings, Admission::of(&node)).await;
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(audit::close_after(&service, shutdown)).await;
-            maybe_mark_outdated(&ended, settings, data);
-            after_run(ended, has_others || service.members().len() > 1)
+            maybe_mark_outdated(&ended, settings, &service.membership.admission.borrow());
+            after_run(ended, &service.snapshots.dir, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
             overview.activity().enter(Phase::Repairing);
-            repair::run(repair, settings, links, &service, shutdown, join).await
+            repair::run(repair, settings, links, &service, shutdown, join)
+                .await
+                .or_else(|error| maybe_discard(error, &service.snapshots.dir))
         }
     };
     drop(background);
@@ -142,15 +145,6 @@ fn accept_peers(
     Box::new(move |connection, id, name| {
         task::spawn(Arc::clone(&peers).serve_dialed(connection, id, name));
     })
-}
-
-/// Delays the first start of a single member with peer certificates, so that a cluster whose data
-/// it has lost can stop it before it serves a request. Test servers have no peer certificates.
-async fn wait_for_former_cluster(settings: &Settings, admission: Admission) {
-    let has_certificates = settings.etcd_member.as_ref().is_some_and(|it| it.peer_files.is_some());
-    if has_certificates && admission.is_solo_bootstrap() && !admission.is_bound() {
-        sleep(FORMER_CLUSTER_WAIT).await;
-    }
 }
 
 /// The state for a new [`Service`], and the duration of the node's lease promise in milliseconds.
@@ -186,15 +180,17 @@ fn spawn_background(
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
     let mut tasks = JoinSet::from_iter(work);
-    if settings.compresses {
-        tasks.spawn(dictionaries::run(Arc::clone(service)));
-    }
+    tasks.spawn(dictionaries::run(Arc::clone(service), settings.compresses));
     Ok(tasks)
 }
 
-/// Turns two errors into restarts: corruption found at runtime, which startup repairs, and a
-/// received snapshot that does not fit alongside the current store.
-fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, Error> {
+/// Turns some errors into restarts: corruption found at runtime, which startup repairs, and a
+/// received snapshot that cannot replace the store of the running node.
+fn after_run(
+    ended: Result<(), Error>,
+    dir: &snapshot::Dir,
+    has_others: bool,
+) -> Result<RunOutcome, Error> {
     match ended {
         Ok(()) => Ok(RunOutcome::Stopped),
         Err(Error::Log(error @ wal::Error::Corrupt(_))) if has_others => {
@@ -205,21 +201,31 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
             tracing::info!("{error}");
             Ok(RunOutcome::WithSnapshot)
         }
-        Err(error) => Err(error),
+        Err(error) => maybe_discard(error, dir),
     }
+}
+
+/// Makes space for a peer's snapshot, if that is why the node has stopped.
+fn maybe_discard(error: Error, dir: &snapshot::Dir) -> Result<RunOutcome, Error> {
+    let Error::SnapshotNeedsSpace { .. } = error else { return Err(error) };
+    tracing::warn!("{error}");
+    dir.discard_shared_files().map_err(node::Error::from)?;
+    Ok(RunOutcome::WithSnapshot)
 }
 
 /// Prevents further use of a data directory that another node has proved to be outdated. That
 /// node may be unreachable at the next start.
-fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, data: DataId) {
+fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, admission: &Admission) {
     let endpoint = match ended {
         Err(Error::LostEntries { .. }) => "",
+        Err(Error::Superseded { .. } | Error::Removed { .. }) if admission.starts_empty() => "",
         // A member with peer URLs has no native port, and is identified by its peer address.
         Err(Error::Outgrown { by, .. }) if settings.etcd_member.is_some() => by,
         Err(Error::Outgrown { at, .. }) => at,
         Ok(()) | Err(_) => return,
     };
-    if let Err(error) = datadir::mark_outdated(&OsDisk, &settings.data, data, endpoint) {
+    if let Err(error) = datadir::mark_outdated(&OsDisk, &settings.data, admission.data(), endpoint)
+    {
         tracing::warn!("cannot mark the data directory as outdated: {error}");
     }
 }
@@ -278,8 +284,9 @@ fn driver(
         leader: None,
         members: None,
         leaderless: Leaderless::new(timeout),
+        election_delay: ElectionDelay::new(),
         first_member: Default::default(),
-        value_repair: Default::default(),
+        value_repair: ValueRepair::new(cluster),
         notices: Notices::new(settings, started, last),
         timing,
         syncs: LogSyncs::default(),
@@ -300,6 +307,4 @@ async fn housekeeping(service: Arc<Service>) {
     }
 }
 
-/// Exceeds the time in which a peer replaces a dead connection, or probes a removed first member.
-const FORMER_CLUSTER_WAIT: Duration = Duration::from_secs(2);
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);

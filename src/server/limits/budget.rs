@@ -1,6 +1,6 @@
 //! Per-principal and node-wide resource quotas.
 //!
-//! They cover unread responses, partial requests, deferred reads, pending requests, watches, and
+//! They cover unread responses, partial requests, deferred reads, pending requests, and
 //! flow-control windows.
 //!
 //! An [`Account`] covers all connections of one principal, and lives as long as any of them. Usage
@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
+use super::client_memory::{CONNECTION_BYTES, ClientMemory};
 use crate::lock::Mutex;
 use crate::pki::{Identity, IdentityKind};
 use crate::proto::command::Principal;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::report::Client;
-use crate::quic::Meter;
+use crate::quic::{Meter, MeterGuard};
 use crate::server::{ClientLoads, MemoryBudget};
 
 /// Node-wide counters of how often each limit was hit.
@@ -43,7 +44,8 @@ pub struct Accounts {
     pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
     pub(crate) deferred: Arc<Meter>,
-    pub(crate) streams: Arc<Meter>,
+    pub etcd: Arc<ClientMemory>,
+    native_watches: Arc<Meter>,
     memory: MemoryBudget,
     usage: Arc<Usage>,
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
@@ -59,6 +61,8 @@ pub struct Account {
     pub deferred: Arc<Meter>,
     /// Bytes of HTTP/2 streams, with their headers, short bodies and output buffers.
     pub streams: Arc<Meter>,
+    pub(super) etcd_watches: Arc<Meter>,
+    native_watches: Arc<Meter>,
     connections: AtomicUsize,
     usage: Usage,
     node_usage: Arc<Usage>,
@@ -68,18 +72,16 @@ pub struct Account {
 struct Usage {
     /// Requests awaiting a response.
     requests: AtomicUsize,
-    watches: AtomicUsize,
     /// Flow-control window bytes granted above each connection's minimum.
     window_bytes: AtomicUsize,
     requests_max: usize,
-    watches_max: usize,
     window_bytes_max: usize,
 }
 
 impl Usage {
-    fn with_limits(requests_max: usize, watches_max: usize, window_bytes_max: usize) -> Usage {
-        let [requests, watches, window_bytes] = [0; 3].map(AtomicUsize::new);
-        Usage { requests, watches, window_bytes, requests_max, watches_max, window_bytes_max }
+    fn with_limits(requests_max: usize, window_bytes_max: usize) -> Usage {
+        let [requests, window_bytes] = [0; 2].map(AtomicUsize::new);
+        Usage { requests, window_bytes, requests_max, window_bytes_max }
     }
 }
 
@@ -91,14 +93,15 @@ impl Accounts {
     }
 
     pub(crate) fn within(memory: MemoryBudget) -> Accounts {
-        let usage = Usage::with_limits(memory.requests(), memory.watches(), memory.window_bytes());
+        let usage = Usage::with_limits(memory.requests(), memory.window_bytes());
         Accounts {
             counts: LimitCounters::default(),
             loads: ClientLoads::default(),
             replies: Meter::new(memory.response_bytes()),
             partial_frames: Meter::new(memory.partial_request_bytes()),
             deferred: Meter::new(memory.deferred_read_bytes()),
-            streams: Meter::new(memory.stream_bytes()),
+            etcd: ClientMemory::new(memory, u64::MAX),
+            native_watches: Meter::new(memory.native_watch_bytes()),
             memory,
             usage: Arc::new(usage),
             by_principal: Mutex::default(),
@@ -131,10 +134,14 @@ impl Accounts {
                 memory.partial_request_bytes() / 2,
             ),
             deferred: Meter::child_of(&self.deferred, memory.deferred_read_bytes() / 4),
-            // Enough for one stream per watch, and for calls besides.
-            streams: Meter::child_of(&self.streams, memory.stream_bytes() / 16 * 13),
+            streams: Meter::child_of(&self.etcd.meter, usize::MAX),
+            etcd_watches: Meter::child_of(&self.etcd.meter, usize::MAX),
+            native_watches: Meter::child_of(
+                &self.native_watches,
+                memory.native_watch_bytes() / 8 * 7,
+            ),
             connections: AtomicUsize::new(0),
-            usage: Usage::with_limits(memory.requests() / 2, memory.watches() / 4, window_bytes),
+            usage: Usage::with_limits(memory.requests() / 2, window_bytes),
             node_usage: Arc::clone(&self.usage),
         });
         all.insert(principal.to_owned(), Arc::downgrade(&account));
@@ -185,6 +192,25 @@ impl Account {
         self.connections.load(Ordering::Relaxed)
     }
 
+    /// The memory of the principal's connections, etcd streams and etcd watches.
+    pub fn client_bytes(&self) -> usize {
+        self.connections() * CONNECTION_BYTES + self.streams.bytes() + self.etcd_watches.bytes()
+    }
+
+    /// Charges a watch, or returns `None` if it does not fit. A watch of an etcd connection is
+    /// charged to `connection`, after the frontend has waited for the memory.
+    pub(crate) fn charge_watch(
+        &self,
+        connection: Option<&Arc<Meter>>,
+        key_bytes: usize,
+    ) -> Option<MeterGuard> {
+        match connection {
+            Some(meter) => Some(meter.track(ETCD_WATCH_BYTES + key_bytes)),
+            None if self.native_watches.has_reached(100) => None,
+            None => Some(self.native_watches.track(NATIVE_WATCH_BYTES + key_bytes)),
+        }
+    }
+
     /// How many more pending requests the per-principal and node-wide limits allow.
     pub fn request_capacity(&self) -> usize {
         let left = |usage: &Usage| {
@@ -226,34 +252,6 @@ impl ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// The quota held by one watch, released on drop.
-pub(crate) struct WatchPermit {
-    account: Arc<Account>,
-    /// How many watches this one counts as in the quota. A watch with long keys counts as several.
-    units: usize,
-}
-
-impl WatchPermit {
-    /// Acquires quota for a watch, or returns `None` if the principal or the node is at its limit.
-    pub(crate) fn acquire(account: &Arc<Account>, key_bytes: usize) -> Option<WatchPermit> {
-        let units = 1 + key_bytes / WATCH_BYTES;
-        // Increment before checking, so that concurrent callers cannot together exceed the limit.
-        let permit = WatchPermit { account: Arc::clone(account), units };
-        let fits =
-            |usage: &Usage| usage.watches.fetch_add(units, Ordering::Relaxed) < usage.watches_max;
-        let [own, all] = account.usage().map(fits);
-        (own && all).then_some(permit)
-    }
-}
-
-impl Drop for WatchPermit {
-    fn drop(&mut self) {
-        for usage in self.account.usage() {
-            usage.watches.fetch_sub(self.units, Ordering::Relaxed);
-        }
     }
 }
 
@@ -308,8 +306,9 @@ impl Drop for WindowReservation {
 const CLIENTS_MAX: usize = 32;
 /// Maximum number of accounts searched to find a client name for a log message.
 const NAMES_MAX: usize = 1024;
-/// A watch counts as one more watch in the quota for each this many bytes of its range bounds.
-const WATCH_BYTES: usize = 1 << 10;
+/// The memory of a watch without its keys. A native watch also has a task and a QUIC stream.
+const ETCD_WATCH_BYTES: usize = 384;
+const NATIVE_WATCH_BYTES: usize = 2 << 10;
 /// Maximum flow-control window of one QUIC connection.
 const CONNECTION_WINDOW_BYTES_MAX: usize = 2 << 20;
 /// Minimum flow-control window of one QUIC connection, enough for a few large datagrams. It also

@@ -6,22 +6,28 @@
 //! | working memory of reads that cannot be streamed | `working` | requests wait, or are rejected if they can never fit |
 //! | QUIC handshakes, per address and in total | `gate` | the sender must validate its address, or is ignored |
 //! | QUIC connections, per principal and in total | `gate` | new connections are refused (a client needs only one) |
-//! | TCP connections, per etcd client and in total | `tcp` | the longest idle connection is evicted (clients pool them) |
+//! | memory of etcd connections, streams and watches | `client_memory` | new ones wait or are rejected, first those of heavy users |
+//! | TCP connections, by memory and file descriptors | `tcp` | new connections serve only monitoring and backups |
+//! | threads for slow work, per class | `slow_work` | requests wait |
 //! | CPU time for watch responses | `pace` | watch responses are delayed |
 //!
 //! `ports` binds the two QUIC ports, and `handshakes` counts failed handshakes. Frontends limit
 //! per-connection memory themselves: `api/quic/streams.rs`, `api/etcd/wire/open_requests.rs`.
 
 pub(super) mod budget;
+pub(super) mod client_memory;
 pub(super) mod gate;
 pub(super) mod handshakes;
 pub(super) mod pace;
 pub(super) mod ports;
+pub(super) mod slow_work;
 pub(super) mod tcp;
 pub(super) mod working;
 
+use crate::proto::size::PlainBytes;
 use budget::Accounts;
 use ports::Gates;
+use slow_work::SlowWork;
 use working::WorkingMemory;
 
 /// The limits that a node enforces.
@@ -29,6 +35,7 @@ pub struct Limits {
     /// Per-principal resource quotas.
     pub accounts: Accounts,
     pub working: WorkingMemory,
+    pub slow_work: SlowWork,
     /// The memory for segments of the backup archive.
     pub archive_bytes: usize,
     /// Connection limits of the ports.
@@ -38,5 +45,5 @@ pub struct Limits {
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// The limit on the size that the store would have without compression.
-    pub quota_bytes: Option<u64>,
+    pub quota_bytes: Option<PlainBytes>,
 }

@@ -1,49 +1,79 @@
-//! Connection limits for the TCP listeners: the HTTP port and the etcd port. For QUIC, see `gate`.
+//! Connection limits for the TCP listeners. For QUIC, see `gate`.
 //!
-//! At the limit, the connection that has been idle the longest is evicted, so clients that hold
-//! idle connections cannot lock out a health probe. If all connections to the etcd port are busy, a
-//! few more are accepted that serve only health probes.
+//! A connection is either *admitted*, or in a small *overflow* set in which new connections evict
+//! old ones, so that no client can lock out a health probe. The HTTP ports have only that set.
+//!
+//! The etcd port admits connections while it has file descriptors and memory. A new connection
+//! never evicts an admitted one, because a gRPC client would redial immediately and evict the next.
+//! An overflow connection that sends a request trades places with the longest idle admitted
+//! connection, which stays open. If none is idle, it serves only monitoring and backups.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::budget::Account;
+use super::client_memory::{CONNECTION_BYTES, ClientMemory};
 use crate::lock::Mutex;
-use crate::server::MemoryBudget;
+use crate::quic::{Descriptor, DescriptorBudget, Meter};
 
-/// Limits the number of connections on one TCP port.
+/// Limits the connections on one TCP port.
 pub struct TcpLimiter {
-    connections: Mutex<Vec<Arc<State>>>,
-    /// The connections beyond the limit, oldest first.
-    for_probes: Mutex<VecDeque<Arc<State>>>,
-    max: usize,
-    /// The receive buffer of the first connection.
-    socket_bytes: usize,
+    connections: Mutex<Connections>,
+    /// `None` on the HTTP ports.
+    memory: Option<Arc<ClientMemory>>,
+    /// Notified when an overflow connection is closed or sends a request.
+    overflow_changed: Notify,
 }
 
-/// The permit for one TCP connection, released on drop.
+/// The open connections, by their IDs in the order of arrival.
+#[derive(Default)]
+struct Connections {
+    admitted: BTreeMap<u64, Arc<State>>,
+    overflow: BTreeMap<u64, Arc<State>>,
+    next_id: u64,
+    /// The overflow connections that each address has opened since `window_start`.
+    dials: BTreeMap<Option<IpAddr>, usize>,
+    window_start: Option<Instant>,
+}
+
+/// The permit for one TCP connection, released on drop. It must outlive the socket.
 pub struct TcpPermit {
     limiter: Arc<TcpLimiter>,
+    id: u64,
     state: Arc<State>,
+    /// Whether admission has failed, after which the client is asked to disconnect.
+    is_refused: AtomicBool,
+    is_http2: AtomicBool,
+    _descriptor: Descriptor,
 }
 
 struct State {
     usage: Mutex<Usage>,
+    is_admitted: AtomicBool,
     evicted: Notify,
+    closed: Notify,
+    /// The memory that is charged for the connection and its buffers.
+    bytes: AtomicUsize,
+    watches: OnceLock<Arc<Meter>>,
     /// The client's account, once it has presented a certificate.
     account: OnceLock<Arc<Account>>,
 }
 
+#[derive(Clone, Copy)]
 struct Usage {
     /// Number of requests in progress.
     open: usize,
     /// When the connection last became idle.
     since: Instant,
+    has_completed_request: bool,
 }
 
 /// Guard that marks a request as in progress until dropped.
@@ -52,47 +82,170 @@ pub struct RequestGuard(Arc<State>);
 impl TcpLimiter {
     /// The limiter for the HTTP port.
     pub fn for_http() -> Arc<TcpLimiter> {
-        TcpLimiter::new(HTTP_MAX, RECEIVE_BYTES_MIN)
+        TcpLimiter::new(None)
     }
 
     /// The limiter for the etcd port.
-    pub fn for_etcd(memory: MemoryBudget) -> Arc<TcpLimiter> {
-        TcpLimiter::new(memory.connections(), memory.socket_bytes())
+    pub fn for_etcd(memory: Arc<ClientMemory>) -> Arc<TcpLimiter> {
+        TcpLimiter::new(Some(memory))
     }
 
-    fn new(max: usize, socket_bytes: usize) -> Arc<TcpLimiter> {
-        Arc::new(TcpLimiter {
-            connections: Mutex::default(),
-            for_probes: Mutex::default(),
-            max,
-            socket_bytes,
-        })
+    fn new(memory: Option<Arc<ClientMemory>>) -> Arc<TcpLimiter> {
+        let (connections, overflow_changed) = Default::default();
+        Arc::new(TcpLimiter { connections, memory, overflow_changed })
     }
 
-    /// Acquires a permit for a new connection. Returns `None` at the limit if none can be evicted.
-    pub fn acquire(self: &Arc<TcpLimiter>) -> Option<TcpPermit> {
-        let mut connections = self.connections.lock();
-        if connections.len() >= self.max && !evict_longest_idle(&mut connections, |_| true) {
-            return None;
+    /// Acquires a permit for a new connection. If another connection must be evicted, waits until
+    /// its socket is closed.
+    pub async fn acquire(self: &Arc<TcpLimiter>) -> TcpPermit {
+        loop {
+            let evicted = {
+                let mut connections = self.connections.lock();
+                let is_admitted = self.has_capacity(&connections, None);
+                if is_admitted || connections.overflow.len() < self.overflow_max() {
+                    return self.permit(&mut connections, is_admitted);
+                }
+                connections.evict(Instant::now())
+            };
+            match evicted {
+                Ok(state) => {
+                    self.on_rejection();
+                    state.closed.notified().await;
+                }
+                Err(due) => _ = timeout_at(due, self.overflow_changed.notified()).await,
+            }
         }
-        let permit = self.permit();
-        connections.push(Arc::clone(&permit.state));
-        Some(permit)
     }
 
-    /// Like `acquire`, but at the limit returns a permit that is restricted to health probes.
-    pub fn acquire_or_restrict(self: &Arc<TcpLimiter>) -> TcpPermit {
-        self.acquire().unwrap_or_else(|| {
-            let permit = self.permit();
-            permit.restrict_to_probes();
-            permit
-        })
+    /// Whether another connection can be admitted. A client that leaks connections must leave some
+    /// for other clients.
+    fn has_capacity(&self, connections: &Connections, account: Option<&Arc<Account>>) -> bool {
+        let Some(memory) = &self.memory else { return false };
+        let descriptors = DescriptorBudget::current();
+        let overflow = connections.overflow.len();
+        connections.admitted.len() < DescriptorBudget::CONNECTIONS_MIN
+            || descriptors.open < descriptors.shared_max() + overflow
+                && memory.meter.bytes() < memory.meter.bytes_max() + overflow * CONNECTION_BYTES
+                && account.is_none_or(|it| !self.is_over_share(it))
     }
 
-    fn permit(self: &Arc<TcpLimiter>) -> TcpPermit {
-        let usage = Mutex::new(Usage { open: 0, since: Instant::now() });
-        let state = Arc::new(State { usage, evicted: Notify::new(), account: OnceLock::new() });
-        TcpPermit { limiter: Arc::clone(self), state }
+    fn is_over_share(&self, account: &Account) -> bool {
+        let max = DescriptorBudget::current().shared_max();
+        account.connections() >= max - max / 16
+            || self
+                .memory
+                .as_ref()
+                .is_some_and(|memory| memory.is_over_share(account.client_bytes()))
+    }
+
+    /// Closes connections whenever clients hold memory that the store needs. The largest go first,
+    /// and among similar ones the newest, whose memory is contiguous.
+    pub async fn reclaim_memory(self: Arc<TcpLimiter>) {
+        let Some(memory) = &self.memory else { return };
+        loop {
+            memory.overcommitted.notified().await;
+            let mut states: Vec<_> = self.connections.lock().admitted.values().cloned().collect();
+            states.sort_by_cached_key(|state| state.estimated_bytes().checked_ilog2());
+            let mut excess = memory.excess_bytes();
+            while excess > 0
+                && let Some(state) = states.pop()
+            {
+                excess = excess.saturating_sub(state.estimated_bytes());
+                state.evicted.notify_one();
+                memory.on_memory_rejection();
+            }
+            sleep(RECLAIM_INTERVAL).await;
+            memory.check_commitment();
+        }
+    }
+
+    fn on_rejection(&self) {
+        self.memory.iter().for_each(|memory| memory.on_connection_rejection());
+    }
+
+    fn overflow_max(&self) -> usize {
+        let descriptors = DescriptorBudget::current();
+        match self.memory {
+            Some(_) => descriptors.overflow_max(),
+            None if descriptors.is_exhausted() => DescriptorBudget::CONNECTIONS_MIN,
+            None => HTTP_MAX.min(descriptors.unauthenticated_max()),
+        }
+    }
+
+    fn permit(
+        self: &Arc<TcpLimiter>,
+        connections: &mut Connections,
+        is_admitted: bool,
+    ) -> TcpPermit {
+        let state = Arc::new(State {
+            usage: Mutex::new(Usage {
+                open: 0,
+                since: Instant::now(),
+                has_completed_request: false,
+            }),
+            is_admitted: is_admitted.into(),
+            evicted: Notify::new(),
+            closed: Notify::new(),
+            bytes: CONNECTION_BYTES.into(),
+            watches: OnceLock::new(),
+            account: OnceLock::new(),
+        });
+        self.memory.iter().for_each(|memory| memory.meter.add(CONNECTION_BYTES));
+        let id = connections.next_id;
+        connections.next_id += 1;
+        connections.set(is_admitted).insert(id, Arc::clone(&state));
+        TcpPermit {
+            limiter: Arc::clone(self),
+            id,
+            state,
+            is_refused: false.into(),
+            is_http2: false.into(),
+            _descriptor: Descriptor::track(),
+        }
+    }
+}
+
+impl State {
+    fn estimated_bytes(&self) -> usize {
+        let watches = self.watches.get().map_or(0, |meter| meter.bytes());
+        self.bytes.load(Ordering::Relaxed) + watches + self.usage.lock().open * REQUEST_BYTES
+    }
+}
+
+impl Connections {
+    fn set(&mut self, is_admitted: bool) -> &mut BTreeMap<u64, Arc<State>> {
+        if is_admitted { &mut self.admitted } else { &mut self.overflow }
+    }
+
+    fn set_admitted(&mut self, id: u64, is_admitted: bool) {
+        if let Some(state) = self.set(!is_admitted).remove(&id) {
+            state.is_admitted.store(is_admitted, Ordering::Relaxed);
+            self.set(is_admitted).insert(id, state);
+        }
+    }
+
+    /// Evicts an overflow connection, or returns when one will be old enough. The oldest busy
+    /// connections may keep half of the set, so that a backup can finish.
+    fn evict(&mut self, now: Instant) -> Result<Arc<State>, Instant> {
+        let usages = self.overflow.iter().map(|(id, state)| (*id, *state.usage.lock()));
+        let (busy, idle): (Vec<_>, Vec<_>) = usages.partition(|(_, usage)| usage.open > 0);
+        let candidates = busy.into_iter().skip(self.overflow.len() / 2).chain(idle);
+        let (id, usage) = candidates.min_by_key(|(_, usage)| usage.since).ok_or(now)?;
+        let due = usage.since + AGE_BEFORE_EVICTION;
+        if now < due && (usage.open > 0 || !usage.has_completed_request) {
+            return Err(due);
+        }
+        self.overflow.remove(&id).inspect(|state| state.evicted.notify_one()).ok_or(now)
+    }
+
+    /// The admitted connection that has been idle the longest, of one client or of any.
+    fn longest_idle(&self, owner: Option<&Arc<Account>>) -> Option<u64> {
+        let idle = self.admitted.iter().filter_map(|(id, state)| {
+            let usage = state.usage.lock();
+            let is_owned_by = |owner| state.account.get().is_some_and(|it| Arc::ptr_eq(it, owner));
+            (usage.open == 0 && owner.is_none_or(is_owned_by)).then_some((usage.since, *id))
+        });
+        idle.min().map(|(_, id)| id)
     }
 }
 
@@ -104,7 +257,8 @@ impl TcpPermit {
     /// long links, so the nth open connection gets 1/n of the first one's. Above the minimum size,
     /// the sum is less than 9 times the first buffer.
     pub fn limit_buffers(&self, stream: &TcpStream) {
-        let share = self.limiter.socket_bytes / self.limiter.connections.lock().len().max(1);
+        let first = self.limiter.memory.as_ref().map_or(0, |memory| memory.budget.socket_bytes());
+        let share = first / self.limiter.connections.lock().admitted.len().max(1);
         let socket = SockRef::from(stream);
         // Ignore errors: a Unix socket has fixed buffers, and some sandboxes lack the options.
         let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
@@ -114,55 +268,94 @@ impl TcpPermit {
         }
     }
 
+    /// Charges the buffers for this much input, and those that a blocked write has filled.
+    pub fn charge_buffers(&self, input_bytes: usize, is_blocked: bool) {
+        // HTTP/2 accounts for its own input, so only a TLS record remains.
+        let is_http2 = self.is_http2.load(Ordering::Relaxed);
+        let input_max = if is_http2 { TLS_RECORD_BYTES } else { BUFFER_BYTES_MAX };
+        // Buffers grow by doubling.
+        let input = (2 * input_bytes.saturating_sub(SHORT_INPUT_BYTES)).min(input_max);
+        self.set_charge(CONNECTION_BYTES + input + if is_blocked { BUFFER_BYTES_MAX } else { 0 });
+    }
+
+    fn set_charge(&self, bytes: usize) {
+        let Some(memory) = &self.limiter.memory else { return };
+        memory.meter.remove(self.state.bytes.swap(bytes, Ordering::Relaxed));
+        memory.meter.add(bytes);
+        memory.check_commitment();
+    }
+
+    /// The meter for the connection's watches, which count toward this account.
+    pub fn watch_memory(&self, account: &Account) -> Arc<Meter> {
+        let new = || Meter::child_of(&account.etcd_watches, usize::MAX);
+        Arc::clone(self.state.watches.get_or_init(new))
+    }
+
     /// Marks the connection as busy with a request.
     pub fn start_request(&self) -> RequestGuard {
         self.state.usage.lock().open += 1;
         RequestGuard(Arc::clone(&self.state))
     }
 
-    /// Assigns the connection to a client. If the client is at its limit, evicts its longest idle
-    /// connection. Returns false if none is idle.
-    #[must_use]
-    pub fn assign_to(&self, account: &Arc<Account>) -> bool {
+    /// Assigns the connection to a client, and moves it to the overflow set if that client has used
+    /// up its share.
+    pub fn assign_to(&self, account: &Arc<Account>) {
         // A connection has only one certificate, so the account never changes.
         let _ = self.state.account.set(Arc::clone(account));
-        // A client that leaks connections must leave some for others. Three Kubernetes API servers
-        // can share an identity and open 1,000 each.
-        account.connections() < self.limiter.max / 8 * 7 || self.replace_idle()
-    }
-
-    /// Evicts the same client's longest idle connection, other than this one. Returns whether there
-    /// was one.
-    fn replace_idle(&self) -> bool {
-        let _busy = self.start_request();
-        let own = self.state.account.get();
-        let is_own = |other: &State| {
-            own.zip(other.account.get()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
-        };
-        evict_longest_idle(&mut self.limiter.connections.lock(), is_own)
-    }
-
-    /// Moves the connection beyond the limit, where the oldest is evicted even if it is busy.
-    pub fn restrict_to_probes(&self) {
-        self.release();
-        let mut for_probes = self.limiter.for_probes.lock();
-        if for_probes.len() >= FOR_PROBES_MAX
-            && let Some(oldest) = for_probes.pop_front()
-        {
-            oldest.evicted.notify_one();
+        if self.is_admitted() && self.limiter.is_over_share(account) {
+            let mut connections = self.limiter.connections.lock();
+            if connections.overflow.len() >= self.limiter.overflow_max() {
+                let _ = connections.evict(Instant::now() + 2 * AGE_BEFORE_EVICTION);
+            }
+            connections.set_admitted(self.id, false);
         }
-        for_probes.push_back(Arc::clone(&self.state));
     }
 
-    /// Whether the connection may serve only health probes.
-    pub fn is_for_probes(&self) -> bool {
-        self.limiter.for_probes.lock().iter().any(|state| Arc::ptr_eq(state, &self.state))
+    fn is_admitted(&self) -> bool {
+        self.state.is_admitted.load(Ordering::Relaxed)
     }
 
-    fn release(&self) {
-        let is_other = |state: &Arc<State>| !Arc::ptr_eq(state, &self.state);
-        self.limiter.connections.lock().retain(is_other);
-        self.limiter.for_probes.lock().retain(is_other);
+    /// Tries to admit a connection that has received a request. If this fails, the connection may
+    /// serve only monitoring and backups.
+    pub fn admit(&self) -> bool {
+        if self.is_admitted() {
+            return true;
+        }
+        let (limiter, account) = (&self.limiter, self.state.account.get());
+        let mut connections = limiter.connections.lock();
+        if self.is_refused.load(Ordering::Relaxed) || !connections.overflow.contains_key(&self.id) {
+            return false;
+        }
+        limiter.overflow_changed.notify_one();
+        if !limiter.has_capacity(&connections, account) {
+            let owner = account.filter(|account| limiter.is_over_share(account));
+            let Some(idle) = connections.longest_idle(owner) else {
+                self.is_refused.store(true, Ordering::Relaxed);
+                limiter.on_rejection();
+                return false;
+            };
+            connections.set_admitted(idle, false);
+        }
+        self.state.usage.lock().since = Instant::now();
+        connections.set_admitted(self.id, true);
+        true
+    }
+
+    /// Marks the connection as HTTP/2. Returns false if it must be closed instead, because its
+    /// address opens many overflow connections: a gRPC client backs off only if a handshake fails.
+    pub fn start_http2(&self, address: Option<IpAddr>) -> bool {
+        self.is_http2.store(true, Ordering::Relaxed);
+        if self.is_admitted() {
+            return true;
+        }
+        let mut connections = self.limiter.connections.lock();
+        if connections.window_start.is_none_or(|start| start.elapsed() >= Duration::from_secs(1)) {
+            connections.window_start = Some(Instant::now());
+            connections.dials.clear();
+        }
+        let dials = connections.dials.entry(address).or_default();
+        *dials += 1;
+        *dials <= DIALS_PER_S_MAX
     }
 
     /// Completes when this connection is evicted.
@@ -173,7 +366,13 @@ impl TcpPermit {
 
 impl Drop for TcpPermit {
     fn drop(&mut self) {
-        self.release();
+        let mut connections = self.limiter.connections.lock();
+        connections.admitted.remove(&self.id);
+        if connections.overflow.remove(&self.id).is_some() {
+            self.limiter.overflow_changed.notify_one();
+        }
+        self.set_charge(0);
+        self.state.closed.notify_one();
     }
 }
 
@@ -181,55 +380,53 @@ impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut usage = self.0.usage.lock();
         usage.open -= 1;
+        usage.has_completed_request = true;
         if usage.open == 0 {
             usage.since = Instant::now();
         }
     }
 }
 
-/// Evicts the longest idle connection that matches the predicate. Returns whether there was one.
-fn evict_longest_idle(
-    connections: &mut Vec<Arc<State>>,
-    may_evict: impl Fn(&State) -> bool,
-) -> bool {
-    let idle = connections.iter().enumerate().filter_map(|(index, state)| {
-        let usage = state.usage.lock();
-        (usage.open == 0 && may_evict(state)).then_some((usage.since, index))
-    });
-    let Some((_, longest)) = idle.min() else { return false };
-    connections.swap_remove(longest).evicted.notify_one();
-    true
-}
-
+/// The input for which every connection has buffers.
+const SHORT_INPUT_BYTES: usize = 4 << 10;
+const TLS_RECORD_BYTES: usize = 16 << 10;
+/// The size of a connection's full buffers in one direction.
+const BUFFER_BYTES_MAX: usize = 128 << 10;
+/// The typical memory of an open request.
+const REQUEST_BYTES: usize = 8 << 10;
+/// How long closed connections have to release their memory, before more are closed.
+const RECLAIM_INTERVAL: Duration = Duration::from_millis(100);
 /// The unsent bytes from which a socket accepts no further packet.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 /// Linux's initial receive buffer, whose window the handshake has already advertised.
 const RECEIVE_BYTES_MIN: usize = 128 << 10;
 /// The usual limit of the kernel's autotuning, which a connection with a larger share keeps.
 const AUTOTUNED_BYTES: usize = 6 << 20;
-/// Maximum connections beyond the limit, which serve only health probes.
-const FOR_PROBES_MAX: usize = 32;
+/// Lets a new connection send its request, and limits the rate at which clients evict each other.
+const AGE_BEFORE_EVICTION: Duration = Duration::from_millis(100);
+/// The overflow connections per second from which the gRPC clients at one address must back off.
+const DIALS_PER_S_MAX: usize = 16;
 /// Maximum connections on the HTTP port. A browser opens up to six per page.
 const HTTP_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::time::timeout;
 
     use super::*;
-    use crate::server::limits::budget::Accounts;
+    use crate::server::{Accounts, ConnectionGuard, MemoryBudget};
 
     #[tokio::test]
     async fn the_kernel_buffers_little_for_a_client_that_does_not_read() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let limiter = TcpLimiter::for_etcd(MemoryBudget::new(96 << 20, 1));
+        let limiter = TcpLimiter::for_etcd(ClientMemory::new(MemoryBudget::new(96 << 20, 1), 0));
         let mut permits = Vec::new();
         for receive_kib in [384, 192, 128, 128] {
             let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();
-            permits.extend(limiter.acquire().inspect(|permit| permit.limit_buffers(&stream)));
+            let permit = limiter.acquire().await;
+            permit.limit_buffers(&stream);
+            permits.push(permit);
             let socket = SockRef::from(&stream);
             assert_eq!(socket.recv_buffer_size().unwrap(), receive_kib << 10);
             let sent: usize = std::iter::from_fn(|| socket.send(&[0; 16 << 10]).ok()).sum();
@@ -238,51 +435,81 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn the_longest_idle_connection_is_evicted_and_a_busy_one_stays() {
-        let limiter = TcpLimiter::for_http();
-        let permits: Vec<TcpPermit> = (0..HTTP_MAX).map(|_| limiter.acquire().unwrap()).collect();
-        let mut busy: Vec<RequestGuard> = permits.iter().map(TcpPermit::start_request).collect();
-        // One connection has two concurrent requests.
-        let second = permits[9].start_request();
-        assert!(limiter.acquire().is_none());
-        drop(second);
-        assert!(limiter.acquire().is_none());
-        busy.remove(7);
-        busy.remove(3);
-        let newest = limiter.acquire().unwrap();
-        permits[7].evicted().await;
-        assert!(timeout(Duration::ZERO, permits[3].evicted()).await.is_err());
-        drop((permits, newest));
-        assert!(limiter.connections.lock().is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_bounded_number_of_probes_is_accepted_beyond_the_limit() {
-        let limiter = TcpLimiter::new(1, 0);
-        let first = limiter.acquire_or_restrict();
-        let _busy = first.start_request();
-        let more: Vec<_> = (0..=FOR_PROBES_MAX).map(|_| limiter.acquire_or_restrict()).collect();
-        assert!(!first.is_for_probes() && more[1..].iter().all(TcpPermit::is_for_probes));
-        more[0].evicted().await;
-        drop(more);
-        assert!(limiter.for_probes.lock().is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_client_cannot_evict_another_clients_connection() {
-        let limiter = TcpLimiter::for_etcd(MemoryBudget::AMPLE);
+    /// A limiter with a full store, and eight idle connections of the client `ann`.
+    async fn connected() -> (Accounts, Arc<TcpLimiter>, Vec<(TcpPermit, ConnectionGuard)>) {
         let accounts = Accounts::new();
-        let ann = accounts.of("ann");
-        let bob = accounts.of("bob");
-        let [own, other, newest] = [&ann, &bob, &ann].map(|account| {
-            let permit = limiter.acquire().unwrap();
-            assert!(permit.assign_to(account));
-            permit
-        });
-        assert!(newest.replace_idle());
-        own.evicted().await;
-        assert!(!newest.replace_idle());
-        assert!(timeout(Duration::ZERO, other.evicted()).await.is_err());
+        let (limiter, ann) = (TcpLimiter::for_etcd(Arc::clone(&accounts.etcd)), accounts.of("ann"));
+        let mut permits = Vec::new();
+        for _ in 0..8 {
+            let permit = limiter.acquire().await;
+            permit.assign_to(&ann);
+            permits.push((permit, ConnectionGuard::new(&ann)));
+        }
+        (accounts, limiter, permits)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn at_the_limit_only_a_request_displaces_an_idle_connection_which_stays_open() {
+        let (accounts, limiter, permits) = connected().await;
+        let _full = accounts.etcd.meter.track(accounts.etcd.guaranteed_bytes());
+        let _busy: Vec<_> = permits[1..].iter().map(|it| it.0.start_request()).collect();
+        let (idle, new) = (&permits[0].0, limiter.acquire().await);
+        assert!(idle.is_admitted() && !new.is_admitted());
+        assert_eq!((0..100).filter(|_| new.start_http2(None)).count(), DIALS_PER_S_MAX);
+        assert!(new.admit() && !idle.is_admitted() && !is_evicted(idle).await);
+        let _request = new.start_request();
+        assert!(!idle.admit());
+        assert_eq!(accounts.etcd.rejections().client_memory, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heavy_client_leaves_the_last_memory_and_idle_connections_to_other_clients() {
+        let (accounts, limiter, permits) = connected().await;
+        let _busy: Vec<_> = permits.iter().map(|it| it.0.start_request()).collect();
+        let _used = accounts.of("ann").streams.track(accounts.etcd.guaranteed_bytes() / 100 * 95);
+        let (light, heavy) = (limiter.acquire().await, limiter.acquire().await);
+        light.assign_to(&accounts.of("bob"));
+        heavy.assign_to(&accounts.of("ann"));
+        assert!(!heavy.admit() && light.is_admitted());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_growing_store_takes_its_memory_back_from_the_largest_connection() {
+        let (accounts, limiter, mut permits) = connected().await;
+        tokio::spawn(limiter.reclaim_memory());
+        let (largest, _) = permits.remove(3);
+        let watches = largest.watch_memory(&accounts.of("ann")).track(4 << 30);
+        accounts.etcd.set_store_bytes(1 << 30);
+        assert!(timeout(Duration::from_secs(60), largest.evicted()).await.is_err());
+        accounts.etcd.set_store_bytes(9 << 30);
+        largest.evicted().await;
+        drop((largest, watches));
+        for (permit, _) in permits {
+            permit.charge_buffers(1 << 20, true);
+            assert!(timeout(Duration::from_secs(60), permit.evicted()).await.is_err());
+        }
+        assert_eq!(accounts.etcd.meter.bytes(), 0);
+    }
+
+    async fn is_evicted(permit: &TcpPermit) -> bool {
+        timeout(Duration::ZERO, permit.evicted()).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_connection_waits_until_the_evicted_one_is_closed_and_old_busy_ones_stay() {
+        let limiter = TcpLimiter::for_http();
+        let mut permits = Vec::new();
+        for _ in 0..limiter.overflow_max() {
+            permits.push(limiter.acquire().await);
+        }
+        let _busy: Vec<RequestGuard> = permits.iter().map(TcpPermit::start_request).collect();
+        let mut newest = std::pin::pin!(limiter.acquire());
+        assert!(timeout(Duration::from_secs(60), &mut newest).await.is_err());
+        assert!(is_evicted(&permits.remove(permits.len() / 2)).await);
+        drop(newest.await);
+        for permit in permits {
+            assert!(!is_evicted(&permit).await);
+        }
+        assert!(limiter.connections.lock().overflow.is_empty());
     }
 }

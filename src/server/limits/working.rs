@@ -1,22 +1,31 @@
 //! Working memory for reads that cannot be streamed from the store.
 //!
 //! A request reserves its memory before it allocates any. Reservations are granted in arrival
-//! order, and one that exceeds the whole pool is rejected.
+//! order. One that exceeds the whole pool borrows the rest from the store's unused share, and is
+//! rejected if that is too small.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::client_memory::ClientMemory;
+use crate::quic::MeterGuard;
+
 /// The node-wide pool of working memory.
 pub struct WorkingMemory {
     /// One permit per KiB.
     permits: Arc<Semaphore>,
+    lender: Arc<ClientMemory>,
     bytes_max: usize,
 }
 
 /// Working memory that one request holds until it drops this value.
 #[derive(Debug, Default)]
-pub struct Reservation(Option<OwnedSemaphorePermit>);
+pub struct Reservation {
+    permit: Option<OwnedSemaphorePermit>,
+    borrowed: Option<MeterGuard>,
+    bytes: usize,
+}
 
 /// A request needs more working memory than the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +35,9 @@ pub struct ExceedsPool {
 }
 
 impl WorkingMemory {
-    pub(crate) fn new(bytes_max: usize) -> WorkingMemory {
-        WorkingMemory { permits: Arc::new(Semaphore::new(bytes_max.div_ceil(KIB))), bytes_max }
+    pub(crate) fn new(bytes_max: usize, lender: &Arc<ClientMemory>) -> WorkingMemory {
+        let permits = Arc::new(Semaphore::new(bytes_max.div_ceil(KIB)));
+        WorkingMemory { permits, lender: Arc::clone(lender), bytes_max }
     }
 
     pub fn bytes_max(&self) -> usize {
@@ -37,7 +47,7 @@ impl WorkingMemory {
     /// Waits until `reservation` covers `bytes` in total.
     ///
     /// # Errors
-    /// If the pool is smaller than `bytes`.
+    /// If the pool is smaller than `bytes`, and the rest cannot be borrowed.
     pub async fn reserve(
         &self,
         reservation: &mut Reservation,
@@ -47,14 +57,23 @@ impl WorkingMemory {
             return Ok(());
         }
         let exceeds = ExceedsPool { bytes, bytes_max: self.bytes_max };
-        let held = reservation.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = u32::try_from(bytes.div_ceil(KIB) - held).ok();
-        let more = more.filter(|_| bytes <= self.bytes_max).ok_or(exceeds)?;
+        if bytes > self.bytes_max && !reservation.is_held() {
+            // Do not wait for a reservation that cannot succeed.
+            self.lender.can_lend(bytes - self.bytes_max).then_some(()).ok_or(exceeds)?;
+        }
+        let held = reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let more = bytes.min(self.bytes_max).div_ceil(KIB) - held;
+        let more = u32::try_from(more).map_err(|_| exceeds)?;
         let permit = Arc::clone(&self.permits).acquire_many_owned(more).await;
         let permit = permit.expect("the semaphore is never closed");
-        match &mut reservation.0 {
+        if bytes > self.bytes_max {
+            reservation.borrowed = None;
+            reservation.borrowed = Some(self.lender.borrow(bytes - self.bytes_max).ok_or(exceeds)?);
+        }
+        reservation.bytes = bytes;
+        match &mut reservation.permit {
             Some(held) => held.merge(permit),
-            None => reservation.0 = Some(permit),
+            None => reservation.permit = Some(permit),
         }
         Ok(())
     }
@@ -63,12 +82,12 @@ impl WorkingMemory {
 impl Reservation {
     /// Whether the request holds memory of the pool. If so, waiting for more could deadlock.
     pub fn is_held(&self) -> bool {
-        self.0.is_some()
+        self.permit.is_some()
     }
 
     /// The memory that the request may use.
     pub fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(UNRESERVED_BYTES, |permit| permit.num_permits() * KIB)
+        self.bytes.max(UNRESERVED_BYTES)
     }
 }
 
@@ -85,8 +104,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reservation_waits_for_others_and_one_above_the_pool_is_rejected() {
-        let pool = WorkingMemory::new(1 << 20);
+    async fn a_reservation_waits_for_others_and_one_above_the_pool_must_borrow() {
+        let lender = ClientMemory::new(crate::server::MemoryBudget::AMPLE, u64::MAX);
+        let pool = WorkingMemory::new(1 << 20, &lender);
         let [mut first, mut second, mut small] = [(); 3].map(|()| Reservation::default());
         pool.reserve(&mut first, 100 << 10).await.unwrap();
         pool.reserve(&mut first, 1 << 20).await.unwrap();
@@ -96,5 +116,8 @@ mod tests {
         pool.reserve(&mut second, 64 << 10).await.unwrap();
         let exceeds = ExceedsPool { bytes: 2 << 20, bytes_max: 1 << 20 };
         assert_eq!(pool.reserve(&mut second, 2 << 20).await, Err(exceeds));
+        lender.set_store_bytes(0);
+        pool.reserve(&mut second, 2 << 20).await.unwrap();
+        assert_eq!(lender.meter.bytes(), 1 << 20);
     }
 }

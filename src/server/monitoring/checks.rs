@@ -9,9 +9,9 @@
 //! | `non_learner` | the node is not a learner | `/readyz` |
 //! | `data_corruption` | the CORRUPT alarm is not raised | `/readyz` |
 //! | `serializable_read` | the node can read its local data | `/livez`, `/readyz` |
-//! | `linearizable_read` | a quorum read succeeds | `/readyz` |
+//! | `linearizable_read` | a quorum read succeeds, and writes are not stalled | `/readyz` |
 //!
-//! A node that has no leader, or whose disk is full or slow, still passes the liveness check,
+//! A node that has no leader, or whose disk is full or hung, still passes the liveness check,
 //! because restarting it would make things worse.
 
 use std::time::Duration;
@@ -90,6 +90,8 @@ pub struct NodeCondition {
     pub local_read_ok: bool,
     /// Whether a linearizable read succeeded.
     pub quorum_read_ok: bool,
+    /// See [`crate::health::Evaluation::are_writes_stalled`].
+    pub are_writes_stalled: bool,
     /// The active alarms.
     pub alarms: Alarms,
 }
@@ -137,6 +139,10 @@ impl CheckInputs {
             Check::NonLearner => (!node.is_learner, "the node is a learner"),
             Check::DataCorruption => (!node.alarms.corrupt, "the CORRUPT alarm is raised"),
             Check::SerializableRead => (node.local_read_ok, "the node has no data to read"),
+            // As in etcd, whose linearizable reads wait behind a pending fsync.
+            Check::LinearizableRead if node.are_writes_stalled => {
+                (false, "writes are blocked, because no quorum persists them")
+            }
             Check::LinearizableRead if node.alarms.no_space => {
                 (node.quorum_read_ok, "quorum read timed out, and the disk or the store is full")
             }

@@ -73,16 +73,42 @@ impl PeerListener {
                 etcd_members::serve_start(&connection, peers, &self.service).await;
             }
             None => {
-                let admission = || self.service.membership.admission.borrow().clone();
-                if (admission().is_solo_bootstrap() || admission().is_bootstrapping())
-                    && let Ok(Ok((hello, ..))) =
-                        timeout(HELLO_TIMEOUT, read_hello(&connection)).await
-                    && admission().is_wiped_after_takeover(&hello)
-                {
-                    self.on_outgrown(canonical(connection.remote_address()).to_string(), &hello);
-                }
-                etcd_members::refuse_other_cluster(&connection, &self.service);
+                let code = match timeout(HELLO_TIMEOUT, read_hello(&connection)).await {
+                    Ok(Ok((hello, ..))) => self.on_other_cluster_name(&connection, &hello),
+                    Ok(Err(_)) | Err(_) => Closing::BootstrapMismatch,
+                };
+                etcd_members::refuse_other_cluster(&connection, code, &self.service);
             }
+        }
+    }
+
+    /// Handles a hello from a cluster with another name, and returns the close code.
+    fn on_other_cluster_name(&self, connection: &Connection, hello: &PeerHello) -> Closing {
+        let admission = self.service.membership.admission.borrow().clone();
+        let by = canonical(connection.remote_address()).to_string();
+        if admission.is_wiped_after_takeover(hello) {
+            self.on_outgrown(by, hello);
+        } else if admission.has_lost_data(hello, false) {
+            self.service.membership.shut_down(Error::Superseded { by });
+        }
+        self.on_bootstrap_mismatch(hello)
+    }
+
+    /// Handles a hello from a cluster that was bootstrapped separately, and returns the close code.
+    fn on_bootstrap_mismatch(&self, hello: &PeerHello) -> Closing {
+        let admission = self.service.membership.admission.borrow().clone();
+        // Without etcd's flags, the sender cannot bootstrap without this node's vote.
+        if self.etcd_peers.is_some() && admission.supersedes_bootstrap_of(hello) {
+            return Closing::OtherData;
+        }
+        let are_both_bound =
+            admission.is_bound() && hello.tail.0.bindings.contains_key(&hello.from);
+        match hello.bootstrap.as_ref().and_then(|it| it.members.get(&hello.from)) {
+            Some(name) if are_both_bound && admission.id_of(name).is_some() => {
+                self.service.membership.record_foreign_peer(name);
+                Closing::Foreign
+            }
+            Some(_) | None => Closing::BootstrapMismatch,
         }
     }
 
@@ -174,9 +200,18 @@ impl PeerListener {
         mut reader: FrameReader,
         frames: Vec<Frame>,
     ) {
-        let mut admission = self.service.membership.admission.subscribe();
-        let verdict = peer.authorize(&admission.borrow_and_update());
-        match verdict {
+        let membership = &self.service.membership;
+        let mut admission = membership.admission.subscribe();
+        let known = admission.borrow_and_update().clone();
+        if known.has_lost_data(&peer.hello, true) {
+            membership.shut_down(Error::Superseded { by: peer.name.clone() });
+            let why = b"it starts empty, but is registered with a different data directory";
+            return connection.close(Closing::Misdirected.into(), why);
+        }
+        if known.has_missed_bootstrap(&peer.hello) {
+            membership.set_bootstrapped_peer(&peer.name);
+        }
+        match peer.authorize(&known) {
             Err(rejection) => return self.refuse(&connection, &peer, &rejection),
             Ok(PeerState::Unknown) => return self.serve_unknown_peer(&connection).await,
             Ok(_) => {}
@@ -250,9 +285,7 @@ impl PeerListener {
     fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
         let RemotePeer { hello: PeerHello { from, .. }, name, .. } = peer;
         let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
-        if *rejection == PeerRejection::Outgrown {
-            self.on_outgrown(name.clone(), &peer.hello);
-        }
+        let code = self.on_rejection(peer, rejection);
         if *rejection == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
@@ -267,7 +300,27 @@ impl PeerListener {
                 }
             });
         }
-        connection.close(code(rejection).into(), rejection.to_string().as_bytes());
+        connection.close(code.into(), rejection.to_string().as_bytes());
+    }
+
+    /// Acts on what a rejection proves, and returns the close code.
+    fn on_rejection(&self, peer: &RemotePeer, rejection: &PeerRejection) -> Closing {
+        match rejection {
+            PeerRejection::Unknown | PeerRejection::Fenced => Closing::Unknown,
+            PeerRejection::Outgrown => {
+                self.on_outgrown(peer.name.clone(), &peer.hello);
+                Closing::Unknown
+            }
+            PeerRejection::Removed => Closing::Removed,
+            PeerRejection::Misdirected => Closing::Misdirected,
+            PeerRejection::OtherData => Closing::OtherData,
+            PeerRejection::BootstrapMismatch { .. } => self.on_bootstrap_mismatch(&peer.hello),
+            PeerRejection::Foreign => {
+                self.service.membership.record_foreign_peer(&peer.name);
+                Closing::Foreign
+            }
+            PeerRejection::TooOld { .. } => Closing::TooOld,
+        }
     }
 
     /// Serves an unknown peer, which is allowed a single membership query.
@@ -282,7 +335,7 @@ impl PeerListener {
         });
         // On timeout, the peer sends its query again.
         let _ = served.await;
-        connection.close(code(&PeerRejection::Unknown).into(), b"answered");
+        connection.close(Closing::Unknown.into(), b"answered");
     }
 
     /// Accepts a peer's streams until its connection is closed.
@@ -469,22 +522,6 @@ async fn read_hello(
         return Err(Malformed("peer address").into());
     }
     Ok((hello, reader, frames))
-}
-
-/// The close code for a rejected peer's connection.
-fn code(rejection: &PeerRejection) -> Closing {
-    match rejection {
-        PeerRejection::Unknown | PeerRejection::Fenced | PeerRejection::Outgrown => {
-            Closing::Unknown
-        }
-        PeerRejection::Removed => Closing::Removed,
-        PeerRejection::Misdirected => Closing::Misdirected,
-        PeerRejection::OtherData => Closing::OtherData,
-        PeerRejection::BootstrapMismatch { .. } | PeerRejection::Foreign => {
-            Closing::BootstrapMismatch
-        }
-        PeerRejection::TooOld { .. } => Closing::TooOld,
-    }
 }
 
 /// Timeout for the hello on a new connection.

@@ -30,6 +30,7 @@ use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{PeerExtensions, PeerHello};
+use crate::quic::fallback::{self, PathMonitor};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::service::pulse::Pulse;
@@ -224,7 +225,11 @@ impl Dialler {
             if is_peer_bound || !membership.admission.borrow().is_bound() {
                 membership.shut_down(server::Error::Removed { by });
             }
+        } else if closed.error_code == Closing::Foreign.into() {
+            membership.record_foreign_peer(&by);
         } else if closed.error_code == Closing::OtherData.into() {
+            // A node that its own cluster has bound keeps running, and reports the peer instead.
+            membership.record_foreign_peer(&by);
             membership.shut_down(server::Error::Superseded { by });
         } else if closed.error_code == Closing::TooOld.into() {
             let why = text::sanitize_fragment(&String::from_utf8_lossy(&closed.reason));
@@ -237,13 +242,13 @@ impl Dialler {
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
         let keyring = &self.context.service.keyring;
         let pulse = &self.context.service.pulse;
-        let mut silence = SilenceDetector::default();
+        let mut monitor = PathMonitor::new(fallback::routes(&self.context.endpoint), connection);
         let with = keyring.current();
         // The keyring cannot verify etcd's peer certificates; see `Schemes::dial`.
         let uses_keyring = self.context.etcd_peers.is_none();
         loop {
             let (why, pause) = tokio::select! {
-                () = silence.wait_silent(connection, &self.context) => (SILENT, BACKOFF_MAX),
+                () = wait_silent(&mut monitor, pulse) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
                 _ = quic::invalidated(connection, keyring), if uses_keyring => {
                     ("certificate is invalid", STABLE_AFTER)
@@ -253,7 +258,7 @@ impl Dialler {
                 self.set_unreachable(Some(Unreachable::timed_out(connection.remote_address())));
             }
             tokio::select! {
-                () = silence.wait_responsive(connection, pulse), if why == SILENT => {
+                () = wait_responsive(&mut monitor, pulse), if why == SILENT => {
                     self.set_unreachable(None);
                 }
                 connected = hedged(|| self.connect(), HEDGES) => match connected {
@@ -353,61 +358,18 @@ fn jittered(wait: Duration) -> Duration {
     wait / 2 + wait.mul_f64(f64::from(nanos % 1000) / 2000.0)
 }
 
-/// Detects an unresponsive connection from its packet counters.
-#[derive(Default)]
-struct SilenceDetector {
-    /// Number of ack-eliciting frames sent.
-    sent: u64,
-    /// Number of ACK frames received. Other frames also arrive if only one direction works.
-    received: u64,
-    /// When a poll first observed a frame sent after the last received ACK.
-    unacked_since: Option<Instant>,
+/// Completes once sent frames have gone unacknowledged for [`SILENCE`]. The monitor starts the
+/// fallback to TCP earlier, so that it can save the connection and prevent an election.
+async fn wait_silent(monitor: &mut PathMonitor, pulse: &Pulse) {
+    while monitor.poll().is_none_or(|silence| silence < SILENCE) {
+        pulse.next().await;
+    }
 }
 
-impl SilenceDetector {
-    /// Completes once sent frames have gone unacknowledged for [`SILENCE`]. Starts the fallback to
-    /// TCP earlier, so that it can save the connection and prevent an election.
-    async fn wait_silent(&mut self, connection: &Connection, context: &LinkContext) {
-        loop {
-            let silence = self.poll(connection).unwrap_or_default();
-            if silence >= SILENCE {
-                return;
-            }
-            if !silence.is_zero()
-                && silence > 2 * connection.rtt()
-                && connection.side().is_client()
-                && let Some(routes) = quic::fallback::routes(&context.endpoint)
-            {
-                routes.on_silence(connection.remote_address());
-            }
-            context.service.pulse.next().await;
-        }
-    }
-
-    /// Completes once an ACK has arrived.
-    async fn wait_responsive(&mut self, connection: &Connection, pulse: &Pulse) {
-        while self.poll(connection).is_some() {
-            pulse.next().await;
-        }
-    }
-
-    /// How long the connection has been silent, if an acknowledgement is outstanding.
-    fn poll(&mut self, connection: &Connection) -> Option<Duration> {
-        let stats = connection.stats();
-        // Count only frames that elicit an ACK: not ACK frames, nor MTU probes, which may be lost.
-        let sent = stats.frame_tx.stream + stats.frame_tx.ping;
-        let sent = sent.saturating_sub(stats.path.sent_plpmtud_probes);
-        self.on_counts(sent, stats.frame_rx.acks, Instant::now())
-    }
-
-    fn on_counts(&mut self, sent: u64, received: u64, now: Instant) -> Option<Duration> {
-        if received != self.received {
-            (self.sent, self.received, self.unacked_since) = (sent, received, None);
-        } else if sent != self.sent {
-            self.sent = sent;
-            self.unacked_since.get_or_insert(now);
-        }
-        self.unacked_since.map(|since| now.saturating_duration_since(since))
+/// Completes once an ACK has arrived.
+async fn wait_responsive(monitor: &mut PathMonitor, pulse: &Pulse) {
+    while monitor.poll().is_some() {
+        pulse.next().await;
     }
 }
 
@@ -458,20 +420,6 @@ const HEDGE_AFTER: Duration = Duration::from_millis(250);
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn silence_starts_at_the_first_unacknowledged_frame() {
-        let started = Instant::now();
-        let at = |ms| started + Duration::from_millis(ms);
-        let ms = Duration::from_millis;
-        let mut silence = SilenceDetector::default();
-        assert_eq!(silence.on_counts(5, 5, at(0)), None);
-        assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was sent");
-        assert_eq!(silence.on_counts(6, 5, at(5100)), Some(ms(0)));
-        assert_eq!(silence.on_counts(7, 5, at(5300)), Some(ms(200)));
-        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "an ACK arrived");
-        assert_eq!(silence.on_counts(8, 6, at(9000)), None);
-    }
 
     #[tokio::test]
     async fn a_later_attempt_wins_where_an_earlier_one_hangs() {

@@ -55,7 +55,10 @@ fn apply(service: &Service, name: &str, members: MembershipAt) {
     let own = admission.own();
     let data = admission.data();
     let membership = &members.membership;
-    if admission.is_bound() && admission.is_foreign(&membership.data) {
+    // A member of a former cluster may listen at the address of an unstarted member.
+    let is_stray = admission.id_of(name).is_some_and(|id| admission.is_unstarted(id))
+        && !admission.bindings().iter().any(|(id, it)| membership.data.get(id) == Some(it));
+    if admission.is_bound() && (is_stray || admission.is_foreign(&membership.data)) {
         tracing::debug!("ignoring the members of {name}, which belongs to another cluster");
     } else if membership.is_removed(own) {
         service.membership.shut_down(Error::Removed { by: name.to_owned() });

@@ -29,10 +29,10 @@ pub(super) async fn serve_start(connection: &Connection, peers: &EtcdPeers, serv
 }
 
 /// Closes a connection from a cluster with another name.
-pub(super) fn refuse_other_cluster(connection: &Connection, service: &Service) {
+pub(super) fn refuse_other_cluster(connection: &Connection, code: Closing, service: &Service) {
     let why = "cluster ID mismatch: the members were bootstrapped with a different \
                --initial-cluster or --initial-cluster-token, or from different snapshots";
-    refuse(connection, Closing::BootstrapMismatch, why, service);
+    refuse(connection, code, why, service);
 }
 
 /// Closes the connection and returns `false`, unless its certificate is valid for the member.

@@ -24,8 +24,8 @@ use crate::proto::peer::{
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
 use crate::server::service::snapshot_source::blocking;
-use crate::server::{Service, SnapshotReader};
-use crate::store::{Export, snapshot};
+use crate::server::{self, Service, SnapshotReader};
+use crate::store::Export;
 use crate::task;
 use crate::wal::Batch;
 
@@ -171,7 +171,7 @@ async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Ser
 pub(crate) async fn request_snapshot(
     connection: &Connection,
     want: FetchSnapshot,
-    dir: snapshot::Dir,
+    service: &Service,
     cluster: [u8; 16],
 ) -> Result<Option<Index>, snapshots::Error> {
     let request = framed(FrameKind::FetchSnapshot, &want);
@@ -184,6 +184,13 @@ pub(crate) async fn request_snapshot(
     });
     let Ok(Some((first, mut frames))) = offer.await else { return Ok(None) };
     let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
+    let dir = service.snapshots.dir.clone();
+    let (target, index, bytes) = (dir.clone(), header.index, header.bytes);
+    if blocking(move || target.fits_only_after_discarding(bytes)).await? {
+        // The offered snapshot and this node's WAL have everything that the corrupt one had.
+        service.membership.shut_down(server::Error::SnapshotNeedsSpace { index });
+        return Ok(None);
+    }
     let target = dir.clone();
     let mut transfer = blocking(move || Transfer::start(header, None, &target)).await??;
     while !transfer.is_complete() {

@@ -6,6 +6,7 @@
 //! complete shared files also survive a restart.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quinn::SendStream;
@@ -38,6 +39,8 @@ pub(crate) struct Receiver {
     bytes_max: u64,
     /// The state of an interrupted transfer. Locked while a transfer is in progress.
     unfinished: Arc<tokio::sync::Mutex<Option<Unfinished>>>,
+    /// The end of this node's log when it last rejected a snapshot for lack of disk space.
+    lacked_space_at: AtomicU64,
 }
 
 enum Received {
@@ -57,7 +60,14 @@ impl Receiver {
         store: store::Options,
         bytes_max: u64,
     ) -> Receiver {
-        let receiver = Receiver { dir, cluster_id, store, bytes_max, unfinished: Arc::default() };
+        let receiver = Receiver {
+            dir,
+            cluster_id,
+            store,
+            bytes_max,
+            unfinished: Arc::default(),
+            lacked_space_at: AtomicU64::new(u64::MAX),
+        };
         receiver.schedule_cleanup();
         receiver
     }
@@ -105,6 +115,7 @@ impl Receiver {
                     frames.stop(NO_SPACE);
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
+                    restart = self.needs_own_space(&first, service).await;
                 }
                 service.monitoring.undelivered.on_failure(id, Direction::From, from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
@@ -113,6 +124,23 @@ impl Receiver {
         };
         streams::respond(send, &framed(FrameKind::SnapshotDone, &done)).await;
         restart.into_iter().for_each(|reason| service.membership.shut_down(reason));
+    }
+
+    /// The reason to discard this node's snapshot, if that makes space for the announced one. The
+    /// announced one ends after this node's log, so a quorum of other nodes has all its entries.
+    async fn needs_own_space(&self, first: &Frame, service: &Service) -> Option<server::Error> {
+        let SnapshotHeader { index, bytes, .. } = proto::decode(&first.body, "header").ok()?;
+        let is_superseded = {
+            let status = &service.published().status;
+            let last = status.last_log_index;
+            // After the first rejection, the leader probes whether its log would suffice.
+            self.lacked_space_at.swap(last, Ordering::Relaxed) == last
+                && last < index.0
+                && status.level >= proto::level::MUTUAL_REPAIR
+        };
+        let dir = self.dir.clone();
+        let fits = blocking(move || dir.fits_only_after_discarding(bytes)).await.ok()?;
+        (is_superseded && fits).then_some(server::Error::SnapshotNeedsSpace { index })
     }
 
     async fn transfer(
@@ -171,6 +199,9 @@ impl Receiver {
         let cluster = self.cluster_id;
         let options = self.store;
         if !has_memory(bytes, service) {
+            tracing::info!(
+                "the snapshot does not fit within store_max alongside the current store"
+            );
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));
         }
@@ -239,7 +270,8 @@ async fn remove_unused(dir: snapshot::Dir) {
 /// Whether a snapshot of this size fits in memory alongside the current store. If not, the node
 /// restarts, which costs little because it is behind and has no current data to serve.
 fn has_memory(bytes: u64, service: &Service) -> bool {
-    let own = service.published().status.store_bytes;
+    let lent = service.limits.accounts.etcd.borrowed_bytes() as u64;
+    let own = service.published().status.store_bytes + lent;
     let max = service.limits.store_bytes_max;
     // A store of at most 1/8 of the limit is too small to be worth a restart to free its memory.
     own <= max / 8 || own.saturating_add(bytes) <= max

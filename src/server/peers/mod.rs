@@ -26,7 +26,6 @@ mod relay;
 mod reports;
 mod schemes;
 pub(super) mod snapshots;
-#[cfg(feature = "etcd")]
 pub(super) mod standby;
 pub(super) mod start;
 mod streams;

@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::streams;
-use crate::health::{ClusterState, MemberView, Unreachable};
+use crate::health::{ClusterState, MemberView, Unreachable, is_stalled};
+use crate::node::run::clock_ns;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::report::{Behind, Event, Failure, Peer, Question, REPORT_BYTES_MAX, Report};
 use crate::proto::users::AlarmKind;
@@ -88,7 +89,10 @@ impl Service {
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));
         events.iter_mut().for_each(|event| event.at_ms = on_wall(event.at_ms));
-        let space = self.space();
+        let disk_wait_ms = Some(self.metrics.log.running_ns(clock_ns()) / 1_000_000);
+        // On a hung network file system, even a query of the free space blocks.
+        let is_disk_hung = is_stalled(disk_wait_ms);
+        let space = if is_disk_hung { None } else { self.space() };
         let status = self.status();
         let numbers = self.stats();
         let logged = diagnostics::warnings(Duration::from_millis(query.last_ms));
@@ -98,7 +102,8 @@ impl Service {
             text: format!("{}: {}", text::sanitize_fragment(&status.name), warning.text),
         }));
         // Do not report an out-of-space failure if there is now enough space for the next snapshot.
-        let has_space = |needed_bytes| self.snapshots.dir.available_bytes() >= needed_bytes;
+        let has_space =
+            |needed_bytes| !is_disk_hung && self.snapshots.dir.available_bytes() >= needed_bytes;
         let failing = self.metrics.checkpoints.failing();
         let failing = failing.filter(|it| it.needed_bytes == 0 || !has_space(it.needed_bytes));
         let snapshot_failure = failing.map(|failing| Failure {
@@ -108,18 +113,21 @@ impl Service {
         Report {
             now_ms,
             status,
-            store_bytes_max: self.store_size().stored_bytes_max,
+            store_bytes_max: self.store_size().stored_bytes_max.0,
             disk_free_bytes: space.as_ref().map(|space| space.free_bytes),
             disk_bytes: space.as_ref().map(|space| space.size_bytes),
             samples,
             events,
+            limit_rejections: self.limits.accounts.etcd.rejections(),
             clients: self.limits.accounts.clients(),
             start: Some(self.monitoring.start.clone()),
             silent_ms: Some(self.activity.stall_time().as_millis() as u64),
+            disk_wait_ms,
             leaderless_ms: Some(self.monitoring.trends.leaderless_ms(steady_ms)),
             uncommitted_ms: Some(self.monitoring.trends.uncommitted_ms(steady_ms)),
             is_store_full: Some(numbers.is_store_full),
             store_available_bytes: Some(numbers.store_available_bytes),
+            restorable_bytes: Some(numbers.restorable_bytes),
             is_withheld: false,
             store_limited_by: numbers.store_limited_by,
             disks_limited_by: numbers.disks_limited_by,
@@ -137,10 +145,16 @@ impl Service {
             expiring_clients: self.expiring_clients(now_ms),
             uptime_ms: Some(self.monitoring.started.elapsed().as_millis() as u64),
             lost_address: self.monitoring.lost_address.lock().clone(),
+            foreign_peers: self.foreign_peers(),
             peers: Some(self.peers(steady_ms)),
             backup: self.monitoring.backups.report(numbers.log_base),
             findings: self.monitoring.findings.newest().findings,
         }
+    }
+
+    fn foreign_peers(&self) -> Vec<String> {
+        // Only an incoming connection has been authorized. A dial succeeds before it is rejected.
+        self.membership.foreign_peers(|id| self.monitoring.traffic.reversible(id).is_some())
     }
 
     fn uses_tcp(&self, peer: NodeId) -> bool {

@@ -125,7 +125,11 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
                 }
                 events.snapshots_failed.add(1);
                 events.snapshots_no_space.add(matches!(error, Error::NoSpace { .. }).into());
-                if error.is_corruption() { SendResult::Corrupt } else { SendResult::Lost }
+                match error {
+                    Error::NoSpace { .. } => SendResult::NoSpace,
+                    _ if error.is_corruption() => SendResult::Corrupt,
+                    _ => SendResult::Lost,
+                }
             }
         };
         service.inbox.update(|input| input.snapshots_sent.push((to, sent)));

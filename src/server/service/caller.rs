@@ -20,6 +20,7 @@ use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::peer::USER_SESSIONS;
 use crate::proto::users::Login;
+use crate::quic::Meter;
 use crate::server::{Account, Accounts, Auditor, ClientLoad, Remote};
 
 /// An authenticated client or node.
@@ -34,6 +35,8 @@ pub struct Caller {
     pub common_name: Option<Arc<str>>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
+    /// The memory of the watches on the caller's connection, if it uses the etcd API.
+    pub watch_memory: Option<Arc<Meter>>,
     /// The counters to which frontends add the caller's requests and bytes.
     pub load: Arc<ClientLoad>,
     /// Where the requests come from; `None` for internal and forwarded ones, which are not audited.
@@ -67,6 +70,11 @@ impl Authentication {
 }
 
 impl Caller {
+    /// The meter for requests that wait on a stream, possibly for as long as the client stalls.
+    pub(crate) fn stream_memory(&self) -> &Arc<Meter> {
+        self.watch_memory.as_ref().unwrap_or(&self.account.deferred)
+    }
+
     pub(crate) fn new(
         identity: Identity,
         how: Authentication,
@@ -105,6 +113,7 @@ impl Caller {
             source: None,
             login: None,
             account,
+            watch_memory: None,
             load,
             client,
             privileges,
@@ -252,6 +261,7 @@ impl Caller {
             certificate_user: self.certificate_user.clone(),
             common_name: self.common_name.clone(),
             account: Arc::clone(&self.account),
+            watch_memory: self.watch_memory.clone(),
             load: Arc::clone(&self.load),
             source: self.source.clone(),
             login: self.login.clone(),

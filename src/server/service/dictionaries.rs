@@ -1,4 +1,4 @@
-//! Gives the compressor the newest dictionary, and has the leader replicate better ones.
+//! Has the leader replicate better dictionaries, and replace those that should be dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +7,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Service;
-use crate::compression::{Samples, TrainingSchedule};
+use crate::compression::{Retirement, Samples, TrainingSchedule};
 use crate::proto::command::{Op, Revision};
 use crate::proto::level;
 use crate::store::Reader;
 
 /// Runs until dropped.
-pub(crate) async fn run(service: Arc<Service>) {
+pub(crate) async fn run(service: Arc<Service>, trains: bool) {
+    let mut retirement = Retirement::default();
     let mut schedule = TrainingSchedule::default();
     let mut sampled_until = Revision::default();
     loop {
@@ -21,10 +22,18 @@ pub(crate) async fn run(service: Arc<Service>) {
         let Some(reader) = service.published().view.as_ref().map(|it| it.reader.clone()) else {
             continue;
         };
-        service.compressor.use_newest(reader.dictionaries());
-        let written_bytes = service.stats().operations.put_bytes;
-        if service.leads_at(level::COMPRESSION)
-            && schedule.take_due(written_bytes, reader.dictionaries().next_number())
+        let (stats, number) = (service.stats(), reader.dictionaries().next_number());
+        if retirement.is_due(&reader, stats.dictionaries)
+            && service.leads_at(level::DICTIONARY_REMOVAL)
+        {
+            drop(reader);
+            if service.write_own(&Op::AddDictionary { number, content: &[] }).await {
+                tracing::info!("retired compression dictionary {}", number - 1);
+                schedule = TrainingSchedule::default();
+            }
+        } else if trains
+            && service.leads_at(level::COMPRESSION)
+            && schedule.take_due(stats.operations.put_bytes, number)
         {
             let first = std::mem::replace(&mut sampled_until, reader.latest());
             maybe_add_dictionary(&service, reader, first).await;
@@ -40,13 +49,11 @@ async fn maybe_add_dictionary(service: &Service, reader: Reader, first: Revision
         let samples = Samples::collect(&reader, first);
         // Training is slow, and the reader would keep replaced shards in memory.
         drop(reader);
-        (samples.train(dictionaries.newest().map(|(_, content)| content)), dictionaries)
+        samples.train(dictionaries.newest().map(|(_, content)| content))
     });
-    if let Ok((Some(content), dictionaries)) = trained.await
+    if let Ok(Some(content)) = trained.await
         && service.write_own(&Op::AddDictionary { number, content: &content }).await
     {
-        dictionaries.add(number, &content);
-        service.compressor.use_newest(&dictionaries);
         tracing::info!("added compression dictionary {number} ({} bytes)", content.len());
     }
 }

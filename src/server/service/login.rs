@@ -39,6 +39,7 @@ impl Service {
         };
         let user = user.map(|name| User::of(users, name));
         let mut caller = connected.clone();
+        caller.watch_memory = None;
         if let Some(User { name, permissions, .. }) = &user {
             let login = Login::User { name: name.clone(), token, auth_revision: users.revision };
             caller = caller.on_behalf_of(login, Some(Arc::clone(permissions))).with_user_sessions();

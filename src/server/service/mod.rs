@@ -12,7 +12,8 @@
 //! and `inbox` queues the requests for the next turn. `session_pool` serves clients whose protocol
 //! has no sessions, and `watches` has the state that watches share. `seen` records the use of
 //! certificates, and `seen_writer` replicates the records. `retry` retries a request while the
-//! cluster has no leader. `dictionaries` keeps compression up to date.
+//! cluster has no leader. `dictionaries` keeps compression up to date. `renewals` renews leases in
+//! batches, and `quorum_waits` counts the round trips of a call.
 
 pub(super) mod audit;
 pub(super) mod caller;
@@ -22,7 +23,10 @@ pub(super) mod etcd_ids;
 pub(super) mod inbox;
 pub(super) mod login;
 mod login_state;
+mod lost_values;
 pub(super) mod pulse;
+pub(super) mod quorum_waits;
+mod renewals;
 pub(super) mod retry;
 pub(super) mod seen;
 pub(super) mod seen_writer;
@@ -36,6 +40,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 
 use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
@@ -60,7 +65,7 @@ use crate::proto;
 use crate::proto::client::{
     Consistency, FrontendStats, HelloReply, MemberInfo, Refusal, Status, Watch,
 };
-use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
+use crate::proto::command::{Command, Level, Op, Outcome, Revision, SessionId};
 use crate::proto::handshake::TailWith;
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -71,7 +76,6 @@ use crate::quic::Keyring;
 use crate::raft::{Index, NodeId};
 use crate::server::credentials::certificates;
 use crate::server::limits::Limits;
-use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
 use crate::server::usage::clients::OpenWatch;
@@ -85,6 +89,10 @@ pub struct Service {
     pub(crate) inbox: Inbox,
     pub(crate) pulse: Pulse,
     pub(crate) published: Mutex<Published>,
+    /// Notified after each turn, once its state is published.
+    pub(crate) turn_published: Notify,
+    /// Like `turn_published`, but only for turns that have applied entries.
+    pub(crate) entries_published: Notify,
     /// The current members, leader and revoked certificates.
     pub membership: AdmissionState,
     /// The members in this node's settings, which may have changed since.
@@ -206,8 +214,7 @@ impl Service {
         .await
     }
 
-    /// Submits the request that `add` builds, and waits for the response. Concurrent calls share
-    /// one event-loop iteration, because an iteration costs more than a request.
+    /// Submits the request that `add` builds, and waits for the response.
     async fn request_with(
         &self,
         caller: &Caller,
@@ -216,6 +223,14 @@ impl Service {
         let mut batch = RequestBatch::default();
         let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
+        self.submit_with_others(&mut batch).await;
+        receive(caller, &batch, response).await
+    }
+
+    /// Submits a batch. Concurrent calls share one event-loop iteration, because an iteration costs
+    /// more than a request.
+    async fn submit_with_others(&self, batch: &mut RequestBatch) {
+        quorum_waits::record();
         if self.inbox.gather(&mut batch.requests, batch.bytes) {
             let guard = FlushGuard(&self.inbox);
             for _ in 0..YIELDS {
@@ -223,13 +238,6 @@ impl Service {
             }
             drop(guard);
         }
-        let response = response.await.unwrap_or(Response::Refused(Refusal::Unknown));
-        if let Response::Refused(Refusal::Denied { role }) = &response
-            && batch.denied == 0
-        {
-            caller.record_leader_denial(role);
-        }
-        response
     }
 
     /// Submits a write that the client has encoded, and waits for its outcome. If `anywhere` is
@@ -279,15 +287,36 @@ impl Service {
         }
     }
 
+    /// Waits until this node has applied `revision`, without a request to the leader. The caller
+    /// must already be authorized, and needs a timeout.
+    pub async fn wait_for_revision(&self, revision: Revision) -> ReadView {
+        loop {
+            let published = self.entries_published.notified();
+            if let Some(view) = self.read_now().ok().filter(|view| view.at >= revision) {
+                return view;
+            }
+            published.await;
+        }
+    }
+
+    /// Waits until local reads reflect this node's responses so far. The event loop responds before
+    /// it publishes its state.
+    ///
+    /// # Errors
+    /// If the deadline passes.
+    pub async fn wait_until_published(&self, until: Instant) -> Result<(), Refusal> {
+        let published = self.turn_published.notified();
+        self.inbox.notifier.notify_one();
+        timeout_at(until, published).await.map_err(|_| Refusal::NotLeader { leader: None })
+    }
+
     /// Waits until local reads on this node see all writes acknowledged before the call.
     ///
     /// # Errors
     /// The last refusal, if the deadline passes.
     pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
-        // Read twice: the event loop responds before it publishes its state for local reads.
-        for _ in 0..2 {
-            retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
-        }
+        retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
+        self.wait_until_published(until).await?;
         self.has_caught_up.store(true, Ordering::Release);
         self.activity.finish_takeover();
         Ok(())
@@ -309,7 +338,12 @@ impl Service {
         let view = self.published().view.clone();
         let ReadView { reader, users, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
         // Use the store's latest revision: the published one may lack an acknowledged write.
-        Ok(ReadView { at: reader.latest(), reader, users })
+        let at = reader.latest();
+        // Before the bootstrap, the store may be empty because the node has lost its data.
+        if at <= Revision(1) && self.membership.admission.borrow().starts_empty() {
+            return Err(Refusal::NotLeader { leader: None });
+        }
+        Ok(ReadView { at, reader, users })
     }
 
     /// Whether a long read must drop its store reader, because the node needs the memory of shards
@@ -329,6 +363,15 @@ impl Service {
         self.read(caller, &accesses, Consistency::Linearizable).await?;
         match self.request(caller, &accesses, RequestBody::Snapshot).await {
             Response::Snapshot(index) => Ok(index),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        }
+    }
+
+    /// Frees the disk space of compacted revisions. The caller must have authorized the request.
+    pub(crate) async fn defragment(&self) -> Result<(), Refusal> {
+        match self.request_internal(RequestBody::Defragment, 0).await {
+            Response::Snapshot(_) => Ok(()),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
@@ -391,6 +434,11 @@ impl Service {
         self.published().status.node_id
     }
 
+    /// The cluster's feature level, as far as this node has applied the log.
+    pub fn level(&self) -> Level {
+        self.published().status.level
+    }
+
     pub fn status(&self) -> Status {
         let status = self.published().status.clone();
         let certificates = certificates::status(&self.keyring.current());
@@ -450,8 +498,7 @@ impl Service {
                 timeout_at(until, shared.next_sequence()).await.map_err(|_| Refusal::BUSY)?;
             let SequenceGuard { seq, acked_below, .. } = number;
             let command = Command::Write { session, seq, acked_below, op: op.clone() };
-            let command = self.compressor.compress(encode(&command));
-            match self.write_with_retry(caller, command, until).await? {
+            match self.write_with_retry(caller, encode(&command), until).await? {
                 Some(outcome) => return Ok(outcome),
                 None => self.session_pool.forget(caller.owner(), &shared),
             }
@@ -463,9 +510,10 @@ impl Service {
     pub(super) async fn write_with_retry(
         &self,
         caller: &Caller,
-        command: Bytes,
+        plain: Bytes,
         until: Instant,
     ) -> Result<Option<Outcome>, Refusal> {
+        let mut command = self.compressor.compress(plain.clone());
         let mut may_be_applied = false;
         let mut backoff = Backoff::default();
         loop {
@@ -478,7 +526,11 @@ impl Service {
                 Response::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {
                     return Err(Refusal::Unknown);
                 }
-                Response::Applied(Outcome::SessionFull) => Refusal::BUSY,
+                Response::Applied(Outcome::SessionFull) => {
+                    // The dictionary may have been replaced by one that this node has not applied.
+                    command = plain.clone();
+                    Refusal::BUSY
+                }
                 Response::Applied(outcome) => return Ok(Some(outcome)),
                 Response::Refused(refusal) => refusal,
                 _ => Refusal::Unknown,
@@ -527,7 +579,8 @@ impl Service {
         }
         let accesses = [Access::range(Verb::Read, keys)];
         caller.authorize(&accesses)?;
-        let Some(permit) = WatchPermit::acquire(&caller.account, keys.from.len() + end_bytes)
+        let key_bytes = keys.from.len() + end_bytes;
+        let Some(permit) = caller.account.charge_watch(caller.watch_memory.as_ref(), key_bytes)
         else {
             self.limits.accounts.count_busy();
             return Err(Refusal::BUSY);
@@ -561,8 +614,7 @@ impl Service {
     /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
     pub fn read_changes(&self) -> Result<ReadView, Refusal> {
         let view = self.published().view.clone();
-        let is_leaderless = self.watches.is_leaderless();
-        view.filter(|_| !is_leaderless).ok_or(Refusal::NotLeader { leader: None })
+        view.filter(|it| self.watches.are_served(it.at)).ok_or(Refusal::NotLeader { leader: None })
     }
 
     pub fn position(&self) -> Position {
@@ -673,6 +725,21 @@ impl Published {
             },
         }
     }
+}
+
+/// Waits for the response to a request of `batch`, and audits a denial by the leader.
+async fn receive(
+    caller: &Caller,
+    batch: &RequestBatch,
+    response: oneshot::Receiver<Response>,
+) -> Response {
+    let response = response.await.unwrap_or(Response::Refused(Refusal::Unknown));
+    if let Response::Refused(Refusal::Denied { role }) = &response
+        && batch.denied == 0
+    {
+        caller.record_leader_denial(role);
+    }
+    response
 }
 
 pub(super) fn encode(command: &Command<'_>) -> Bytes {

@@ -88,7 +88,6 @@ impl SeenCertificates {
     }
 
     /// Records a connection with a verified certificate of an external CA.
-    #[cfg(feature = "etcd")]
     pub fn connect_external(
         &self,
         who: &IdentityKind,

@@ -2,13 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
 use crate::proto::peer::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::Index;
-use crate::store::{self, Outgoing, snapshot};
+use crate::store::{self, Outgoing, Pace, snapshot};
 use crate::task;
 
 /// The snapshot directory, and the rate limit for sending snapshots.
@@ -65,8 +66,33 @@ impl SnapshotReader {
     /// If the snapshot does not exist or cannot be read.
     pub async fn open(source: &SnapshotSource, index: Index) -> Result<SnapshotReader, Error> {
         let dir = source.dir.clone();
-        let opened = blocking(move || Outgoing::open(&dir, index)).await;
-        let file = opened.map_err(Error::Stopped)??.ok_or(Error::None)?;
+        SnapshotReader::open_with(move || Outgoing::open(&dir, index)).await
+    }
+
+    /// Like [`SnapshotReader::open`], but without the values of compacted revisions. This is slow.
+    /// With `is_partial`, the snapshot may have lost values.
+    ///
+    /// # Errors
+    /// If the snapshot does not exist or cannot be read.
+    pub async fn open_backup(
+        source: &SnapshotSource,
+        index: Index,
+        is_partial: bool,
+    ) -> Result<SnapshotReader, Error> {
+        let (dir, pace) = (source.dir.clone(), Pace::default());
+        let _cancel = CancelOnDrop(pace.clone());
+        SnapshotReader::open_with(move || {
+            let file = Outgoing::open(&dir, index)?;
+            let file = if is_partial { file.map(Outgoing::with_lost_values) } else { file };
+            file.map(|file| file.redacted(&dir, &pace)).transpose()
+        })
+        .await
+    }
+
+    async fn open_with(
+        open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
+    ) -> Result<SnapshotReader, Error> {
+        let file = blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
         Ok(SnapshotReader { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
     }
 
@@ -100,6 +126,14 @@ impl SnapshotReader {
         let chunk = rest[..rest.len().min(SNAPSHOT_CHUNK_BYTES)].to_vec();
         self.offset += chunk.len() as u64;
         Ok(chunk)
+    }
+}
+
+struct CancelOnDrop(Pace);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel.store(true, Ordering::Relaxed);
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The budget is divided into fixed overhead, buffers, connections and the index of the Raft log.
 //! The store and its memory compaction get the remainder. `docs/limits.md` has the resulting sizes.
+//! etcd clients borrow what the store does not use (`ClientMemory`).
 //!
 //! # Invariants
 //!
@@ -47,7 +48,13 @@ impl MemoryBudget {
         (self.total / 5 * 4).max(store_bytes + store_bytes / 16)
     }
 
-    /// Connections per client port.
+    /// Connections, streams and watches of etcd clients, while the store uses this much memory.
+    pub fn client_bytes(&self, used_store_bytes: u64) -> usize {
+        let unused = self.store_bytes().saturating_sub(used_store_bytes);
+        self.stream_bytes() + (self.connections() as u64 * CONNECTION_BYTES + unused) as usize
+    }
+
+    /// Connections on the native port. etcd clients are guaranteed the same amount of memory.
     pub fn connections(&self) -> usize {
         (self.total >> 20).clamp(128, 4096) as usize
     }
@@ -67,7 +74,7 @@ impl MemoryBudget {
         self.scaled(64 << 20)
     }
 
-    /// Working memory of reads that cannot be streamed, such as sorted ranges and JSON responses.
+    /// Working memory of reads that cannot be streamed, such as sorted ranges.
     pub fn working_bytes(&self) -> usize {
         self.scaled(WORKING_BYTES_MAX).max(4 * self.value_bytes_max)
     }
@@ -78,7 +85,7 @@ impl MemoryBudget {
     }
 
     /// HTTP/2 streams of the etcd port, with their headers, short bodies and output buffers.
-    pub fn stream_bytes(&self) -> usize {
+    fn stream_bytes(&self) -> usize {
         self.scaled(256 << 20)
     }
 
@@ -102,9 +109,9 @@ impl MemoryBudget {
         self.scaled(262_144)
     }
 
-    /// Open watches. Each uses up to 2 KiB.
-    pub fn watches(&self) -> usize {
-        self.scaled(65_536)
+    /// Open watches of native clients and of the status page.
+    pub fn native_watch_bytes(&self) -> usize {
+        self.scaled(128 << 20)
     }
 
     /// Writes that are not yet committed, not yet fsynced, or not yet forwarded to the leader.
@@ -180,7 +187,7 @@ mod tests {
             let log = 2 * budget.pending_write_bytes()
                 + 4 * budget.log_cache_bytes()
                 + budget.archive_bytes();
-            let buffers = (responses + requests + log + 2048 * budget.watches()) as u64;
+            let buffers = (responses + requests + log + budget.native_watch_bytes()) as u64;
             let sum = FIXED_BYTES
                 + buffers
                 + 2 * budget.connections() as u64 * CONNECTION_BYTES
@@ -203,13 +210,14 @@ mod tests {
         row("Unread responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
         row("Working memory, MiB", |budget| budget.working_bytes() as u64 >> 20);
         row("Incomplete requests, MiB", |budget| budget.partial_request_bytes() as u64 >> 20);
-        row("etcd streams, MiB", |budget| budget.stream_bytes() as u64 >> 20);
+        row("etcd clients with a full store, MiB", |it| it.client_bytes(u64::MAX) as u64 >> 20);
+        row("etcd clients with an empty store, MiB", |it| it.client_bytes(0) as u64 >> 20);
         row("Queued requests, MiB", |budget| budget.queued_request_bytes() as u64 >> 20);
         row("Pending writes, MiB", |budget| budget.pending_write_bytes() as u64 >> 20);
         row("WAL cache, KiB", |budget| budget.log_cache_bytes() as u64 >> 10);
-        row("Pending requests", |budget| budget.requests() as u64);
-        row("Watches", |budget| budget.watches() as u64);
-        row("Connections per port", |budget| budget.connections() as u64);
+        row("Pending native requests", |budget| budget.requests() as u64);
+        row("Native watches", |budget| budget.native_watch_bytes() as u64 / 2048);
+        row("Native connections", |budget| budget.connections() as u64);
         row("Log entries per snapshot", MemoryBudget::log_entries);
     }
 }

@@ -15,6 +15,7 @@ use self::etcd_url::EtcdUrl;
 use self::memory::MemoryBudget;
 use crate::pki::Role;
 use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::size::PlainBytes;
 use crate::tls::TlsPolicy;
 pub use crate::tls::{ExternalFiles, PeerFiles};
 pub use crate::wal::LogIo;
@@ -53,6 +54,8 @@ pub struct EtcdPort {
     pub is_insecure: bool,
     /// How long an etcd auth token stays valid without a request.
     pub token_ttl: Duration,
+    /// The bcrypt cost of new password hashes: log2 of the number of rounds.
+    pub bcrypt_cost: u32,
     /// Set if auth tokens are JSON Web Tokens.
     pub jwt: Option<JwtSettings>,
     /// Whether the JSON gateway is served.
@@ -177,7 +180,7 @@ pub struct Settings {
     /// The size of the long values that stay in memory. The others are read from files.
     pub value_cache_bytes: u64,
     /// etcd's quota: the same limit for the size that the store would have without compression.
-    pub quota_bytes: Option<u64>,
+    pub quota_bytes: Option<PlainBytes>,
     /// Whether this node compresses the values that it receives from clients.
     pub compresses: bool,
     /// Maximum size of a store that is received from another node as a snapshot.

@@ -40,6 +40,11 @@ impl Store {
         self.space.evicted_bytes
     }
 
+    /// Whether a file of evicted values was found corrupt.
+    pub fn has_corrupt_values(&self) -> bool {
+        self.space.trees().iter().any(|tree| tree.arena().extents().has_corrupt())
+    }
+
     /// The memory of the shards with a full cache and no unsaved values.
     pub fn memory_bytes(&self) -> u64 {
         self.bytes() - self.uncached_bytes()
@@ -52,11 +57,5 @@ impl Store {
     pub fn maybe_spill(&mut self, scratch: &Scratch) -> Result<(), Error> {
         let is_due = self.unsaved_bytes() > EXTENT_BYTES as u64;
         if is_due { scratch.evict_all(&mut self.space) } else { Ok(()) }
-    }
-
-    /// Accounts for the values that a checkpoint has evicted, even if it then failed.
-    pub fn on_checkpoint(&mut self) {
-        self.space.measure();
-        self.measure_retired();
     }
 }

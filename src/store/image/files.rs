@@ -7,6 +7,7 @@
 //! the newest snapshot, because finishing the new snapshot allows the WAL to be truncated.
 
 pub(crate) mod pins;
+pub(crate) mod pool;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -118,7 +119,7 @@ impl Dir {
 
     /// Removes the file `name` if it exists, without an fsync.
     pub(crate) fn unlink(&self, name: &str) -> Result<(), Error> {
-        match self.disk.remove(&self.path.join(name)) {
+        match pool::remove(&self.disk, &self.path.join(name)) {
             Err(error) if !error.is_not_found() => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -126,7 +127,7 @@ impl Dir {
 
     /// Durably removes a file.
     pub(crate) fn remove(&self, path: &Path) -> Result<(), Error> {
-        self.disk.remove(path)?;
+        pool::remove(&self.disk, path)?;
         self.sync()
     }
 }
@@ -191,7 +192,7 @@ impl FileGroup {
                 return Ok(true);
             }
         }
-        self.dir.remove_older()
+        Ok(self.dir.remove_older()? || self.dir.remove_second_copies()?)
     }
 }
 
@@ -310,10 +311,19 @@ pub(crate) struct SequentialReader {
 impl SequentialReader {
     pub(crate) fn open(dir: &Dir, path: &Path) -> Result<SequentialReader, Error> {
         let file = dir.disk.open(path)?;
-        let len = file.bytes()?;
         if dir.low_priority {
             file.disable_readahead();
         }
+        SequentialReader::of(dir, path, file)
+    }
+
+    /// A reader for a file that is already open.
+    pub(crate) fn of(
+        dir: &Dir,
+        path: &Path,
+        file: Arc<dyn File>,
+    ) -> Result<SequentialReader, Error> {
+        let len = file.bytes()?;
         let (dir, path) = (dir.clone(), path.to_owned());
         Ok(SequentialReader { dir, file, path, offset: 0, len, is_uncached: false })
     }
@@ -358,16 +368,24 @@ impl SequentialReader {
     }
 }
 
+/// The number of threads for this much data. Counting the CPUs reads several cgroup files.
+pub(crate) fn threads_for(bytes: u64) -> usize {
+    if bytes < PARALLEL_BYTES_MIN {
+        return 1;
+    }
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.
 pub(crate) fn in_parallel<W: Send, T: Send>(
     work: Vec<W>,
     bytes: u64,
     each: impl Fn(W) -> Result<T, Error> + Sync,
 ) -> Result<Vec<T>, Error> {
-    if bytes < PARALLEL_BYTES_MIN {
+    let threads = threads_for(bytes).min(work.len());
+    if threads <= 1 {
         return work.into_iter().map(each).collect();
     }
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(work.len());
     let mut results: Vec<_> = work.iter().map(|_| None).collect();
     let work = Mutex::new(work.into_iter().zip(&mut results));
     let run = || {
@@ -391,7 +409,7 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
 const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The file extension given to a corrupt snapshot.
 pub(super) const CORRUPT_EXTENSION: &str = "damaged";
-/// The suffix of a file that is still being written.
+/// The suffix of a file that is still being written, or was removed and is still being read.
 pub(super) const TEMPORARY: &str = ".tmp";
 /// The default step size for reads, writes and writeback.
 const STEP_BYTES: usize = 1 << 20;

@@ -26,7 +26,8 @@
 //! 1. A *checkpoint* freezes the store at one log index, while writes continue.
 //! 2. Another thread writes the missing shared files, and the main file that lists all of them.
 //!    Renaming the main file publishes the snapshot.
-//! 3. A restart loads it. A transfer or a backup reads it as one stream.
+//! 3. A restart loads it. A transfer or a backup reads it as one stream, from which a backup erases
+//!    the dead values.
 //! 4. A corrupt shared file is recovered from its parity, its second copy or a peer, in that order.
 //!
 //! # Invariants
@@ -37,6 +38,7 @@
 
 mod cache;
 pub(super) mod compaction;
+pub(crate) mod disk_usage;
 pub(super) mod files;
 pub(super) mod format;
 pub(super) mod repair;

@@ -1,18 +1,24 @@
 //! The replicated zstd dictionaries, with which values are decompressed.
 //!
-//! Dictionaries are only ever added. A node compresses with a dictionary that it has applied, so
-//! the entry that adds a dictionary precedes every entry that uses it, whichever node is the
-//! leader.
+//! # Invariants
+//!
+//! - A node compresses with a dictionary that it has applied, so the entry that adds a dictionary
+//!   precedes every entry that uses it, whichever node is the leader.
+//! - Since feature level 12, a write is applied only if it uses the newest dictionary. An older one
+//!   therefore gains no values, and each node drops it on its own once no shard uses it.
+//! - A dictionary is dropped from snapshots, in which it keeps its number but has no content. A
+//!   table in memory only grows, so the readers of a replaced shard are unaffected.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
+use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use zstd::zstd_safe::{DCtx, DDict};
 
 use crate::proto;
 use crate::proto::compression::{
-    CompressedValue, DICTIONARIES_MAX, DICTIONARY_BYTES_MAX, PLAIN_BYTES_MAX,
+    CompressedValue, Compression, DICTIONARIES_MAX, DICTIONARY_BYTES_MAX, PLAIN_BYTES_MAX,
 };
 
 /// A table of dictionaries that any thread can read while one thread adds to it.
@@ -27,7 +33,63 @@ struct Dictionary {
     decoder: OnceLock<Option<DDict<'static>>>,
 }
 
+/// A set of dictionary numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DictionarySet(u32);
+
+const _: () = assert!(DICTIONARIES_MAX <= u32::BITS as usize);
+
+impl DictionarySet {
+    pub(crate) const ALL: DictionarySet = DictionarySet(u32::MAX);
+
+    pub fn contains(self, number: u8) -> bool {
+        self.0 >> number & 1 == 1
+    }
+
+    /// Adds the dictionary of a value, if it has one.
+    #[inline]
+    pub(crate) fn record(&mut self, compression: Option<Compression>) {
+        if let Some(Compression { dictionary, .. }) = compression {
+            self.0 |= 1 << dictionary;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, number: u8) {
+        self.0 &= !(1 << number);
+    }
+
+    pub(crate) fn union(self, other: DictionarySet) -> DictionarySet {
+        DictionarySet(self.0 | other.0)
+    }
+}
+
 impl Dictionaries {
+    /// A copy in which only the `used` dictionaries and the newest one have content.
+    pub(crate) fn without_unused(&self, used: DictionarySet) -> Dictionaries {
+        self.replace_unused(used, |_| Box::default())
+    }
+
+    /// Like [`Dictionaries::without_unused`], but the content becomes zeros of the same length.
+    pub(crate) fn with_unused_erased(&self, used: DictionarySet) -> Dictionaries {
+        self.replace_unused(used, |len| vec![0; len].into())
+    }
+
+    fn replace_unused(&self, used: DictionarySet, new: fn(usize) -> Box<[u8]>) -> Dictionaries {
+        let mut copy = self.clone();
+        for (number, old) in (0..self.next_number().saturating_sub(1)).zip(self.contents()) {
+            if !used.contains(number) {
+                let unused = Dictionary { content: new(old.len()), decoder: OnceLock::new() };
+                copy.slots[usize::from(number)] = Arc::new(unused).into();
+            }
+        }
+        copy
+    }
+
+    /// Whether a newer dictionary has been added after this one.
+    pub fn is_replaced(&self, number: u8) -> bool {
+        self.get(number.saturating_add(1)).is_some()
+    }
+
     /// The number that the next dictionary gets.
     pub fn next_number(&self) -> u8 {
         self.contents().count() as u8

@@ -17,7 +17,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Deref, Range};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
@@ -40,6 +40,8 @@ pub(crate) struct Extent {
     address: usize,
     /// The length of the fully written prefix of the extent.
     used: AtomicUsize,
+    /// Whether the extent is sealed, and a completed snapshot has its file.
+    is_written: AtomicBool,
     /// A cached prefix length and the BLAKE3 hash of that prefix.
     hash: Mutex<Option<(usize, [u8; 32])>>,
     /// Set once the file is corrupt beyond local repair: the values from peers, by offset.
@@ -190,6 +192,7 @@ impl Extent {
             address: if let Storage::Memory(map) = &storage { map.as_ptr().addr() } else { 0 },
             storage: Mutex::new(storage),
             used: AtomicUsize::new(used),
+            is_written: AtomicBool::new(false),
             hash: Mutex::default(),
             replacements: OnceLock::new(),
         })
@@ -204,6 +207,11 @@ impl Extent {
         matches!(*self.storage.lock(), Storage::File(_))
     }
 
+    /// Whether the extent has a file that the next snapshot can reuse.
+    pub(crate) fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::Relaxed) || self.is_evicted()
+    }
+
     /// Frees the memory of a sealed extent, or replaces its file.
     pub(crate) fn evict(&self, file: Arc<dyn ExtentFile>) {
         // Unmap the memory after the lock is released.
@@ -213,6 +221,24 @@ impl Extent {
     /// Whether the extent's file is corrupt beyond local repair. Most values may still be readable.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.replacements.get().is_some()
+    }
+
+    /// Records that the file is beyond local repair, and reports the first `cause`.
+    pub(crate) fn mark_corrupt(&self, cause: Option<&Error>) {
+        if self.replacements.set(Mutex::default()).is_ok()
+            && let Some(error) = cause
+        {
+            corruption::record();
+            tracing::error!(
+                %error,
+                "some values are unreadable until another node supplies them or they are \
+                 overwritten: check the disk"
+            );
+        }
+    }
+
+    pub(crate) fn is_replaced(&self, offset: usize) -> bool {
+        self.replacements.get().is_some_and(|values| values.lock().contains_key(&offset))
     }
 
     /// Supplies the value at `offset` in a corrupt extent.
@@ -261,15 +287,10 @@ impl Extent {
             return value.or_else(|| file.read(range).ok()).ok_or(Unreadable);
         }
         file.read(range.clone()).or_else(|_| file.recover(range)).map_err(|error| {
-            if !error.is_lost() {
+            if error.is_lost() {
+                self.mark_corrupt(Some(&error));
+            } else {
                 tracing::warn!(%error, "cannot read a value");
-            } else if self.replacements.set(Mutex::default()).is_ok() {
-                corruption::record();
-                tracing::error!(
-                    %error,
-                    "some values are unreadable until another node supplies them or they are \
-                     overwritten: check the disk"
-                );
             }
             Unreadable
         })
@@ -291,8 +312,9 @@ impl Extent {
         self.hash.lock().filter(|(of, _)| *of == len).map(|(_, hash)| hash)
     }
 
-    /// Caches an already verified hash of the whole extent.
+    /// Records the verified hash of the file from which the whole extent was loaded.
     pub(crate) fn set_hash(&self, hash: [u8; 32]) {
+        self.is_written.store(true, Ordering::Relaxed);
         *self.hash.lock() = Some((self.len(), hash));
     }
 
@@ -417,6 +439,16 @@ impl ValueWriter {
     /// again. A short extent is sealed only if it `may_be_evicted`.
     pub(crate) fn seal(&mut self, may_be_evicted: bool) {
         self.last.take_if(|(_, extent, _)| may_be_evicted || extent.len() > DEDICATED_BYTES_MIN);
+    }
+
+    /// Marks the sealed extents that a completed snapshot has written in their entire length.
+    pub(crate) fn on_written(&self, extents: &Extents) {
+        for extent in extents.iter() {
+            let is_open = self.last.as_ref().is_some_and(|(_, it, _)| Arc::ptr_eq(it, extent));
+            if !is_open && extent.cached_hash(extent.len()).is_some() {
+                extent.is_written.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     fn add_to_last(&mut self, value: [&[u8]; 2]) -> Option<ValueAt> {

@@ -24,6 +24,7 @@ use loom::sync::atomic::Ordering;
 use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
 use super::baseline::{Baseline, LineBitmap};
 use super::count::SizeCounts;
+use super::dictionaries::DictionarySet;
 use super::extents::{Extent, ExtentRef};
 use super::overwritten::OldWords;
 use crate::lock::Mutex;
@@ -51,6 +52,7 @@ pub(crate) struct FrozenShard {
     pub(crate) dead_bytes: u64,
     /// How much larger the shard would be without compression.
     pub(crate) saved_bytes: u64,
+    pub(crate) dictionaries: DictionarySet,
 }
 
 impl FrozenKeys {
@@ -95,6 +97,7 @@ impl FrozenShard {
             counts,
             dead_bytes,
             saved_bytes: 0,
+            dictionaries: DictionarySet::ALL,
         }
     }
 

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use super::arena::Arena;
 use super::change_log::ChangeId;
 use super::count::SizeCounts;
-use super::dictionaries::Dictionaries;
-use super::extents::ExtentRef;
+use super::dictionaries::{Dictionaries, DictionarySet};
+use super::divided::DividedExtents;
+use super::extents::{Extent, ExtentRef};
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
 use super::shards::{Shard, Shards};
@@ -37,6 +38,10 @@ pub(crate) struct Keyspace {
     /// The size of their extents, and of those that were evicted at the last measurement.
     pub(crate) extent_bytes: u64,
     pub(crate) evicted_bytes: u64,
+    /// The size of the extents that had a file at the last measurement.
+    pub(crate) written_bytes: u64,
+    /// See [`DividedExtents::abandoned_bytes`].
+    pub(crate) abandoned_bytes: u64,
     /// How much larger all shards would be without compression.
     saved_bytes: u64,
     /// The number of live keys in all shards.
@@ -68,6 +73,8 @@ impl Keyspace {
             bytes: 0,
             extent_bytes: 0,
             evicted_bytes: 0,
+            written_bytes: 0,
+            abandoned_bytes: 0,
             saved_bytes: 0,
             keys: 0,
             free_bytes: 0,
@@ -112,10 +119,18 @@ impl Keyspace {
         self.trees[0].arena().dictionaries()
     }
 
+    pub(crate) fn used_dictionaries(&self) -> DictionarySet {
+        self.trees.iter().fold(DictionarySet::default(), |all, tree| all.union(tree.dictionaries))
+    }
+
     /// Adds a dictionary; see [`Dictionaries::add`].
     pub(crate) fn add_dictionary(&mut self, number: u8, content: &[u8]) -> bool {
         let is_added = self.dictionaries().add(number, content);
         self.update_dictionaries(self.dictionaries());
+        if is_added {
+            // A shard from an older snapshot is assumed to use all dictionaries that precede it.
+            self.trees.iter_mut().for_each(|tree| tree.dictionaries.remove(number));
+        }
         is_added
     }
 
@@ -253,12 +268,18 @@ impl Keyspace {
         self.replace(0..0, Vec::new(), revision);
     }
 
+    fn extent_bytes_where(&self, condition: fn(&Extent) -> bool) -> u64 {
+        self.sum(|tree| {
+            let matching = tree.arena().extents().references().filter(|it| condition(&it.extent));
+            matching.map(ExtentRef::bytes).sum::<u64>().min(tree.values().bytes())
+        })
+    }
+
     pub(crate) fn measure(&mut self) {
         self.extent_bytes = self.sum(|tree| tree.values().bytes());
-        self.evicted_bytes = self.sum(|tree| {
-            let evicted = tree.arena().extents().references().filter(|it| it.extent.is_evicted());
-            evicted.map(ExtentRef::bytes).sum::<u64>().min(tree.values().bytes())
-        });
+        self.evicted_bytes = self.extent_bytes_where(Extent::is_evicted);
+        self.written_bytes = self.extent_bytes_where(Extent::is_written);
+        self.abandoned_bytes = DividedExtents::of(&self.trees).abandoned_bytes();
         self.bytes = self.sum(Tree::bytes);
         self.saved_bytes = self.sum(|tree| tree.saved_bytes);
         self.keys = self.counts().keys;

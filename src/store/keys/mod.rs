@@ -25,6 +25,7 @@ pub(super) mod changes;
 pub(super) mod count;
 pub(super) mod count_index;
 pub(super) mod dictionaries;
+pub(crate) mod divided;
 pub(super) mod extents;
 pub(super) mod frozen;
 pub(super) mod hash;

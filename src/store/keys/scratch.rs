@@ -1,8 +1,8 @@
 //! Keeps long values out of memory while a store is built outside a running node: by an import, a
 //! restore or a conversion.
 //!
-//! Each extent becomes an unnamed file, so a killed process leaves nothing behind. The file is
-//! freed as soon as a snapshot has its own copy, so a restore needs the disk space only once.
+//! The extents go to an unnamed file, so a killed process leaves nothing behind. Each is freed as
+//! soon as a snapshot has its own copy, so a restore needs the disk space only once.
 
 use std::io;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::extents::{Extent, ExtentFile};
 use super::keyspace::Keyspace;
-use crate::disk;
+use crate::disk::UnnamedRange;
 use crate::store::Error;
 
 /// Where a store keeps the long values that have no snapshot file to be read from.
@@ -35,7 +35,7 @@ impl Scratch {
                 extent.hash(extent.len())?;
                 let failed = |source| Error::Scratch { path: near.clone(), source };
                 extent.evict(Arc::new(ScratchFile {
-                    file: disk::write_unnamed(near, &contents).map_err(failed)?,
+                    file: UnnamedRange::write(near, &contents).map_err(failed)?,
                     len: contents.len(),
                     checksums: contents.chunks(BLOCK_BYTES).map(crc32fast::hash).collect(),
                     near: near.clone(),
@@ -62,7 +62,7 @@ impl Scratch {
 }
 
 struct ScratchFile {
-    file: Arc<dyn disk::File>,
+    file: UnnamedRange,
     len: usize,
     checksums: Vec<u32>,
     near: PathBuf,
@@ -74,7 +74,7 @@ impl ExtentFile for ScratchFile {
         let first = range.start / BLOCK_BYTES;
         let start = first * BLOCK_BYTES;
         let mut bytes = vec![0; range.end.next_multiple_of(BLOCK_BYTES).min(self.len) - start];
-        self.file.read_at(start as u64, &mut bytes).map_err(io::Error::other).map_err(failed)?;
+        self.file.read_at(start as u64, &mut bytes).map_err(failed)?;
         let mut blocks = bytes.chunks(BLOCK_BYTES).zip(&self.checksums[first..]);
         if blocks.any(|(block, checksum)| crc32fast::hash(block) != *checksum) {
             return Err(failed(io::Error::other("checksum mismatch")));

@@ -11,6 +11,7 @@ use super::arena::{Arena, ArenaWriter, Offset};
 use super::baseline::Baseline;
 use super::change_log::{ChangeId, ChangeLog, ChangeRef};
 use super::count::SizeCounts;
+use super::dictionaries::DictionarySet;
 use super::extents::{ExtentRef, Extents, ValueWriter};
 use super::frozen::FrozenShard;
 use super::index::{self, Lookup, NextSplit};
@@ -37,9 +38,14 @@ pub(crate) struct Tree {
     reclaimable_bytes: u64,
     /// How much larger all versions in the shard would be without compression.
     pub(crate) saved_bytes: u64,
+    /// The dictionaries that the shard's versions may use, including the dead versions.
+    pub(crate) dictionaries: DictionarySet,
     changes: ChangeLog,
     /// Which parts of this shard are already in snapshot files. Only the checkpoint thread uses it.
     baseline: Arc<Mutex<Baseline>>,
+    /// The size of the arena in the last checkpoint, and in the last completed one.
+    frozen_bytes: u64,
+    written_bytes: u64,
     /// Whether new long values are stored in extents.
     uses_extents: bool,
     /// The shard's size at its last failed split. The next attempt waits until the size doubles.
@@ -84,7 +90,10 @@ impl Tree {
     fn in_arena(mut writer: ArenaWriter, hash_seed: u64) -> Tree {
         records::new_root(&mut writer, hash_seed);
         index::init(&mut writer);
-        Tree::of_image(writer, SizeCounts::default())
+        Tree {
+            dictionaries: DictionarySet::default(),
+            ..Tree::of_image(writer, SizeCounts::default())
+        }
     }
 
     pub(crate) fn of_image(writer: ArenaWriter, counts: SizeCounts) -> Tree {
@@ -101,8 +110,11 @@ impl Tree {
             counts,
             reclaimable_bytes: 0,
             saved_bytes: 0,
+            dictionaries: DictionarySet::ALL,
             changes,
             baseline: Arc::default(),
+            frozen_bytes: 0,
+            written_bytes: 0,
             uses_extents: false,
             unsplit_bytes: 0,
             compaction: 0,
@@ -148,7 +160,22 @@ impl Tree {
         let mut frozen =
             FrozenShard::of(writer, baseline, self.counts, fragmented_bytes, dead_bytes);
         frozen.saved_bytes = self.saved_bytes;
+        self.frozen_bytes = self.arena().used_bytes();
+        frozen.dictionaries = self.dictionaries;
         frozen
+    }
+
+    /// Records that the last frozen image is in a snapshot.
+    pub(crate) fn on_written(&mut self) {
+        self.written_bytes = self.frozen_bytes;
+        self.values.on_written(self.arena().extents());
+    }
+
+    /// The most of the arena that the next snapshot writes. Every change makes the arena grow, and
+    /// a few can cause all chunks to be rewritten.
+    pub(crate) fn unwritten_arena_bytes(&self) -> u64 {
+        let bytes = self.arena().used_bytes();
+        if bytes == self.written_bytes { 0 } else { bytes }
     }
 
     pub(crate) fn counts(&self) -> SizeCounts {
@@ -334,6 +361,7 @@ impl Tree {
         if let Some(compression) = header.compression {
             self.saved_bytes += u64::from(compression.plain_bytes) - content.len() as u64;
         }
+        self.dictionaries.record(header.compression);
         ChangeRef { node, version }
     }
 
@@ -429,6 +457,7 @@ impl Tree {
     /// Records the snapshot files from which the arena was loaded, so later snapshots reuse them.
     pub(crate) fn set_baseline(&mut self, baseline: Baseline) {
         *self.baseline.lock() = baseline;
+        self.written_bytes = self.arena().used_bytes();
     }
 
     /// Adds another shard's extent (region of long values) without copying it; `dead` of its bytes

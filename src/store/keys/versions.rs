@@ -191,7 +191,7 @@ impl<'a> Version<'a> {
     }
 
     #[inline]
-    fn compression(self) -> Option<Compression> {
+    pub(crate) fn compression(self) -> Option<Compression> {
         let word = self.is_compressed().then(|| self.arena.word(self.at, self.words() - 1))?;
         Some(Compression { plain_bytes: word as u32, dictionary: (word >> 32) as u8 })
     }
@@ -219,6 +219,13 @@ impl<'a> Version<'a> {
         // SAFETY: `push` allocated this many words and payload bytes, and version offsets come only
         // from acquire loads of links or from the writer itself.
         Stored::Bytes(unsafe { self.arena.payload(self.at, self.words(), self.value_bytes()) })
+    }
+
+    /// The bytes of the arena that the value occupies, if any.
+    pub(crate) fn short_value_range(self) -> Option<std::ops::Range<u64>> {
+        let start = (self.at.bytes() + self.words() * UNIT_BYTES) as u64;
+        let range = start..start + self.value_bytes() as u64;
+        (self.value_at().is_none() && !range.is_empty()).then_some(range)
     }
 
     /// The location of the value, if it is stored in an extent.

@@ -25,4 +25,5 @@ pub(super) mod session;
 pub(super) mod state_hash;
 pub(super) mod txn;
 pub(super) mod users;
+mod value_order;
 pub(super) mod write;

@@ -1,8 +1,7 @@
 //! Evaluates range queries: filtering, sorting, limits and counts.
 
-use std::cmp::Ordering;
-
 use super::range_view::RangeView;
+use super::value_order;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::{Filter, Select, Sort};
@@ -28,47 +27,18 @@ impl Row<'_> {
     /// # Errors
     /// If the rows are sorted by value, and a value is unreadable.
     pub fn sort(rows: &mut [Row<'_>], sort: Sort, reverse: bool) -> Result<(), Unreadable> {
-        let order = |a: &Row<'_>, b: &Row<'_>| {
-            let order = match sort {
-                Sort::Key => a.key.cmp(b.key),
-                Sort::Version => a.version.cmp(&b.version),
-                Sort::CreateRevision => a.create_revision.cmp(&b.create_revision),
-                Sort::Revision => a.revision.cmp(&b.revision),
-                Sort::Value => a.value.read()?.cmp(&b.value.read()?),
-            };
-            Ok(if reverse { order.reverse() } else { order }.then_with(|| a.key.cmp(b.key)))
+        let compare: fn(&Row<'_>, &Row<'_>) -> _ = match sort {
+            Sort::Key => |a, b| a.key.cmp(b.key),
+            Sort::Version => |a, b| a.version.cmp(&b.version),
+            Sort::CreateRevision => |a, b| a.create_revision.cmp(&b.create_revision),
+            Sort::Revision => |a, b| a.revision.cmp(&b.revision),
+            Sort::Value => return value_order::sort(rows, reverse).map(drop),
         };
-        if sort == Sort::Value {
-            return heap_sort(rows, order);
-        }
-        rows.sort_unstable_by(|a, b| order(a, b).expect("no value is read"));
+        rows.sort_unstable_by(|a, b| {
+            if reverse { compare(b, a) } else { compare(a, b) }.then_with(|| a.key.cmp(b.key))
+        });
         Ok(())
     }
-}
-
-/// Sorts with a comparison that can fail, which the standard library does not support.
-fn heap_sort<T>(
-    all: &mut [T],
-    order: impl Fn(&T, &T) -> Result<Ordering, Unreadable>,
-) -> Result<(), Unreadable> {
-    let sift_down = |heap: &mut [T], mut parent: usize| loop {
-        let mut largest = parent;
-        for child in (2 * parent + 1..heap.len()).take(2) {
-            if order(&heap[child], &heap[largest])?.is_gt() {
-                largest = child;
-            }
-        }
-        if largest == parent {
-            return Ok::<_, Unreadable>(());
-        }
-        heap.swap(parent, largest);
-        parent = largest;
-    };
-    (0..all.len() / 2).rev().try_for_each(|parent| sift_down(all, parent))?;
-    (1..all.len()).rev().try_for_each(|end| {
-        all.swap(0, end);
-        sift_down(&mut all[..end], 0)
-    })
 }
 
 impl Reader {
@@ -124,7 +94,7 @@ impl<'a, 'k> RangeView<'a, 'k> {
         match select.mode {
             ScanMode::Count => 0,
             _ if limit <= SORTED_MIN / 2 => limit * ROW_BYTES,
-            // The list of rows is copied when it grows.
+            // The list of rows is copied when it grows. Sorting by value later uses that memory.
             _ => limit.saturating_mul(2).min(self.count() as usize) * 2 * ROW_BYTES,
         }
     }
@@ -198,5 +168,6 @@ pub(crate) fn charge_budget(rows: &[Row<'_>], budget: &mut usize) -> bool {
 
 /// The memory of one result row, excluding its key and value.
 pub(crate) const ROW_BYTES: usize = size_of::<Row<'static>>();
+const _: () = assert!(value_order::BYTES_PER_ROW <= ROW_BYTES);
 /// The minimum batch size for sorting. A limited query buffers this many rows, or twice its limit.
 const SORTED_MIN: usize = 1024;

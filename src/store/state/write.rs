@@ -108,6 +108,17 @@ impl WriteContext<'_> {
         }
     }
 
+    /// Whether the write must be retried, because another node may have dropped its dictionary.
+    pub(crate) fn has_replaced_dictionary(&self, op: &Op<'_>) -> bool {
+        let dictionaries = self.space.dictionaries();
+        self.level >= level::DICTIONARY_REMOVAL
+            && dictionaries.is_replaced(0)
+            && op.puts().any(|(_, value)| match value {
+                NewValue::Compressed(it) => dictionaries.is_replaced(it.compression.dictionary),
+                NewValue::Set(_) | NewValue::Append(_) | NewValue::Keep => false,
+            })
+    }
+
     fn lease_owner(&self) -> Option<Principal> {
         (self.level >= level::LEASE_OWNERS).then_some(self.owner)
     }

@@ -1,12 +1,14 @@
 //! Tests that a store with compressed values reads exactly like one with plain values.
 
+use super::backups::{backup, load};
 use super::history::{compact, compact_round, dir, save};
 use super::repair::corrupt_and_repair;
 use super::shards::StorePair;
 use super::shared_files::Fixture;
-use super::{Client, OPTIONS, Random};
-use crate::proto::command::{Op, Outcome, Revision};
+use super::{Client, OPTIONS, Random, apply};
+use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::compression::{CompressedValue, Compression, DICTIONARIES_MAX, PLAIN_BYTES_MAX};
+use crate::proto::level;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, Sort, Step, Txn};
 use crate::store::{Range, Rebase, Store};
@@ -45,7 +47,8 @@ fn add_dictionary(client: &mut Client, number: u8) -> Outcome {
 fn write(pair: &mut StorePair, samples: &[Sample], random: &mut Random) {
     let key = format!("{:05}", random.below(1000) * 3).into_bytes();
     let (key, keys) = (&key[..], KeyRange::key(&key));
-    let [sample, other] = [(); 2].map(|()| &samples[random.below(samples.len() as u64) as usize]);
+    let sample = &samples[samples.len() - 1 - random.below(4) as usize];
+    let other = &samples[random.below(samples.len() as u64) as usize];
     let relations = [Relation::Equal, Relation::NotEqual, Relation::Less];
     let relation = relations[random.below(3) as usize];
     let compares = vec![Compare { keys, relation, operand: Operand::Value(&other.plain) }];
@@ -148,5 +151,59 @@ fn decompression_is_bounded_by_the_recorded_length() {
     for length in [0, sample.plain.len() - 1, sample.plain.len() + 1, PLAIN_BYTES_MAX + 1] {
         value.compression.plain_bytes = length as u32;
         assert_eq!(reader.dictionaries().decompress(value), None, "{length}");
+    }
+}
+
+#[test]
+fn a_write_with_a_replaced_dictionary_is_not_applied_and_can_be_retried() {
+    let mut client = Client::new();
+    let samples = [0, 1].map(|number| Sample::new(number, b"own"));
+    let put = |number: usize| Op::PutCompressed { key: b"k", value: samples[number].compressed() };
+    let once = |id, number| Command::WriteOnce { id, since_index: 0, op: put(number) };
+    add_dictionary(&mut client, 0);
+    let applied = apply(&mut client.store, &once(1, 0));
+    add_dictionary(&mut client, 1);
+    assert_eq!(apply(&mut client.store, &once(1, 0)), applied, "a duplicate keeps its outcome");
+    for [stale, retry] in [[once(2, 0), once(2, 1)], [0, 1].map(|it| client.command(put(it)))] {
+        let revision = client.store.revision().next().0;
+        assert_eq!(apply(&mut client.store, &stale), Outcome::SessionFull);
+        assert_eq!(apply(&mut client.store, &retry), Outcome::Written { revision, existed: true });
+    }
+    client.store.level = level::COMPRESSION;
+    assert!(matches!(apply(&mut client.store, &once(3, 0)), Outcome::Written { .. }));
+}
+
+#[test]
+fn a_replaced_dictionary_is_dropped_with_its_last_value() {
+    for level in [level::COMPRESSION, level::DICTIONARY_REMOVAL] {
+        let mut fixture = Fixture::of(Client::new());
+        fixture.client.store.level = level;
+        for number in 0..3 {
+            add_dictionary(&mut fixture.client, number);
+            let sample = Sample::new(number, b"own");
+            fixture.client.write(Op::PutCompressed { key: &[number], value: sample.compressed() });
+        }
+        let found = |bytes: &[u8]| {
+            [0, 1, 2].map(dictionary).map(|content| bytes.windows(600).any(|it| it == content))
+        };
+        let expected = [true, level == level::COMPRESSION, true];
+        fixture.remove(&[1]);
+        fixture.remove(&[2]);
+        compact(&mut fixture.client.store, Revision(u64::MAX));
+        let info = fixture.save().0;
+        let bytes = backup(&fixture.dir, info.index).unwrap();
+        assert_eq!(found(&bytes), expected);
+        assert_eq!(found(&fixture.disk.dump(&info.path).unwrap()), [true; 3]);
+        fixture.client.store.compact_now().unwrap();
+        let path = fixture.save().0.path;
+        assert_eq!(found(&fixture.disk.dump(&path).unwrap()), expected);
+        let restarted = Store::load(&fixture.dir, &path, OPTIONS).unwrap().0;
+        assert_eq!(restarted.used_dictionaries(), fixture.client.store.used_dictionaries());
+        for reader in [restarted.reader(), load(&bytes).reader()] {
+            assert!(
+                reader.get(&[0], reader.latest()).unwrap().value == Sample::new(0, b"own").plain
+            );
+            assert_eq!(reader.dictionaries().next_number(), 3);
+        }
     }
 }

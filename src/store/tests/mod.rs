@@ -1,15 +1,18 @@
 //! Tests of the store through its public interface.
 
 mod authors;
+mod backups;
 mod changes;
 mod chunks;
 mod compressed;
 mod counts;
 mod crash;
+mod descriptors;
 mod frozen;
 mod golden;
 mod history;
 mod long_values;
+mod lost_files;
 mod migration;
 mod model;
 mod once;

@@ -100,7 +100,7 @@ fn whatever_a_replay_exports_equals_the_complete_store() {
         (0..20).for_each(|_| drop(complete.random_write(&keys, &mut random)));
         let own = Fixture::of(Client::new());
         let path = save(&mut complete.store, &own.dir).path;
-        let names = own.names();
+        let names = own.key_files();
         own.corrupt(&names[random.below(names.len() as u64) as usize]);
         let mut repair = SnapshotRepair::open(&own.dir, &path, OPTIONS).unwrap();
         let first = complete.store.applied_index();
@@ -135,7 +135,7 @@ fn two_errors_of_a_replay_do_not_cancel_out() {
     let mut complete = pair.sharded;
     fixture.dir.retain(0).unwrap();
     let path = save(&mut complete.store, &fixture.dir).path;
-    fixture.corrupt(&fixture.names()[0]);
+    fixture.corrupt(&fixture.key_files()[0]);
     let mut repair = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap();
     let lost = repair.wanted().unwrap().keys;
     let absent = [&lost.from[..], b"\0"].concat();

@@ -55,7 +55,7 @@ pub(super) fn corrupt_and_repair(
     other: &Store,
     random: &mut Random,
 ) -> Store {
-    let names = fixture.names();
+    let names = fixture.key_files();
     let mut corrupt: Vec<_> = (0..3).map(|_| random.below(names.len() as u64) as usize).collect();
     corrupt.sort_unstable();
     corrupt.dedup();
@@ -99,7 +99,7 @@ fn a_file_is_repaired_even_if_its_replacement_has_the_same_hash() {
     fixture.put(0);
     let (info, _) = fixture.save();
     fixture.dir.retain(1).unwrap();
-    for name in fixture.names() {
+    for name in fixture.key_files() {
         if !fixture.names().contains(&name) {
             continue;
         }
@@ -140,7 +140,7 @@ fn history_that_the_peer_lacks_stays_unreadable() {
 #[test]
 fn a_lagging_peer_and_a_compacted_peer_export_nothing() {
     let (mut pair, fixture, path) = setup(&mut Random(4));
-    fixture.corrupt(&fixture.names()[0]);
+    fixture.corrupt(&fixture.key_files()[0]);
     let mut repair = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap();
     let want = repair.wanted().unwrap().keys;
     assert!(Client::new().store.reader().export(&want).is_none());
@@ -156,7 +156,7 @@ fn a_lagging_peer_and_a_compacted_peer_export_nothing() {
 #[test]
 fn an_export_pins_only_the_requested_shard() {
     let (pair, fixture, path) = setup(&mut Random(7));
-    fixture.corrupt(&fixture.names()[0]);
+    fixture.corrupt(&fixture.key_files()[0]);
     let want = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap().wanted().unwrap();
     let mut store = pair.sharded.store;
     store.take_unused();
@@ -173,7 +173,7 @@ fn an_export_pins_only_the_requested_shard() {
 #[test]
 fn a_response_with_invalid_versions_is_rejected() {
     let (pair, fixture, path) = setup(&mut Random(5));
-    fixture.corrupt(&fixture.names()[0]);
+    fixture.corrupt(&fixture.key_files()[0]);
     let mut repair = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap();
     let good = export(&pair.unsharded.store, &repair);
     let [begin, page, end] = &good[..] else { panic!("{} messages", good.len()) };

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::history::{Model, compact, compact_round, rows};
+use super::lost_files::extent_hashes;
 use super::{Client, OPTIONS, Random};
 use crate::disk::{Disk, MemDisk};
 use crate::proto::command::Op;
@@ -83,6 +84,13 @@ impl Fixture {
     pub(super) fn names(&self) -> Vec<String> {
         let names = self.disk.list(Path::new("/snapshots")).unwrap();
         names.into_iter().filter(|name| name.ends_with(".values")).collect()
+    }
+
+    /// The names of the shared files that hold the keys of the only snapshot.
+    pub(super) fn key_files(&self) -> Vec<String> {
+        let extents = extent_hashes(&self.dir.newest(OPTIONS).unwrap().loaded.unwrap().0);
+        let has_keys = |name: &String| !extents.iter().any(|hash| name.starts_with(hash));
+        self.names().into_iter().filter(has_keys).collect()
     }
 
     /// Corrupts a file beyond what its parity corrects.

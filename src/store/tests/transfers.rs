@@ -97,6 +97,21 @@ fn a_skipped_file_that_is_corrupt_is_fetched_on_the_next_attempt() {
 }
 
 #[test]
+fn a_corrupt_file_of_the_receivers_snapshot_is_kept_until_it_is_replaced() {
+    let (mut fixture, receiver) = (Fixture::new(), Fixture::of(Client::new()));
+    let (info, ..) = fixture.save();
+    receive(&fixture, &info, &receiver.dir).1.unwrap();
+    let names = receiver.names();
+    let name = names.iter().find(|name| name.ends_with(".values")).unwrap();
+    receiver.corrupt(name);
+    let (_, refused) = receive(&fixture, &info, &receiver.dir);
+    assert!(matches!(refused, Err(Error::LocalCopyCorrupt { .. })), "{refused:?}");
+    assert!(receiver.names().contains(name));
+    fixture.assert_loads(&receiver.dir, &receive(&fixture, &info, &receiver.dir).1.unwrap());
+    assert_eq!(receiver.names(), names);
+}
+
+#[test]
 fn a_file_that_arrives_corrupt_is_discarded() {
     let mut fixture = Fixture::new();
     let (info, ..) = fixture.save();

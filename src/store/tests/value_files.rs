@@ -80,17 +80,6 @@ fn splits_share_files_and_compactions_free_them() {
 }
 
 #[test]
-fn no_snapshot_refers_to_a_truncated_file() {
-    let mut fixture = saved();
-    fixture.disk.tamper(&fixture.dir.path().join(file_name(&fixture, 0, "a")), Vec::clear);
-    let store = &mut fixture.client.store;
-    let meta = store.describe([0; 16]).meta;
-    assert!(
-        store.checkpoint().write(&fixture.dir, &meta, &Default::default(), &mut || ()).is_err()
-    );
-}
-
-#[test]
 fn a_read_repairs_a_file_from_its_parity_or_its_second_copy() {
     let mut fixture = saved();
     save(&mut fixture);
@@ -126,8 +115,10 @@ fn loaded_values_are_not_read_again() {
 #[test]
 fn lost_values_are_errors_until_a_peer_supplies_them() {
     let (mut fixture, mut peer) = (saved(), saved());
-    let path = fixture.dir.path().join(file_name(&fixture, 0, "a"));
-    fixture.disk.tamper(&path, |bytes| bytes[..16 << 10].fill(0));
+    for set in ["a", "b"] {
+        let path = fixture.dir.path().join(file_name(&fixture, 0, set));
+        fixture.disk.tamper(&path, |bytes| bytes[..16 << 10].fill(0));
+    }
     assert!(fixture.dir.scrub().any(|step| step.needs_snapshot));
     for node in [&mut fixture, &mut peer] {
         node.put(37);
@@ -159,4 +150,19 @@ fn lost_values_are_errors_until_a_peer_supplies_them() {
     fixture.save_after_corruption(true);
     restart(&mut fixture);
     assert_intact(&fixture);
+}
+
+#[test]
+fn files_that_a_transfer_has_pinned_are_removed_when_it_ends() {
+    let mut fixture = saved();
+    let index = fixture.client.store.applied_index();
+    let outgoing = crate::store::Outgoing::open(&fixture.dir, index).unwrap();
+    save(&mut fixture);
+    fixture.dir.retain(1).unwrap();
+    let used = fixture.disk.used_bytes();
+    fixture.dir.remove_released().unwrap();
+    assert!(fixture.dir.remainder().is_pinned && fixture.disk.used_bytes() == used);
+    drop(outgoing);
+    fixture.dir.remove_released().unwrap();
+    assert!(!fixture.dir.remainder().is_pinned && fixture.disk.used_bytes() < used);
 }

@@ -31,9 +31,9 @@ use tokio::time::timeout;
 
 use super::matrix::ranges;
 use super::{DENIED, Fixture, Mode, SECRET, call, fails, run_as, succeeds, tls};
+use crate::harness::rng::Rng;
 use crate::harness::web::free_address;
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
-use crate::rng::Rng;
 use crate::rpc::{Connection, text};
 
 /// A random transaction in the form of both ports.
@@ -236,7 +236,7 @@ async fn permissions_survive_a_restore_and_a_snapshot_transfer() {
         let Fixture { cluster: mut old, .. } = Fixture::start(mode).await;
         succeeds(&old, "client", "snapshot save backup.snap");
         old.kill9(0);
-        let mut new = Cluster::without_files(Bootstrap::Tokens, 2, "");
+        let mut new = Cluster::builder().size(2).mode(Bootstrap::Tokens).allocate();
         std::os::unix::fs::symlink(old.path("app"), new.path("app")).unwrap();
         for i in 0..2 {
             let mut flags = if i == 0 {

@@ -138,7 +138,7 @@ async fn a_change_with_a_surprising_effect_is_rejected() {
 
 #[tokio::test]
 async fn a_follower_that_has_missed_an_enrollment_serves_no_key_to_the_client() {
-    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 3, "").await;
+    let mut cluster = Cluster::builder().size(3).mode(Bootstrap::Tokens).start().await;
     succeeds(&cluster, "client", "put out/secret secret");
     let local = format!("get out/secret --local --endpoints {}", cluster.endpoint(2));
     let has_key = |cluster: &Cluster| run_as(cluster, "client", &local).status.success();
@@ -199,7 +199,7 @@ async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
 
 #[tokio::test]
 async fn a_readonly_client_is_listed_without_write_access() {
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     enroll(&cluster, "viewer", "--role readonly --prefix in/").await;
     fails(&cluster, "viewer", "put in/a value", DENIED);
     let list = succeeds(&cluster, "client", "client list");
@@ -214,7 +214,7 @@ async fn a_readonly_client_is_listed_without_write_access() {
 
 #[tokio::test]
 async fn a_confined_administrator_is_not_listed_as_an_administrator() {
-    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
     enroll(&cluster, "app", "--prefix in/").await;
     enroll(&cluster, "ops", "--role admin").await;
     succeeds(&cluster, "client", "client grant ops --prefix in/");

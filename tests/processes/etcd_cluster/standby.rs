@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::*;
 use crate::harness::etcd_dir::EtcdDir;
 
-impl Member {
+impl DropIn {
     fn shell(&self, line: &str) -> String {
         let mut command = Command::new("sh");
         let output =
@@ -27,14 +27,14 @@ impl Member {
     }
 
     /// The output of `quicraft status`, followed by its exit code.
-    fn status(&self, flags: &str) -> String {
-        let url = format!("http://127.0.0.1:{}", self.client_port);
+    pub(super) fn status(&self, flags: &str) -> String {
+        let url = format!("http://127.0.0.1:{}", self.client.port());
         self.shell(&format!("$0 status --endpoints {url} --timeout 60s {flags} 2>&1; echo code $?"))
     }
 
     /// The message of the `Unavailable` error with which a gRPC call that requires a leader fails.
     async fn unavailable(&self, method: &str) -> String {
-        let tcp = tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, self.client_port)).await;
+        let tcp = tokio::net::TcpStream::connect(self.client).await;
         let stream = TokioIo::new(tcp.unwrap());
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
@@ -79,12 +79,12 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     join(learner, a);
     // The learner may stop before the cluster has replicated its IDs.
     learner.has("none").await;
-    let ids = |it: &Member| MemberFile::read(&it.path("data/member/quicraft")).unwrap().etcd_ids;
+    let ids = |it: &DropIn| MemberFile::read(&it.path("data/member/quicraft")).unwrap().etcd_ids;
     assert_eq!(ids(learner), ids(a));
     assert!([&*a, b, lagging].iter().all(|it| !it.log().contains("may be an etcd member")));
     lagging.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
-    let stop = async |member: &mut Member| {
-        kill_process(member.pid(), Signal::TERM).unwrap();
+    let stop = async |member: &mut DropIn| {
+        member.signal(Signal::TERM);
         member.exit().await;
         member.shell("$0 migrate to-etcd data && cp -a data etcd");
     };
@@ -92,55 +92,55 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     stop(lagging).await;
     a.call("kv/put", json!({"key": "late", "lease": 7})).await;
     let stored =
-        async |at: &Member| at.call("kv/range", json!({"key": "late"})).await["kvs"].take();
+        async |at: &DropIn| at.call("kv/range", json!({"key": "late"})).await["kvs"].take();
     let (before, term) = ((stored(a).await, a.identities().await), a.term().await);
     stop(a).await;
     stop(b).await;
 
     // A learner does not count towards the majority, and a standby changes nothing.
-    learner.start(&[]);
-    lagging.start(&[]);
+    learner.launch(&[]);
+    lagging.launch(&[]);
     lagging.logs("members in standby: d, c.").await;
     let status = lagging.status("");
     assert!(status.contains("\nd     standby") && status.contains("one failure fewer"), "{status}");
     assert!(status.ends_with("code 0\n"), "{status}");
     lagging.shell("diff -r data etcd");
 
-    a.start(&[]);
+    a.launch(&[]);
     assert_eq!((stored(lagging).await, lagging.identities().await), before);
     assert!(lagging.term().await > term);
     assert_eq!(lagging.shell("cat data/member/quicraft/promise"), "0\n");
     assert!(!lagging.log().contains("certificates were reloaded"));
-    lagging.put("next").await;
+    lagging.put("next", "").await;
     assert!(learner.has("next").await);
     // The last member joins through a follower, and restores the quorum.
-    a.child = None;
-    b.start(&[]);
+    a.kill9();
+    b.launch(&[]);
     assert!(b.has("next").await);
-    b.put("last").await;
-    lagging.put("done").await;
+    b.put("last", "").await;
+    lagging.put("done", "").await;
 
-    b.child = None;
+    b.kill9();
     b.shell("rm -r data && mv etcd data");
-    b.start(&[]);
+    b.launch(&[]);
     b.is_rejected().await;
     b.wipe();
     let list = initial_cluster([&*a, b, lagging]);
-    b.start(&[&list]);
+    b.launch(&[&list]);
     b.is_rejected().await;
     b.logs("has taken over from etcd").await;
     EtcdDir::restored(&listed([&*a, b, lagging]), 1).write(&b.path("data"));
-    b.start(&[]);
+    b.launch(&[]);
     b.is_rejected().await;
 }
 
-fn listed<'a>(members: impl IntoIterator<Item = &'a Member>) -> Vec<(String, String)> {
-    members.into_iter().map(|it| (it.name.clone(), it.peer_urls.concat())).collect()
+fn listed<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> Vec<(String, String)> {
+    members.into_iter().map(|it| (it.name.clone(), it.peer_url.clone())).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_or_restored_member_does_not_bootstrap_next_to_etcd_or_a_standby() {
-    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let (members, list) = (listed(&all), initial_cluster(&all));
     let [standby, new, etcd] = &mut all;
     let restored = EtcdDir::restored(&members, 1);
@@ -149,19 +149,19 @@ async fn an_empty_or_restored_member_does_not_bootstrap_next_to_etcd_or_a_standb
             if is_restored {
                 restored.write(&new.path("data"));
             }
-            new.start(&[&list]);
+            new.launch(&[&list]);
             new.is_rejected().await;
             assert!(new.log().contains(why) && !new.path("data/member/quicraft").exists());
             new.wipe();
         }
     };
     EtcdDir { members, ..EtcdDir::stopped() }.write(&standby.path("data"));
-    standby.start(&[]);
+    standby.launch(&[]);
     standby.logs("members in standby").await;
     is_refused("is in standby").await;
-    standby.child = None;
+    standby.kill9();
     tokio::spawn(mock_etcd(
-        TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.peer_port)).await.unwrap(),
+        TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.peer_port())).await.unwrap(),
         CLUSTER_ID,
     ));
     is_refused("runs etcd").await;
@@ -215,10 +215,10 @@ async fn mock_etcd(listener: TcpListener, cluster: u8) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
-    let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name, "http"));
+    let mut members = ["a", "b", "c", "d", "e"].map(|name| new_member(name, "http"));
     let peers = listed(&members);
     let clients: Vec<_> =
-        members.iter().map(|it| format!("http://127.0.0.1:{}", it.client_port)).collect();
+        members.iter().map(|it| format!("http://127.0.0.1:{}", it.client.port())).collect();
     for (own, member) in members.iter().enumerate().take(3) {
         let (members, client_urls) = (peers.clone(), clients.clone());
         EtcdDir { members, client_urls, own, has_corrupt_alarm: own == 2, ..EtcdDir::stopped() }
@@ -226,22 +226,22 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     }
     let [a, b, unfit, node, etcd] = &mut members;
     let metrics = free_port();
-    a.start(&[&format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
-    b.start(&[]);
-    node.start(&[]);
+    a.launch(&[&format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    b.launch(&[]);
+    node.launch(&[]);
     a.logs("does not forward this request").await;
     a.logs("no longer runs etcd").await;
     // A member that fails its check does not complete the majority.
-    unfit.start(&[]);
+    unfit.launch(&[]);
     assert!(!unfit.exit().await.success());
-    for port in [a.client_port, metrics] {
+    for port in [a.client.port(), metrics] {
         for (path, code) in [("/livez", 200), ("/health?serializable=true", 200), ("/health", 503)]
         {
             responds(port, path, code).await;
         }
     }
 
-    let bind = async || TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.client_port)).await.ok();
+    let bind = async || TcpListener::bind(etcd.client).await.ok();
     let foreign = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID + 1));
     a.logs("belongs to another cluster").await;
     assert_eq!(a.unavailable("KV/Put").await, NOT_SENT);
@@ -252,11 +252,11 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     assert!(a.unavailable("Watch/Watch").await.ends_with("etcd has no quorum"));
     let status = a.status("--check -o json");
     assert!(status.contains(r#""role":"standby""#) && status.ends_with("code 4\n"), "{status}");
-    responds(b.client_port, "/health", 200).await;
-    assert!(responds(a.client_port, "/v3/kv/range", 200).await.contains("quicraft-standby"));
+    responds(b.client.port(), "/health", 200).await;
+    assert!(responds(a.client.port(), "/v3/kv/range", 200).await.contains("quicraft-standby"));
     assert_eq!(b.call("maintenance/status", json!({})).await["header"]["member_id"], "2");
     responds(metrics, "/v3/kv/range", 503).await;
-    responds(a.client_port, "/v2/keys", 503).await;
+    responds(a.client.port(), "/v2/keys", 503).await;
     mock.abort();
     responds(metrics, "/readyz", 503).await;
     assert!(!a.log().contains("fencing") && !b.log().contains("fencing"));
@@ -264,7 +264,7 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
 
 #[tokio::test]
 async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_a_check() {
-    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let data = EtcdDir { members: listed(&all), ..EtcdDir::stopped() };
     let [voter, source, _] = &mut all;
     EtcdDir { own: 1, ..data.clone() }.write(&source.path("data"));
@@ -274,31 +274,31 @@ async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_
     dir.record_vote(2).unwrap();
     let staged = dir.stage_takeover().unwrap();
     fs::create_dir(&staged).unwrap();
-    voter.start(&[]);
+    voter.launch(&[]);
     voter.logs("last term 2, last index 6").await;
     assert!(!staged.exists());
 
     // The voter fails when it joins, so the source has no quorum. Clients must keep retrying.
     let obstacle = voter.path("data/member/quicraft.removed");
     fs::write(&obstacle, "").unwrap();
-    source.start(&[]);
+    source.launch(&[]);
     assert!(!voter.exit().await.success());
     assert_eq!(source.unavailable("Watch/Watch").await, NOT_SENT);
     fs::remove_file(obstacle).unwrap();
-    voter.start(&[]);
-    voter.put("next").await;
+    voter.launch(&[]);
+    voter.put("next", "").await;
 }
 
 #[tokio::test]
 async fn a_standby_votes_for_a_member_that_etcd_added_after_it_stopped() {
-    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let (before, after) = (listed(&all[..2]), listed(&all));
     let [stale, _, added] = &mut all;
     EtcdDir { members: before, ..EtcdDir::stopped() }.write(&stale.path("data"));
     EtcdDir { members: after, own: 2, ..EtcdDir::stopped() }.write(&added.path("data"));
-    stale.start(&[]);
-    added.start(&[]);
-    stale.put("next").await;
+    stale.launch(&[]);
+    added.launch(&[]);
+    stale.put("next", "").await;
 }
 
 #[tokio::test]
@@ -307,18 +307,18 @@ async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
     let mut all = ["a", "b"].map(|name| ca.member(name));
     EtcdDir { members: listed(&all), ..EtcdDir::stopped() }.write(&all[0].path("data"));
     let member = &mut all[0];
-    let check = |it: &Member| {
-        let flags = format!("--listen-peer-urls={} {}", it.peer_urls[0], it.flags.join(" "));
+    let check = |it: &DropIn| {
+        let flags = format!("--listen-peer-urls={} {}", it.peer_urls()[0], it.flags.join(" "));
         it.shell(&format!("$0 migrate check -- --data-dir=data {flags} 2>&1 || echo failed"))
     };
     let output = check(member);
     assert!(output.contains("even number of voters") && !output.contains("failed"), "{output}");
-    member.start(&[]);
+    member.launch(&[]);
     member.logs("etcd has no quorum").await;
     assert!(member.status("--check").ends_with("code 3\n"));
 
     member.flags.truncate(2);
-    member.start(&[]);
+    member.launch(&[]);
     assert!(!member.exit().await.success());
     for output in [member.log(), check(member)] {
         assert!(output.contains("needs --peer-cert-file"), "{output}");

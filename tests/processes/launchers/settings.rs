@@ -194,7 +194,7 @@ async fn logs_have_the_fields_destinations_and_flag_names_of_etcd() {
     let flags = r#"--log-outputs ROOT/etcd.log,stderr --enable-log-rotation --max-txn-ops 1e+06
         --log-rotation-config-json {"maxsize":1,"maxbackups":1} --enable-grpc-gateway=false"#;
     machine.run(flags).await;
-    let line = machine.until_logged("--max-txn-ops is 4096, the nearest to 1000000").await;
+    let line = machine.until_logged("--max-txn-ops is 32768, the nearest to 1000000").await;
     assert!(line["level"] == "warn" && line["caller"].as_str().unwrap().contains(".rs:"), "{line}");
     assert_eq!([&line["ts"], &line["msg"]], [&line["timestamp"], &line["message"]]);
     assert_eq!(machine.post("", "maintenance/status", &json!({})).code, 404);

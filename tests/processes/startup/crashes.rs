@@ -7,7 +7,7 @@ use quicraft::datadir;
 use rustix::fs::{Mode, OFlags};
 
 use super::machine::Outcome::{self, Backup, Current, Empty, Joining, Killed, Refused};
-use super::machine::{Machine, Process, READY};
+use super::machine::{Machine, ProcessGroup, READY};
 use super::*;
 use crate::harness::etcd_dir::EtcdDir;
 
@@ -21,12 +21,12 @@ struct Operation<'a> {
 
 impl Operation<'_> {
     /// Restores the files of the machine and of the seed node.
-    async fn load(&self, machine: &Machine, name: &str) -> Option<Process> {
+    async fn load(&self, machine: &Machine, name: &str) -> Option<ProcessGroup> {
         machine.load(name);
         self.start_seed(machine).await
     }
 
-    async fn start_seed(&self, machine: &Machine) -> Option<Process> {
+    async fn start_seed(&self, machine: &Machine) -> Option<ProcessGroup> {
         if self.seed == Some(SEED_STANDBY) {
             return Some(machine.spawn(SEED_STANDBY, "../seed.log"));
         }

@@ -1,10 +1,10 @@
 //! A machine on which all start commands use the same data directory, `data/n1`.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::Ipv4Addr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::NODE;
 use crate::harness::etcd_dir::EtcdDir;
 use crate::harness::ports::{base_port, is_free};
-use crate::harness::{QUICRAFT, clear_env, until, web};
+use crate::harness::{Process, QUICRAFT, clear_env, open_log, until, web};
 
 /// C source of an `LD_PRELOAD` library that kills the process before the rename or fsync with the
 /// number `KILL_AT`, or before the first one at which the file `KILL_WHEN` exists. The tests do not
@@ -75,12 +75,12 @@ pub(super) struct Machine {
 }
 
 /// A process group, which is killed on drop.
-pub(super) struct Process(Child);
+pub(super) struct ProcessGroup(Process);
 
-impl Drop for Process {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
+        let _ =
+            kill_process_group(Pid::from_raw(self.0.pid().cast_signed()).unwrap(), Signal::KILL);
     }
 }
 
@@ -177,11 +177,12 @@ impl Machine {
         fs::read_to_string(self.path("../log")).unwrap()
     }
 
-    pub(super) fn spawn(&self, line: &str, log: &str) -> Process {
-        let log = File::create(self.path(log)).unwrap();
+    pub(super) fn spawn(&self, line: &str, log: &str) -> ProcessGroup {
+        let log = self.path(log);
+        fs::write(&log, "").unwrap();
         let mut command = self.command(&format!("exec env LD_PRELOAD=../killer.so {line}"));
-        command.stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
-        Process(command.spawn().unwrap())
+        command.stdout(open_log(&log)).process_group(0);
+        ProcessGroup(Process::spawn(&mut command, &log))
     }
 
     /// Runs a start command until its outcome is known, and kills the node. `quicraft node` follows
@@ -202,7 +203,7 @@ impl Machine {
 
     /// Starts the only member of the cluster that the join commands refer to, with the key of
     /// [`Machine::write`].
-    pub(super) async fn start_seed(&self, line: &str) -> Process {
+    pub(super) async fn start_seed(&self, line: &str) -> ProcessGroup {
         let process = self.spawn(line, "../seed.log");
         until("the seed node", async || self.call(&[self.base + SEED + 1], "kv/put", PUT)).await;
         process
@@ -217,10 +218,10 @@ impl Machine {
         .await;
     }
 
-    async fn run(&self, line: &str) -> (Process, Outcome) {
+    async fn run(&self, line: &str) -> (ProcessGroup, Outcome) {
         let mut process = self.spawn(line, "../log");
         let is_alone = !self.path("seed").exists();
-        let outcome = until(line, async || match process.0.try_wait().unwrap() {
+        let outcome = until(line, async || match process.0.try_exit() {
             Some(status) if status.success() => {
                 let is_etcd = line.contains("to-etcd") || line.contains("--data-dir");
                 let next = if is_etcd { super::ETCD } else { NODE };
@@ -242,7 +243,7 @@ impl Machine {
         (process, outcome)
     }
 
-    async fn stop(&self, process: Process) {
+    async fn stop(&self, process: ProcessGroup) {
         drop(process);
         // The node of `quicraft cluster` is not a child of this process.
         if self.path("data/n1.log").exists() {

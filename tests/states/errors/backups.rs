@@ -3,13 +3,12 @@
 use std::fs;
 
 use super::suggested;
-use crate::deployment::Deployment;
 use crate::harness::backups::printed;
-use crate::harness::{Bootstrap, until};
+use crate::harness::{Bootstrap, Cluster, until};
 
 #[tokio::test]
 async fn the_advice_of_backup_commands_works() {
-    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
+    let deployment = Cluster::builder().mode(Bootstrap::Tokens).deploy().await;
     let dir = deployment.node_dir(0);
     fs::create_dir(dir.join("backups")).unwrap();
     let advice = async |line: &str, text: &str| {

@@ -1,12 +1,12 @@
 //! The commands that the command-line tool and the HTTP port print.
 
 use std::fs;
-use std::process::Stdio;
 
 use super::{empty_machine, suggested};
 use crate::deployment::Deployment;
 use crate::harness::ports::base_port;
-use crate::harness::{Bootstrap, until, web};
+use crate::harness::values::incompressible;
+use crate::harness::{Bootstrap, Cluster, open_log, until, web};
 use crate::suggestions::form;
 
 impl Deployment {
@@ -34,7 +34,7 @@ impl Deployment {
 
 #[tokio::test]
 async fn the_status_page_of_a_remote_node_is_served_locally() {
-    let deployment = Deployment::start(1, "").await;
+    let deployment = Cluster::builder().deploy().await;
     // The command takes this spelling of the loopback address for another machine.
     let endpoint = deployment.cluster.endpoint(0).replace("127.0.0.1", "LOCALHOST");
     let line = format!("quicraft ui --endpoints {endpoint}");
@@ -45,7 +45,7 @@ async fn the_status_page_of_a_remote_node_is_served_locally() {
 
 #[tokio::test]
 async fn the_advice_of_client_commands_works() {
-    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
+    let deployment = Cluster::builder().mode(Bootstrap::Tokens).deploy().await;
     // `--now` skips the wait for the clients' renewals.
     let add = deployment.until_suggested(0, "quicraft ca use", "ca add").await;
     let next = suggested(&deployment.until_succeeds(0, &add).await, "ca use");
@@ -86,7 +86,7 @@ async fn the_advice_of_client_commands_works() {
 
 #[tokio::test]
 async fn the_advice_about_a_second_node_works() {
-    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).prepare_deployment(1).await;
     deployment.start_node(0);
     let token = deployment.cluster.token().await.pop().unwrap();
     let address = deployment.cluster.endpoint(0);
@@ -119,10 +119,9 @@ async fn the_advice_about_a_local_cluster_works() {
     fs::remove_file(deployment.node_dir(0).join("node.toml")).unwrap();
     let start = "quicraft cluster start n2 --data 'my data'";
     let cluster = suggested(&deployment.error_of(0, start), "cluster --data");
-    let log = fs::File::create(deployment.cluster.path("n1.log")).unwrap();
+    let log = open_log(&deployment.cluster.log_path(0));
     let mut command = deployment.command(&deployment.node_dir(0), &cluster);
-    let supervisor = command.stdout(log).stderr(Stdio::null()).spawn().unwrap();
-    deployment.cluster.adopt(0, supervisor);
+    deployment.cluster.spawn_command(0, command.stdout(log));
     deployment.until_logged(0, "Status pages").await;
     let log = deployment.cluster.log(0);
     let pages = log.lines().find(|line| line.contains("Status pages")).unwrap();
@@ -171,10 +170,10 @@ async fn a_member_list_of_other_machines_starts_a_node_on_each() {
 #[tokio::test]
 async fn an_undelete_without_space_writes_nothing_and_saves_the_values() {
     let settings = "store_max = \"16MiB\"\nhistory_age = \"unlimited\"\n";
-    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, settings).await;
+    let deployment = Cluster::builder().mode(Bootstrap::Tokens).settings(settings).deploy().await;
     let client = deployment.cluster.client().await;
     for i in 0..100 {
-        client.put(format!("big/{i}"), vec![b'v'; 100_000]).await.unwrap();
+        client.put(format!("big/{i}"), incompressible(100_000)).await.unwrap();
     }
     let revision = client.delete_keys(quicraft::client::prefix("big/")).await.unwrap().revision;
     let line = format!("env TMPDIR=. quicraft undelete --prefix big/ --at {} --yes", revision - 1);

@@ -22,7 +22,6 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -34,6 +33,7 @@ use super::{http as plain, json, routes};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors;
 use crate::api::etcd::shared::Shared;
+use crate::api::etcd::wire::charged_socket::ChargedSocket;
 use crate::api::etcd::wire::counted_stream::CountedStream;
 use crate::api::etcd::wire::http1_upload::{Http1Upload, UploadCharge};
 use crate::api::etcd::wire::open_requests::{
@@ -45,6 +45,7 @@ use crate::api::port::client_address;
 use crate::api::tls::reject_plaintext;
 use crate::lock::Mutex;
 use crate::pki::{Identity, Role};
+use crate::proto::UPGRADE_PATH;
 use crate::proto::audit::AuditPort;
 use crate::proto::author::ANONYMOUS;
 use crate::proto::users::Login;
@@ -58,33 +59,32 @@ pub(crate) async fn serve(
     permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
     let service = &shared.service;
+    if service.activity.phase() == Phase::Stopping {
+        return Ok(());
+    }
     let remote = Remote { port: AuditPort::Etcd, address: client_address(&stream) };
     let anonymous = || anonymous(service, remote.address).audited(service, remote);
     let unused = CertificateUse::default();
     if !is_tls {
+        let stream =
+            CountedStream::new(ChargedSocket::new(stream, &permit), Arc::clone(&shared.calls));
         return serve_http(stream, false, &permit, anonymous(), &unused, &shared).await;
     }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
     }
-    let accepted = shared.acceptors.accept(stream, service.credentials()).await;
-    let stream = accepted.inspect_err(|error| {
+    // Boxed, so that an open connection does not retain the memory of this future.
+    let accepted = Box::pin(handshake(ChargedSocket::new(stream, &permit), &shared)).await;
+    let (stream, chose_http2, chain) = accepted.inspect_err(|error| {
         service.limits.gates.etcd.failed_tcp(error);
         shared.acceptors.log_failure(remote.address, error);
     })?;
-    let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
-    let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
         return serve_http(stream, chose_http2, &permit, anonymous(), &unused, &shared).await;
     };
     let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
     let caller = caller.audited(service, remote);
-    if !permit.assign_to(&caller.account) {
-        let text =
-            format!("refused on the etcd port: {} has too many connections", caller.identity);
-        service.limits.gates.client.refusals.warn(&text.clone(), text);
-        permit.restrict_to_probes();
-    }
+    permit.assign_to(&caller.account);
     let who = caller.identity.who.clone();
     let from = remote.address.map(|address| address.ip());
     let in_use = match &caller.certificate {
@@ -106,6 +106,17 @@ pub(crate) async fn serve(
     }
 }
 
+/// Returns the TLS stream, whether the client chose HTTP/2, and its certificates.
+async fn handshake(
+    socket: ChargedSocket,
+    shared: &Shared,
+) -> io::Result<(CountedStream, bool, Option<Vec<CertificateDer<'static>>>)> {
+    let stream = shared.acceptors.accept(socket, shared.service.credentials()).await?;
+    let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
+    Ok((CountedStream::new(stream, Arc::clone(&shared.calls)), chose_http2, chain))
+}
+
 /// The caller for clients without a certificate: an admin, since the listener has no mutual TLS.
 fn anonymous(service: &Service, address: Option<SocketAddr>) -> Caller {
     let identity = Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin);
@@ -121,10 +132,10 @@ fn anonymous(service: &Service, address: Option<SocketAddr>) -> Caller {
 /// Serves the requests of a client. `chose_http2` means that it negotiated HTTP/2 in its TLS
 /// handshake.
 async fn serve_http(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    mut counted: CountedStream,
     chose_http2: bool,
-    permit: &TcpPermit,
-    caller: Caller,
+    permit: &Arc<TcpPermit>,
+    mut caller: Caller,
     in_use: &CertificateUse,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
@@ -134,13 +145,9 @@ async fn serve_http(
         count.fetch_sub(1, Ordering::AcqRel);
     });
     let budget = ConnectionBudget::new(&shared.service, &caller);
-    let quota = Quota {
-        streams: Arc::clone(&caller.account.streams),
-        uploads: Arc::clone(&caller.account.partial_frames),
-        is_probe,
-        is_for_probes: permit.is_for_probes(),
-    };
-    let mut counted = CountedStream::new(stream, Arc::clone(&shared.calls));
+    let quota = quota(&shared.service, &caller, permit);
+    caller.watch_memory = Some(permit.watch_memory(&caller.account));
+    let from = caller.remote().and_then(|remote| remote.address).map(|address| address.ip());
     let caller = Arc::new(caller.on_behalf_of(Login::Anonymous, None));
     let handler = |request: Request<Body>| {
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&budget));
@@ -167,6 +174,9 @@ async fn serve_http(
                 () = in_use.superseded() => Ok(()),
             };
         }
+        if !permit.start_http2(from) {
+            return Ok(());
+        }
         let handler = |request: Request<http2::Incoming>| {
             handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
         };
@@ -186,6 +196,18 @@ async fn serve_http(
             shared.service.limits.accounts.count_unread_stream();
             Err(io::ErrorKind::TimedOut.into())
         }
+    }
+}
+
+fn quota(service: &Service, caller: &Caller, permit: &Arc<TcpPermit>) -> Quota {
+    // A request's task may outlive its connection, and must not keep the permit.
+    let permit = Arc::downgrade(permit);
+    Quota {
+        streams: Arc::clone(&caller.account.streams),
+        guaranteed_bytes: service.limits.accounts.etcd.guaranteed_bytes(),
+        uploads: Arc::clone(&caller.account.partial_frames),
+        is_probe,
+        admit: Arc::new(move || permit.upgrade().is_some_and(|permit| permit.admit())),
     }
 }
 
@@ -209,18 +231,20 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
         let charge = UploadCharge::new(Arc::clone(&quota.uploads));
         let request = request
             .map(|body| Body::new(PartialBody::new(Http1Upload::new(body, &charge), budget)));
-        let responding = (!quota.is_for_probes || is_probe(&request)).then(|| handler(request));
+        let is_admitted = (quota.admit)();
+        let responding = (is_admitted || is_probe(&request)).then(|| handler(request));
         async move {
             let mut response = match responding {
                 Some(responding) => responding.await.map(Either::Left),
-                None => json::error_response(&errors::TOO_MANY_REQUESTS.into())
+                None => json::error_response(&errors::TOO_MANY_CONNECTIONS.into())
                     .map(|body| Either::Right(ResponseBody::new(body, None))),
             };
             drop(charge);
             *upgrade.lock() = response.extensions_mut().remove::<Upgrade>();
             is_long_lived
                 .store(response.extensions().get::<LongLived>().is_some(), Ordering::Relaxed);
-            let is_last = quota.is_for_probes || is_superseded.load(Ordering::Relaxed);
+            let is_last =
+                !is_admitted && upgrade.lock().is_none() || is_superseded.load(Ordering::Relaxed);
             if is_last || service.activity.phase() == Phase::Stopping {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
@@ -280,7 +304,7 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     } else if request.headers().contains_key(&crate::api::etcd::FORWARDED) {
         Err(Status::unavailable("this member no longer runs etcd"))
     } else {
-        OpenRequest::start(&call.budget, || is_probe(request))
+        Ok(OpenRequest::start(&call.budget))
     };
     let load = match started {
         Ok(load) => load,
@@ -305,12 +329,14 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     ResponseBody::of(response, load)
 }
 
-/// Whether a request is a health probe, which no limit rejects.
+/// Whether a request is for monitoring or a backup, which the connection limits do not reject.
 fn is_probe<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     request.method() == Method::OPTIONS
         || crate::api::http::is_probe(path)
-        || routes::is_health(path)
+        || path.starts_with("/metrics")
+        || ["/version", UPGRADE_PATH].contains(&path)
+        || routes::is_for_operators(path)
 }
 
 /// Whether to treat a request as gRPC. Browser requests (with `Origin`) are excluded, so that web

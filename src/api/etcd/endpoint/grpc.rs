@@ -20,7 +20,7 @@ use crate::api::etcd::wire::responses::{Responses, UnaryResponse};
 use crate::api::etcd::wire::{framing, responses};
 use crate::metrics::Calls;
 use crate::proto::usage::Load;
-use crate::server::ClientLoad;
+use crate::server::{ClientLoad, count_quorum_waits};
 use crate::task::Boxed;
 
 /// An HTTP request with its call context. Passed in a box, so that moving it is cheap.
@@ -241,8 +241,10 @@ where
         responses.counted_in(Arc::clone(&call.caller.load), Arc::clone(&metrics.stream_sent));
     let received = Arc::clone(&metrics.stream_received);
     let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget, received);
-    let work = handler(call, requests, responses);
+    // Boxed, so that the future below does not contain a second copy.
+    let mut work = Box::pin(handler(call, requests, responses));
     let mut response = responses::stream(sent, async move {
+        let work = count_quorum_waits(&recorder.calls.quorum_waits, work.as_mut());
         let ended = match deadline {
             None => work.await,
             Some(deadline) => {

@@ -9,13 +9,14 @@
 //!   bytes are base64.
 //! - A streaming response has one line per message. Its headers are delayed until the first
 //!   message, so that an earlier error can set the HTTP status.
+//! - A large unary response is converted in chunks. If it fails, the HTTP response is aborted.
 //! - Browser requests are rejected: any web page could otherwise use a port on its visitor's host.
 
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -23,7 +24,6 @@ use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
-    SerializeOptions,
 };
 use serde_json::{Value, json};
 use tonic::body::Body;
@@ -31,10 +31,10 @@ use tonic::{Code, Status};
 
 use super::grpc::{CallRequest, Method};
 use super::routes;
+use super::transcoder::Transcoder;
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::long_reads;
-use crate::api::etcd::wire::HEADER_BYTES;
 use crate::api::etcd::wire::open_requests::IsStream;
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -73,6 +73,7 @@ pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<
         body: response.into_body(),
         message: descriptor.output(),
         is_stream,
+        partial: None,
         first: None,
         failed: None,
     };
@@ -90,8 +91,8 @@ pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<
         response.extensions_mut().insert(IsStream { of_lines: true });
     }
     response.map(|_| match lines.first {
-        // Send a unary response with a `Content-Length`.
-        Some(data) if !is_stream => Body::new(Full::new(data)),
+        // Send a short unary response with a `Content-Length`.
+        Some(data) if !is_stream && lines.partial.is_none() => Body::new(Full::new(data)),
         Some(_) => Body::new(lines),
         None => Body::empty(),
     })
@@ -189,12 +190,15 @@ fn join_lines(mut value: Value, message: &MessageDescriptor) -> Value {
     value
 }
 
-/// Converts a gRPC response body to JSON. Each body frame holds one message or the trailers.
+/// Converts a gRPC response body to JSON. Each body frame holds one message, a chunk of a unary
+/// message, or the trailers.
 struct Lines {
     body: Body,
     message: MessageDescriptor,
     /// Whether each message becomes a line of the form `{"result": ...}`.
     is_stream: bool,
+    /// The message whose next chunk is awaited.
+    partial: Option<Transcoder>,
     /// The first line, which is read before the response headers are sent.
     first: Option<Bytes>,
     /// The error status with which the response ended.
@@ -202,11 +206,21 @@ struct Lines {
 }
 
 impl Lines {
-    /// Converts a protobuf message to JSON.
-    fn line(&self, message: Bytes) -> Result<Bytes> {
+    /// Converts a framed protobuf message, or its next chunk, to JSON.
+    fn convert(&mut self, mut data: Bytes) -> Result<Bytes> {
         // Base64 needs 1/3 more, and growing the buffer would copy it.
-        let mut text = Vec::with_capacity(message.len() / 2 * 3);
-        long_reads::run(message.len() >= LONG_BYTES, || self.write(&mut text, message))?;
+        let mut text = String::with_capacity(data.len() / 2 * 3);
+        if self.is_stream {
+            text.push_str("{\"result\":");
+        }
+        let transcoder = self.partial.get_or_insert_with(|| {
+            let (_flag, length) = (data.get_u8(), data.get_u32());
+            Transcoder::start(self.message.clone(), length as usize, &mut text)
+        });
+        long_reads::run(data.len() >= LONG_BYTES, || transcoder.push(&data, &mut text))?;
+        if self.partial.take_if(|it| it.is_complete()).is_some() && self.is_stream {
+            text.push_str("}\n");
+        }
         Ok(text.into())
     }
 
@@ -216,24 +230,6 @@ impl Lines {
         let line = error_line(&failed).into();
         self.failed = Some(failed);
         Some(line)
-    }
-
-    fn write(&self, text: &mut Vec<u8>, message: Bytes) -> Result<()> {
-        let to_status = |error: String| Status::internal(format!("JSON encoding failed: {error}"));
-        let message = DynamicMessage::decode(self.message.clone(), message)
-            .map_err(|error| to_status(error.to_string()))?;
-        if self.is_stream {
-            text.extend_from_slice(b"{\"result\":");
-        }
-        let options = SerializeOptions::new().use_proto_field_name(true);
-        let mut writer = serde_json::Serializer::new(&mut *text);
-        message
-            .serialize_with_options(&mut writer, &options)
-            .map_err(|error| to_status(error.to_string()))?;
-        if self.is_stream {
-            text.extend_from_slice(b"}\n");
-        }
-        Ok(())
     }
 }
 
@@ -252,7 +248,10 @@ impl HttpBody for Lines {
             return Poll::Ready(None);
         };
         let line = match frame?.into_data() {
-            Ok(framed) => Some(self.line(framed.slice(HEADER_BYTES..))?),
+            Ok(data) => Some(self.convert(data)?),
+            Err(_) if self.partial.is_some() => {
+                return Poll::Ready(Some(Err(errors::RESPONSE_INTERRUPTED.into())));
+            }
             Err(frame) => self.on_trailers(&frame.into_trailers().unwrap_or_default()),
         };
         Poll::Ready(line.map(|line| Ok(Frame::data(line))))

@@ -2,7 +2,7 @@
 //!
 //! `connection` authenticates the client, and chooses between `grpc`, `json` and plain `http`.
 //! `routes` is the method table, and `audit` describes the administrative methods. `fuzz` has the
-//! entry points for fuzzers.
+//! entry points for fuzzers. `transcoder` converts responses to JSON.
 
 mod audit;
 pub(super) mod connection;
@@ -11,4 +11,5 @@ mod grpc;
 mod http;
 mod json;
 pub(super) mod routes;
+mod transcoder;
 mod upgrade;

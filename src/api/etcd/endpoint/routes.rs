@@ -1,6 +1,6 @@
 //! The method table: the name, RPC type, JSON path and handler of every etcd method.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 
 use http::Response;
@@ -16,6 +16,7 @@ use crate::api::etcd::methods::{
 };
 use crate::api::etcd::{NOT_SENT, login};
 use crate::metrics::{self, Calls};
+use crate::server::count_quorum_waits;
 
 /// Creates the metrics of all methods, in the order of [`ALL`].
 pub(crate) fn calls() -> Arc<Calls> {
@@ -41,9 +42,12 @@ pub(crate) fn of_json(path: &str) -> Option<usize> {
     ALL.iter().position(|method| !method.json.is_empty() && method.json == path)
 }
 
-/// Whether a path belongs to the gRPC health service.
-pub(crate) fn is_health(path: &str) -> bool {
-    find(path).is_some_and(|index| ALL[index].service == HEALTH)
+/// Whether a gRPC or JSON path is needed to monitor or back up a node.
+pub(crate) fn is_for_operators(path: &str) -> bool {
+    find(path).or_else(|| of_json(path)).map(|index| &ALL[index]).is_some_and(|method| {
+        method.service == HEALTH
+            || ["Status", "Alarm", "Snapshot", "MemberList", "Authenticate"].contains(&method.name)
+    })
 }
 
 /// Handles a gRPC request.
@@ -59,7 +63,12 @@ pub(crate) async fn grpc(inbound: Box<CallRequest>) -> Response<Body> {
 }
 
 /// Handles a request for the method at this index of [`ALL`].
-pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Response<Body> {
+pub(crate) async fn respond(inbound: Box<CallRequest>, index: usize) -> Response<Body> {
+    let calls = Arc::clone(&inbound.call.shared.calls);
+    count_quorum_waits(&calls.quorum_waits, pin!(admit_and_respond(inbound, index))).await
+}
+
+async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Response<Body> {
     let CallRequest { call, request } = &mut *inbound;
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());

@@ -38,7 +38,7 @@ pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::A
 
 /// Verifies a user's password and issues an auth token.
 pub(crate) async fn authenticate(
-    call: Call,
+    mut call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
     let users = call.users().await?;
@@ -53,22 +53,25 @@ pub(crate) async fn authenticate(
         }
         user => user.and_then(|user| user.password.clone()),
     };
+    // Each login creates a new version of the users, which a waiting login must not retain.
+    drop(users);
     if !call.shared.passwords.verify(password, hash.clone()).await? {
         return Err(errors::WRONG_PASSWORD.into());
     }
-    // The frontend writes the token, so the leader does not see the client's certificate then.
-    let certified = call.caller.on_behalf_of(Login::Exempt, None);
-    call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
-    if let Some(jwt) = &call.shared.jwt {
-        let token = jwt.issue(&users, name)?;
-        return Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token });
+    call.reset_deadline();
+    if call.caller.client().issued_ms.is_some() {
+        // The frontend writes the token, so the leader does not see the client's certificate then.
+        let certified = call.caller.on_behalf_of(Login::Exempt, None);
+        call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
     }
-    let token = tokens::generate()?;
-    let digest = token_digest(&token);
-    let users = call
-        .as_frontend()
-        .change_users(MetadataOp::AddToken { user: name.clone(), digest })
-        .await?;
+    let (token, users) = if let Some(jwt) = &call.shared.jwt {
+        let users = call.local_users()?;
+        (jwt.issue(&users, name.clone())?, users)
+    } else {
+        let token = tokens::generate()?;
+        let add = MetadataOp::AddToken { user: name.clone(), digest: token_digest(&token) };
+        (token, call.as_frontend().change_users(add).await?)
+    };
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::WRONG_PASSWORD.into());
@@ -77,7 +80,7 @@ pub(crate) async fn authenticate(
 }
 
 pub(crate) async fn user_add(
-    call: Call,
+    mut call: Call,
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse> {
     let pb::AuthUserAddRequest { name, password, options, hashed_password } = request;
@@ -88,7 +91,7 @@ pub(crate) async fn user_add(
     call.authorize(Verb::Manage)?;
     let password = match options {
         Some(options) if options.no_password => None,
-        _ => Some(hash_password(&call, password, &hashed_password).await?),
+        _ => Some(hash_password(&mut call, password, &hashed_password).await?),
     };
     call.change_users(MetadataOp::AddUser { name, password }).await?;
     Ok(pb::AuthUserAddResponse { header: Some(call.shared.current_header()) })
@@ -130,12 +133,12 @@ pub(crate) async fn user_delete(
 }
 
 pub(crate) async fn change_password(
-    call: Call,
+    mut call: Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
     call.authorize(Verb::Manage)?;
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
-    let password = hash_password(&call, password, &hashed_password).await?;
+    let password = hash_password(&mut call, password, &hashed_password).await?;
     call.change_users(MetadataOp::ChangePassword { name, password }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.current_header()) })
 }
@@ -159,9 +162,9 @@ pub(crate) async fn revoke_role(
 }
 
 /// Hashes a password, unless the client has supplied the hash.
-async fn hash_password(call: &Call, password: String, hashed: &str) -> Result<Secret> {
+async fn hash_password(call: &mut Call, password: String, hashed: &str) -> Result<Secret> {
     if hashed.is_empty() {
-        return call.shared.passwords.hash(password).await;
+        return call.shared.passwords.hash(password).await.inspect(|_| call.reset_deadline());
     }
     let decoded = BASE64_STANDARD.decode(hashed).ok().and_then(|it| String::from_utf8(it).ok());
     decoded.map(Secret).ok_or_else(|| errors::INVALID_AUTH.into())

@@ -4,7 +4,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::results::{self, Encode, Steps};
-use super::{Call, Result, errors, keys, large_responses, lease, long_reads, pb};
+use super::{Call, Result, errors, health, keys, large_responses, lease, long_reads, pb};
 use crate::api::etcd::call::revision;
 use crate::api::etcd::large_responses::WHOLE_BYTES_MAX;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -23,6 +23,10 @@ use crate::store::{RangeView, Row, Rows, StepView};
 /// latest revision.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<UnaryResponse> {
     call.count_request(&request.key, false, &request);
+    // This precedes authorization, because `etcdctl` counts "permission denied" as healthy.
+    if health::is_probe(&request) {
+        Box::pin(health::wait_for_writes(&call)).await?;
+    }
     let query = store_query(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
     let view = call.read_view(&accesses, request.serializable).await?;
@@ -46,7 +50,9 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
         let is_by_value = request.sort_target == SortTarget::Value as i32;
         let build = || range_response(&request, header, rows, query);
-        let message = long_reads::run_limited(is_long, is_by_value, call.deadline, build).await??;
+        let message =
+            long_reads::run_limited(call.service(), is_long, is_by_value, call.deadline, build)
+                .await??;
         call.count_response(&request.key, message.bytes());
         output.send(&call, &message, reservation, sort_bytes).await
     }))
@@ -188,15 +194,10 @@ pub(crate) async fn compact(
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse> {
     let revision = u64::try_from(request.revision).map_err(|_| errors::COMPACTED)?;
-    match call.apply(&Op::Compact { revision }).await? {
-        Outcome::Done => {
-            // As in etcd, the responding node has applied the compaction: it cancels a watch from
-            // an older revision, and the header is at least as new as the compaction.
-            call.catch_up_all().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
-            Ok(pb::CompactionResponse { header: Some(call.shared.current_header()) })
-        }
-        outcome => Err(errors::of_outcome(outcome)),
-    }
+    // As in etcd, the responding node has applied the compaction: it cancels a watch from an older
+    // revision, and the header is at least as new as the compaction.
+    call.apply_without_revision(&Op::Compact { revision }).await?;
+    Ok(pb::CompactionResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Builds the store query for a range request, ignoring the request's revision.

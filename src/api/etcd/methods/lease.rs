@@ -2,10 +2,11 @@
 //!
 //! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
 //! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
-//! The checks here are for etcd users, because a leader of an older version does not.
+//! The checks here are for etcd users below [`level::CONFINEMENT`], where the leader may not.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
@@ -15,6 +16,7 @@ use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
+use crate::proto::level;
 use crate::proto::limits::LEASE_TTL_S_MAX;
 use crate::proto::txn::{NewLease, Step, Txn};
 use crate::proto::usage::Load;
@@ -29,12 +31,13 @@ pub(crate) async fn grant(
     if ttl_s > LEASE_TTL_S_MAX {
         return Err(errors::LEASE_TTL.into());
     }
-    let header = Some(call.header().await?);
     loop {
         let id = if request.id == 0 { random_id()? } else { request.id };
-        match call.apply(&Op::GrantLease { id: LeaseId(id as u64), ttl_s }).await? {
+        let op = Op::GrantLease { id: LeaseId(id as u64), ttl_s };
+        let catch_up = || async { Ok(call.catch_up_all().await.map_err(|_| errors::TIMED_OUT)?) };
+        match call.with_catch_up(call.apply(&op), catch_up).await? {
             Outcome::LeaseGranted { ttl_s } => {
-                let ttl = ttl_s as i64;
+                let (header, ttl) = (Some(call.shared.current_header()), ttl_s as i64);
                 return Ok(pb::LeaseGrantResponse { header, id, ttl, error: String::new() });
             }
             Outcome::LeaseExists if request.id == 0 => {}
@@ -60,8 +63,10 @@ pub(crate) async fn time_to_live(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<UnaryResponse> {
     let id = LeaseId(request.id as u64);
-    let (header, reply) = tokio::try_join!(call.header(), query(&call, LeaseRequest::Show { id }))?;
-    let header = Some(header);
+    let show = query(&call, LeaseRequest::Show { id });
+    let reply = call.with_catch_up(show, || call.catch_up_all()).await?;
+    call.recheck_auth()?;
+    let header = Some(call.shared.current_header());
     let LeaseReply::Lease(lease) = reply else {
         let unknown =
             pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
@@ -104,8 +109,12 @@ pub(crate) async fn leases(call: Call, _: pb::LeaseLeasesRequest) -> Result<Unar
         // The queries below use admin permissions, so recheck the user's permissions first.
         call.confirm_auth().await?;
         let found = all(&call.as_frontend()).await?;
+        // The leader omits the leases that the user may not read.
+        let readable = if leader_checks_keys(&call) { all(&call).await? } else { Vec::new() };
         for lease in found.iter().filter(|lease| lease.keys > 0) {
-            visit_keys(&call, lease.id, Verb::Read, drop).await?;
+            if readable.binary_search_by_key(&lease.id, |it| it.id).is_err() {
+                visit_keys(&call, lease.id, Verb::Read, drop).await?;
+            }
         }
         found
     };
@@ -147,8 +156,7 @@ pub(crate) async fn keep_alive(
     responses: Responses<pb::LeaseKeepAliveResponse>,
 ) -> Result<()> {
     let mut catch_up = StreamCatchUp::default();
-    while let Some(pb::LeaseKeepAliveRequest { id }) = requests.message().await? {
-        call.caller.load.add(Load::request(false, size_of_val(&id)));
+    while let Some(batch) = requests.batch(call.caller.stream_memory()).await? {
         call.reset_deadline();
         call.confirm_auth().await?;
         call.auth_is_current = true;
@@ -157,31 +165,38 @@ pub(crate) async fn keep_alive(
             // As in etcd, a keep-alive extends the auth token: some clients never reauthenticate.
             call.shared.tokens.refresh(token);
         }
-        check_revoke(&call, LeaseId(id as u64)).await?;
-        let leader = call.service().membership.leader();
-        let ttl = renew(&call, LeaseId(id as u64)).await?;
-        call.shared.calls.renewals.add_shared(u64::from(ttl > 0));
-        // A leader has confirmed its leadership for the renewal, so its own revision is current.
-        let was_leader = leader.is_some_and(|(id, _)| id.0 == call.service().node_id());
-        if !was_leader || call.service().membership.leader() != leader {
-            catch_up.run(&call).await;
-        }
-        let header = Some(call.shared.current_header());
-        responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
+        // Boxed, so that an idle stream does not retain the memory of this future.
+        Box::pin(renew(&call, &batch.requests, &mut catch_up, &responses)).await?;
     }
     Ok(())
 }
 
-/// Resets the TTL of a lease and returns it in seconds, or 0 if the lease does not exist.
-pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
-    let request = LeaseRequest::KeepAlive { id };
-    let renewal =
-        retry_until(call.deadline, || call.service().lease(&call.caller, request.clone()));
-    match renewal.await.map_err(errors::of_read)? {
-        Response::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
-        Response::Applied(Outcome::LeaseUnknown) => Ok(0),
-        other => Err(Status::internal(format!("unexpected response: {other:?}"))),
+/// Renews the leases with one confirmation, and responds to the requests up to the first failure.
+async fn renew(
+    call: &Call,
+    requests: &[pb::LeaseKeepAliveRequest],
+    catch_up: &mut StreamCatchUp,
+    responses: &Responses<pb::LeaseKeepAliveResponse>,
+) -> Result<()> {
+    // A lease must not expire while the keys of all other leases are being fetched.
+    let chunk_len = if must_check_keys(call) { 1 } else { requests.len() };
+    for requests in requests.chunks(chunk_len) {
+        let call = &call.with_new_deadline();
+        let ids: Vec<_> = requests.iter().map(|request| LeaseId(request.id as u64)).collect();
+        for id in &ids {
+            call.caller.load.add(Load::request(false, size_of_val(id)));
+            check_revoke(call, *id).await?;
+        }
+        let renewals = call.service().renew_leases(&call.caller, &ids, call.deadline).map(Ok);
+        let renewals = call.with_catch_up(renewals, || catch_up.run(call).map(Ok)).await?;
+        let header = Some(call.shared.current_header());
+        for (request, renewal) in requests.iter().zip(renewals) {
+            let ttl = renewal.map_err(errors::of_read)? as i64;
+            call.shared.calls.renewals.add_shared(u64::from(ttl > 0));
+            responses.send(pb::LeaseKeepAliveResponse { header, id: request.id, ttl }).await;
+        }
     }
+    Ok(())
 }
 
 /// Sends a lease query to the leader.
@@ -226,11 +241,19 @@ async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> R
 /// # Errors
 /// If the caller lacks write permission for any key attached to the lease.
 async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
-    if call.caller.user().is_none_or(Permissions::is_root) {
-        // Only a confinement can restrict this caller, which requires a leader that checks it.
-        return Ok(());
+    if must_check_keys(call) {
+        Box::pin(visit_keys(call, id, Verb::Write, drop)).await?;
     }
-    visit_keys(call, id, Verb::Write, drop).await
+    Ok(())
+}
+
+/// Whether this node must fetch a lease's keys to authorize the caller.
+fn must_check_keys(call: &Call) -> bool {
+    !call.caller.user().is_none_or(Permissions::is_root) && !leader_checks_keys(call)
+}
+
+fn leader_checks_keys(call: &Call) -> bool {
+    call.service().level() >= level::CONFINEMENT
 }
 
 /// Checks that the caller may revoke every lease to which a transaction attaches a key.

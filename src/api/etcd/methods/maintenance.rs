@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use crc32fast::Hasher;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{Call, Requests, Responses, Result, errors, large_responses, lease, long_reads, pb};
-use crate::api::blocking::spawn_blocking_with;
+use super::{Call, Requests, Responses, Result, errors, large_responses, lease, pb};
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
@@ -25,8 +24,8 @@ use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseInfo;
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
-use crate::server::{Action, Attempt, Reservation, retry_until};
-use crate::store::{ClusterMetadata, Range, Unreadable};
+use crate::server::{Action, Attempt, Reservation, WorkClass, retry_until};
+use crate::store::{ClusterMetadata, Range, Reader, Unreadable};
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -40,9 +39,10 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     let members = call.service().members();
     let own = members.iter().find(|member| member.id == status.node_id);
     let size = call.service().store_size();
-    let store_bytes = if call.caller.is_confined() { 1 } else { size.plain_bytes.max(1) as i64 };
+    let store_bytes = if call.caller.is_confined() { 1 } else { size.plain_bytes.0.max(1) as i64 };
     let configured = call.service().limits.store_bytes_max;
-    let quota = if call.caller.may_know_stored_sizes() { size.plain_bytes_max } else { configured };
+    let quota =
+        if call.caller.may_know_stored_sizes() { size.plain_bytes_max.0 } else { configured };
     Ok(pb::StatusResponse {
         header: Some(call.shared.current_header()),
         version: VERSION.to_owned(),
@@ -121,12 +121,15 @@ fn text(alarm: &pb::AlarmMember) -> String {
     }
 }
 
-/// Does nothing, because the store reclaims memory automatically.
+/// Frees this node's disk space of compacted revisions, which it otherwise does only when that is
+/// cheap or necessary. Other requests are served in the meantime.
 pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse> {
     call.authorize(Verb::Manage)?;
+    call.try_catch_up().await;
+    call.service().defragment().await.map_err(errors::of_write)?;
     Ok(pb::DefragmentResponse { header: None })
 }
 
@@ -197,7 +200,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
         oldest => oldest.0 as i64,
     };
     let header = Some(call.shared.header(view.at));
-    let hash = hash_at(view, at).await?;
+    let hash = hash_at(&call, view, at).await?;
     Ok(pb::HashKvResponse { header, hash, compact_revision: compacted, hash_revision: at.0 as i64 })
 }
 
@@ -206,7 +209,7 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
     let view = read_view(&call).await?;
     let at = view.at;
     let header = Some(call.shared.header(view.at));
-    Ok(pb::HashResponse { header, hash: hash_at(view, at).await? })
+    Ok(pb::HashResponse { header, hash: hash_at(&call, view, at).await? })
 }
 
 async fn read_view(call: &Call) -> Result<ReadView> {
@@ -216,7 +219,7 @@ async fn read_view(call: &Call) -> Result<ReadView> {
 }
 
 /// Computes the hash by a full scan of the store on a blocking thread.
-async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
+async fn hash_at(call: &Call, view: ReadView, at: Revision) -> Result<u32> {
     let work = move || {
         let mut hasher = Hasher::new();
         for row in view.reader.scan(Range::ALL, at) {
@@ -231,10 +234,8 @@ async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
         // Clients interpret a hash of 0 as missing.
         Ok(hasher.finalize().max(1))
     };
-    long_reads::full_scan(work).await?
+    call.service().limits.slow_work.run(WorkClass::FullScan, work).await.ok_or(errors::STOPPED)?
 }
-
-static TRANSFERS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
 
 /// Streams an etcd snapshot file in chunks. The transfer is aborted if the client stalls, because
 /// it occupies a thread and pins a view of the store.
@@ -256,7 +257,8 @@ async fn send_snapshot(
     attempt: &mut Attempt,
 ) -> Result<()> {
     call.authorize(Verb::Snapshot)?;
-    let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
+    let pool = &call.service().limits.slow_work;
+    let permit = pool.try_acquire(WorkClass::Transfer).ok_or(errors::TOO_MANY_REQUESTS)?;
     let status = call.service().status();
     let bytes = Snapshot::memory_bytes(status.keys, status.leases);
     let mut reservation = Reservation::default();
@@ -268,12 +270,13 @@ async fn send_snapshot(
     let version = if call.shared.has_etcd_flags { CLUSTER_VERSION } else { PORTABLE_VERSION };
     let read =
         move || Snapshot::with_version(view.reader, view.at, leases, users, label, Some(version));
-    let snapshot = long_reads::full_scan(read).await?;
+    let snapshot = pool.run(WorkClass::FullScan, read).await.ok_or(errors::STOPPED)?;
     errors::audit(attempt, None);
     let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);
     let service = Arc::clone(&call.shared.service);
-    let sent = spawn_blocking_with((permit, reservation), move || {
+    let sent = permit.spawn(move || {
+        let _reservation = reservation;
         let mut left = snapshot.bytes();
         snapshot.chunks(|chunk| {
             left -= chunk.len() as u64;
@@ -289,10 +292,10 @@ async fn send_snapshot(
     while let Some(chunk) = chunks.recv().await {
         responses.send(chunk).await;
     }
-    sent.await.map_err(|_| errors::STOPPED)?.map_err(|error| match error.downcast::<Unreadable>() {
-        Ok(unreadable) => unreadable.into(),
-        Err(_) => errors::RESPONSE_INTERRUPTED.into(),
-    })
+    let Err(error) = sent.await.ok_or(errors::STOPPED)? else { return Ok(()) };
+    let unreadable = error.downcast::<Unreadable>().map_err(|_| errors::RESPONSE_INTERRUPTED)?;
+    let lost = call.service().describe_lost_values(Reader::verify_files).await;
+    Err(lost.map_or_else(|| unreadable.into(), Status::unavailable))
 }
 
 /// The state with all acknowledged writes or, without a quorum, this member's own state.
@@ -300,7 +303,8 @@ async fn state_to_save(call: &Call) -> Result<(ReadView, Vec<LeaseInfo>, Arc<Clu
     let (service, accesses) = (call.service(), [Access::all(Verb::Snapshot)]);
     if has_quorum(call).await? {
         let view = call.read_view(&accesses, false).await?;
-        return Ok((view, lease::all(call).await?, call.users().await?));
+        let users = Arc::clone(&view.users);
+        return Ok((view, lease::all(call).await?, users));
     }
     // A member that is still joining may have no data at all.
     let is_own_vote = |it: &MemberInfo| it.id == service.node_id() && it.kind == MemberKind::Voter;
@@ -338,8 +342,6 @@ const ELECTION_GRACE: Duration = Duration::from_secs(3);
 const PORTABLE_VERSION: &str = "3.6.0";
 /// How often to check whether a leadership transfer has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The maximum number of concurrent snapshot transfers. Each occupies a shared blocking thread.
-const TRANSFERS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

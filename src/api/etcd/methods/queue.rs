@@ -135,7 +135,7 @@ impl QueueEntry {
         loop {
             // Wait until the local store has this entry's key. Just after a snapshot is installed,
             // the store may be older, and so lack the entries ahead of this one.
-            let view = self.call.with_new_deadline().catch_up(self.created).await?;
+            let view = self.call.with_new_deadline().wait_for_revision(self.created).await?;
             let at = view.at;
             let Some(before) = self.predecessor(&view.reader, at) else { break };
             drop(view);
@@ -226,8 +226,9 @@ async fn renew_lease(call: &Call, lease: Option<i64>) -> Infallible {
         sleep(Duration::from_secs(LEASE_TTL_S as u64 / 3)).await;
         if let Some(lease) = lease {
             let id = LeaseId(lease as u64);
+            let until = call.with_new_deadline().deadline;
             // Ignore a failed renewal: the next one, a third of the TTL later, is still in time.
-            let _ = lease::renew(&call.with_new_deadline(), id).await;
+            let _ = call.service().renew_leases(&call.caller, &[id], until).await;
         }
     }
 }

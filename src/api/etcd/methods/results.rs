@@ -69,21 +69,14 @@ pub(super) async fn reserve_before_write(
         Step::Delete { keys, previous } => *previous && keys.to != End::One,
         Step::Put { .. } | Step::If { .. } => false,
     };
-    let has_rows = |step: &Step<'_>| match step {
-        Step::Select(_) => true,
-        Step::Put { previous, .. } | Step::Delete { previous, .. } => *previous,
-        Step::If { .. } => false,
-    };
-    let is_large = txn.steps.iter().any(has_many_rows);
-    if is_large || call.is_json && txn.steps.iter().any(has_rows) {
+    if txn.steps.iter().any(has_many_rows) {
         call.confirm_auth().await?;
-        // A few rows are measured in local state, which saves a round trip to the leader.
-        let view = call.read_view(&accesses::of_txn(txn), !is_large).await?;
+        let view = call.read_view(&accesses::of_txn(txn), false).await?;
         let unchanged = TxnOutcome { revision: view.at, has_changed: false };
         let measured = measure(call, txn, request, (&view, unchanged), &mut reservation).await?;
         // Without a message, the transaction reads a compacted revision and will be rejected.
-        if let Some((message, sort_bytes)) = measured {
-            large_responses::reserve_for(call, &message, &mut reservation, sort_bytes).await?;
+        if let Some((message, _)) = measured {
+            large_responses::wait_to_send(call, &message).await?;
         }
     }
     Ok(reservation)
@@ -125,7 +118,9 @@ async fn measure<'a>(
     let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
     let compares = long_reads::compares_many_values(txn);
     let find = || view.reader.step_views(txn, done);
-    let Some(views) = long_reads::run_limited(is_long, compares, call.deadline, find).await? else {
+    let Some(views) =
+        long_reads::run_limited(call.service(), is_long, compares, call.deadline, find).await?
+    else {
         return Ok(None);
     };
     let collects_all = request.sorts_after_reading();
@@ -142,7 +137,8 @@ async fn measure<'a>(
         || views.iter().any(|it| matches!(it, StepView::Rows(_, Select { sort: Sort::Value, .. })));
     let encode = || request.encode_results(header, &mut Steps::new(views, done));
     let message =
-        long_reads::run_limited(is_long, may_sort_values, call.deadline, encode).await??;
+        long_reads::run_limited(call.service(), is_long, may_sort_values, call.deadline, encode)
+            .await??;
     Ok(Some((message, sort_bytes)))
 }
 
@@ -151,5 +147,5 @@ pub(super) fn mismatch() -> Status {
     Status::internal("the transaction's results do not match its operations")
 }
 
-/// Over gRPC, a range with a limit up to this needs no working memory, even if it is sorted.
+/// A range with a limit up to this needs no working memory, even if it is sorted.
 const FEW_ROWS: u64 = 256;

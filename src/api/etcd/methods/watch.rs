@@ -4,7 +4,8 @@
 //!
 //! # Invariants
 //!
-//! - Rejecting a watch does not affect the stream or its other watches.
+//! - Rejecting a watch does not affect the stream or its other watches. Lack of memory closes the
+//!   stream instead, because clients resume a closed stream, but never a rejected watch.
 //! - Events are still sent after the client has half-closed the stream.
 //! - A progress response follows all events up to its revision and precedes all later ones. Its
 //!   revision is at least that of every response this node sent before the progress request.
@@ -16,11 +17,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
@@ -30,11 +32,12 @@ use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcd::messages::mvccpb::event::EventType;
 use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
+use crate::api::etcd::wire::framing::Batch;
 use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
-use crate::server::{ActiveWatch, ExceedsPool, Reservation};
+use crate::server::{ActiveWatch, Reservation};
 use crate::store::{Change, Reader};
 use crate::watch::Notifier;
 
@@ -60,10 +63,13 @@ pub(crate) async fn watch(
     let mut has_requests = true;
     loop {
         tokio::select! {
-            request = requests.message(), if has_requests => match request? {
-                Some(request) => stream.on_request(request).await?,
-                None => has_requests = false,
-            },
+            batch = requests.batch(stream.call.caller.stream_memory()), if has_requests => {
+                match batch? {
+                    // Boxed, so that an idle stream does not retain the memory of this future.
+                    Some(batch) => Box::pin(stream.on_batch(batch)).await?,
+                    None => has_requests = false,
+                }
+            }
             numbers = notifier.notified() => {
                 stream.ready.extend(numbers.into_iter().map(|id| id as i64));
             }
@@ -82,7 +88,8 @@ struct Stream {
     call: Call,
     responses: Responses<pb::WatchResponse>,
     notifier: Arc<Notifier>,
-    watches: BTreeMap<i64, SingleWatch>,
+    /// Boxed, because sequential IDs leave the nodes of the tree half empty.
+    watches: BTreeMap<i64, Box<SingleWatch>>,
     next_id: i64,
     /// The IDs of watches that may have new events. Some may have been cancelled since.
     ready: VecDeque<i64>,
@@ -90,10 +97,24 @@ struct Stream {
 }
 
 impl Stream {
+    async fn on_batch(&mut self, mut batch: Batch<pb::WatchRequest>) -> Result<()> {
+        let first = batch.requests.iter().position(needs_current_revision);
+        for (index, request) in batch.requests.drain(..).enumerate() {
+            if first == Some(index) {
+                self.catch_up.run(&self.call).await;
+            }
+            self.on_request(request).await?;
+        }
+        Ok(())
+    }
+
     async fn on_request(&mut self, request: pb::WatchRequest) -> Result<()> {
         self.call.caller.load.add(Load::request(false, request.encoded_len()));
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
+            Some(RequestUnion::CreateRequest(request)) => {
+                wait_for_memory(&self.call).await?;
+                self.create(request).await
+            }
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => self.on_progress_request().await,
             None => Ok(()),
@@ -102,10 +123,6 @@ impl Stream {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
         self.call.count_request(&request.key, false, &request);
-        if request.start_revision == 0 {
-            // The watch starts after the revision in the response, so that must not be stale.
-            self.catch_up.run(&self.call).await;
-        }
         // The user may have gained permissions since the stream was opened.
         self.call.recheck_auth()?;
         let id = match request.watch_id {
@@ -127,7 +144,7 @@ impl Stream {
             }
         };
         let created = pb::WatchResponse { created: true, ..self.response(latest, id) };
-        self.watches.insert(id, watch);
+        self.watches.insert(id, Box::new(watch));
         self.ready.push_back(id);
         self.responses.send(created).await;
         Ok(())
@@ -261,6 +278,10 @@ impl Stream {
         events: usize,
         bytes: usize,
     ) -> Result<bool> {
+        let bytes_max = self.call.service().limits.working.bytes_max();
+        // A larger message would use up the memory for unread responses.
+        let is_too_large =
+            bytes.max(large_responses::json_bytes(&self.call, bytes, events) / 2) > bytes_max / 2;
         let bytes = events * EVENT_BYTES
             + 2 * bytes
             + large_responses::json_bytes(&self.call, bytes, 2 * events);
@@ -269,9 +290,7 @@ impl Stream {
             self.responses.wait_for_capacity().await;
             let mut reservation = Reservation::default();
             let working = &self.call.service().limits.working;
-            if let Err(ExceedsPool { bytes_max, .. }) =
-                working.reserve(&mut reservation, bytes).await
-            {
+            if is_too_large || working.reserve(&mut reservation, bytes).await.is_err() {
                 let reason = format!(
                     "the {events} events up to revision {revision} need more than {} MiB of memory \
                      as one message: list the keys again, or watch with fragment set",
@@ -283,7 +302,7 @@ impl Stream {
             if !self.call.budget.events.is_full() {
                 let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
                 watch.buffered.reserve_exact(events);
-                watch.large = Some((revision, reservation));
+                watch.large = Some((revision, Box::new(reservation)));
                 return Ok(true);
             }
         }
@@ -330,7 +349,7 @@ struct SingleWatch {
     /// Buffered events of a revision that has been read only in part.
     buffered: Vec<Event>,
     /// The large revision that is being buffered, and the memory reserved for it.
-    large: Option<(Revision, Reservation)>,
+    large: Option<(Revision, Box<Reservation>)>,
     /// The revision up to which all events have been reported.
     until: Revision,
     /// Whether the client requested periodic progress notifications.
@@ -434,10 +453,30 @@ impl SingleWatch {
     }
 }
 
+/// Whether a request creates a watch that starts after the revision in its response.
+fn needs_current_revision(request: &pb::WatchRequest) -> bool {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return false };
+    create.start_revision == 0
+}
+
 /// Returns the key range of a watch request. An empty key means the smallest possible key.
 fn keys(request: &pb::WatchCreateRequest) -> KeyRange<'_> {
     let from = if request.key.is_empty() { &[0] } else { &request.key[..] };
     KeyRange { from, to: end(&request.range_end) }
+}
+
+/// Waits briefly for the memory of a new watch. The delay also paces a client's retries.
+async fn wait_for_memory(call: &Call) -> Result<()> {
+    let memory = &call.service().limits.accounts.etcd;
+    let Some(own) = &call.caller.watch_memory else { return Ok(()) };
+    for _ in 0..MEMORY_CHECKS {
+        if memory.has_capacity_for_watch(call.caller.account.client_bytes(), own) {
+            return Ok(());
+        }
+        sleep(MEMORY_CHECK_INTERVAL).await;
+    }
+    memory.on_memory_rejection();
+    Err(errors::TOO_MANY_WATCHES.into())
 }
 
 /// Converts a store change to an etcd event.
@@ -455,6 +494,8 @@ pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Result<Event> {
     Ok(Event { r#type: kind.into(), kv: Some(kv), prev_kv })
 }
 
+const MEMORY_CHECKS: usize = 10;
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The watch ID in responses that apply to no watch or to all watches.
 const NO_WATCH: i64 = -1;
 /// The memory of a buffered event, excluding its key and values.

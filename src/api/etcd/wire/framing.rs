@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
+use futures_util::FutureExt;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
@@ -22,7 +23,7 @@ use super::HEADER_BYTES;
 use super::open_requests::ConnectionBudget;
 use crate::api::etcd::errors::{self, Result};
 use crate::metrics::Counter;
-use crate::quic::MeterGuard;
+use crate::quic::{Meter, MeterGuard};
 
 /// Splits a request body into raw gRPC messages.
 pub(crate) struct Messages<B = Body> {
@@ -45,7 +46,16 @@ pub(crate) struct Messages<B = Body> {
 pub(crate) struct Requests<Q> {
     messages: Messages,
     received: Arc<Counter>,
+    /// The end of the stream or the error, if one follows the last batch.
+    end: Option<Result<()>>,
     message_type: PhantomData<fn() -> Q>,
+}
+
+/// Consecutive requests of a stream. All of them have arrived, so one confirmation by a quorum is
+/// valid for all.
+pub(crate) struct Batch<Q> {
+    pub(crate) requests: Vec<Q>,
+    _memory_charge: Option<MeterGuard>,
 }
 
 impl<Q: Message + Default> Requests<Q> {
@@ -59,12 +69,39 @@ impl<Q: Message + Default> Requests<Q> {
     ) -> Requests<Q> {
         let messages = Messages::of(request, bytes_max);
         let messages = Messages { budget: Some(Arc::clone(budget)), ..messages };
-        Requests { messages, received, message_type: PhantomData }
+        Requests { messages, received, end: None, message_type: PhantomData }
     }
 
-    /// Returns the next message, or `None` at the end of the stream. Cancel-safe.
-    pub(crate) async fn message(&mut self) -> Result<Option<Q>> {
-        self.messages.next().await?.inspect(|_| self.received.add_shared(1)).map(decode).transpose()
+    /// Waits for a request, and returns it together with those that have arrived after it; `None`
+    /// at the end of the stream. The batch is short if `meter` is full. Cancel-safe.
+    pub(crate) async fn batch(&mut self, meter: &Arc<Meter>) -> Result<Option<Batch<Q>>> {
+        if let Some(end) = self.end.take() {
+            return end.map(|()| None);
+        }
+        let Some((first, _)) = self.message().await? else { return Ok(None) };
+        let bytes_max = (meter.available_bytes() / 2).clamp(SHORT_BATCH_BYTES, BATCH_BYTES_MAX);
+        let mut requests = vec![first];
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(next) = self.message().now_or_never()
+        {
+            let Ok(Some((request, len))) = next else {
+                self.end = Some(next.map(drop));
+                break;
+            };
+            // A request retains its whole message, and a list of numbers grows fourfold.
+            bytes += 5 * len + BATCHED_REQUEST_BYTES;
+            requests.push(request);
+        }
+        Ok(Some(Batch { requests, _memory_charge: (bytes > 0).then(|| meter.track(bytes)) }))
+    }
+
+    /// Returns the next message and its length, or `None` at the end of the stream. Cancel-safe.
+    async fn message(&mut self) -> Result<Option<(Q, usize)>> {
+        let Some(encoded) = self.messages.next().await? else { return Ok(None) };
+        self.received.add_shared(1);
+        let len = encoded.len();
+        Ok(Some((decode(encoded)?, len)))
     }
 
     /// Returns the first message and discards the rest of the body.
@@ -260,6 +297,11 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
 
 /// Buffers up to this size bypass the memory budget: the limit on open streams bounds their total.
 const SHORT_BYTES: usize = 1024;
+/// The memory of a request in a batch while it is handled, in addition to its encoded size.
+const BATCHED_REQUEST_BYTES: usize = 384;
+/// About 10,000 keep-alives.
+const BATCH_BYTES_MAX: usize = 9 << 19;
+const SHORT_BATCH_BYTES: usize = 4 << 10;
 /// The HTTP header that specifies the message compression.
 const ENCODING: &str = "grpc-encoding";
 const GZIP: &str = "gzip";

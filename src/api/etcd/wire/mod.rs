@@ -1,8 +1,9 @@
 //! The byte and message layer of etcd connections. `counted_stream` counts bytes, `framing` decodes
 //! gRPC requests, `responses` encodes responses, `rows` encodes rows from the store, and
 //! `chunked` streams them. `open_requests` accounts for open requests, and `http1_upload` for
-//! HTTP/1 request bodies.
+//! HTTP/1 request bodies. `charged_socket` accounts for the buffers of a connection.
 
+pub(super) mod charged_socket;
 pub(super) mod chunked;
 pub(super) mod counted_stream;
 pub(super) mod framing;

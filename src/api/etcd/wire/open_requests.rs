@@ -1,6 +1,6 @@
-//! Accounts for open requests: their number per principal, and the memory of their responses.
+//! Accounts for the memory of open requests and their responses.
 //!
-//! A request is counted until its response has been sent or its client has disconnected. Otherwise
+//! A response is counted until it has been sent or its client has disconnected. Otherwise
 //! a client that opens streams and never reads the responses could exhaust memory.
 
 use std::fmt::Display;
@@ -115,7 +115,7 @@ fn charge(meter: &Arc<Meter>, bytes: usize, percent_max: usize) -> Result<MeterG
     Ok(meter.track(bytes))
 }
 
-/// Counts a request as open for its principal until dropped.
+/// The memory accounting of one request's response.
 pub(crate) struct OpenRequest {
     budget: Arc<ConnectionBudget>,
     is_stream: bool,
@@ -132,27 +132,12 @@ pub(crate) struct IsStream {
 }
 
 impl OpenRequest {
-    /// Counts a new request, or rejects it if its principal has too many open and it is not a
-    /// health probe.
-    pub(crate) fn start(
-        budget: &Arc<ConnectionBudget>,
-        is_probe: impl FnOnce() -> bool,
-    ) -> Result<OpenRequest> {
-        if budget.account.request_capacity() == 0 && !is_probe() {
-            return Err(errors::TOO_MANY_REQUESTS.into());
-        }
-        budget.account.charge_requests(1);
-        Ok(OpenRequest { budget: Arc::clone(budget), is_stream: false, memory_charge: None })
+    pub(crate) fn start(budget: &Arc<ConnectionBudget>) -> OpenRequest {
+        OpenRequest { budget: Arc::clone(budget), is_stream: false, memory_charge: None }
     }
 
     fn meter(&self) -> &Arc<Meter> {
         if self.is_stream { &self.budget.events } else { &self.budget.replies }
-    }
-}
-
-impl Drop for OpenRequest {
-    fn drop(&mut self) {
-        self.budget.account.release_requests(1);
     }
 }
 
@@ -164,8 +149,7 @@ pub(crate) struct ResponseBody {
     open: Option<Arc<OpenRequest>>,
 }
 
-/// A chunk of a response body. Until the chunk has been sent, its request counts against the
-/// client's limit on open requests.
+/// A chunk of a response body. Until the chunk has been sent, its response stays counted.
 pub(crate) struct Chunk {
     bytes: Bytes,
     /// The creation time of the chunk; `None` for the last chunk of a message.

@@ -240,7 +240,7 @@ impl<A: Message> Responses<A> {
     }
 }
 
-/// Messages up to this size bypass the memory budget: the limit on open requests bounds them.
+/// Messages up to this size bypass the memory budget: their stream's charge covers them.
 const SHORT_BYTES: usize = 1024;
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ pub(crate) struct RowMessage<'a> {
     lists: Vec<RowField<'a>>,
     /// The encoded length of all rows.
     row_bytes: usize,
-    rows: usize,
     read_bytes: usize,
 }
 
@@ -73,11 +72,10 @@ impl<'a> RowMessage<'a> {
             self.read_bytes = self.read_bytes.max(row.value.read_bytes());
             self.row_bytes += field_len(tag, row_len(&row));
         }
-        self.rows += rows;
         if rows > 0 {
             self.lists.push(RowField { offset: self.fields.len(), tag, list });
         }
-        rows as u64
+        rows
     }
 
     /// Adds another message as the field `tag`.
@@ -88,17 +86,12 @@ impl<'a> RowMessage<'a> {
         let moved = |field: RowField<'a>| RowField { offset: start + field.offset, ..field };
         self.lists.extend(inner.lists.into_iter().map(moved));
         self.row_bytes += inner.row_bytes;
-        self.rows += inner.rows;
         self.read_bytes = self.read_bytes.max(inner.read_bytes);
     }
 
     /// The encoded length.
     pub(crate) fn bytes(&self) -> usize {
         self.fields.len() + self.row_bytes
-    }
-
-    pub(crate) fn rows(&self) -> usize {
-        self.rows
     }
 
     /// The memory for the largest value that must be decompressed or read from a file.

@@ -206,7 +206,7 @@ fn config_text(args: &ClusterArgs, members: &[Member], member: &Member) -> Resul
         ("certs", args.certs.display().to_string()),
         ("peer_listen", member.peer_address.clone()),
         ("client_listen", member.client_address.clone()),
-        ("etcd_listen", if cfg!(feature = "etcd") { etcd } else { off() }),
+        ("etcd_listen", etcd),
         ("http_listen", http),
     ];
     Ok(Config::load(None, |_| None, &[], None)?.initial_file(&keys, members))

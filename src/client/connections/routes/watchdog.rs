@@ -109,7 +109,7 @@ fn silence_after(before: Duration, since_frame: Duration, since_check: Duration)
 }
 
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
-    routes.transport.on_silence(link.remote_address());
+    routes.transport.on_silence(link);
     let (own, other) =
         tokio::join!(timeout(PROBE_TIMEOUT, link.ping()), other_leader(routes, link.node_id()));
     let own_term = match own {

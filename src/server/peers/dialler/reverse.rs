@@ -9,7 +9,8 @@ use std::time::Duration;
 use quinn::{Connection, ConnectionError};
 use tokio::time::{sleep, timeout};
 
-use super::{BACKOFF_MAX, Dialler, Established, OPEN_TIMEOUT, STABLE_AFTER, SilenceDetector};
+use super::{BACKOFF_MAX, Dialler, Established, OPEN_TIMEOUT, STABLE_AFTER, wait_silent};
+use crate::quic::fallback::PathMonitor;
 
 impl Dialler {
     /// Maintains a reverse link whenever the dialed connection is unusable.
@@ -54,10 +55,10 @@ impl Dialler {
                 self.report(&mut reported, text);
                 let is_bound = up.is_bound;
                 self.set_reverse(Some(up));
-                let mut silence = SilenceDetector::default();
+                let mut monitor = PathMonitor::new(None, &connection);
                 tokio::select! {
                     _ = connection.closed() => {}
-                    () = silence.wait_silent(&connection, &self.context) => {}
+                    () = wait_silent(&mut monitor, &self.context.service.pulse) => {}
                 }
                 self.set_reverse(None);
                 if let Some(ConnectionError::ApplicationClosed(closed)) = connection.close_reason()

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::sharing::{Effort, Sharing, Usage};
+use super::sharing::{Budget, Effort, Sharing, Usage};
 use crate::store::image::files::Pace;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::change_log::{self, ChangeId, ChangeRef, Cursor};
@@ -48,8 +48,6 @@ pub(super) struct CopyOptions {
     pub(super) split_bytes: Option<u64>,
     pub(super) sizing: Sizing,
     pub(super) effort: Effort,
-    /// The most bytes of long values to copy. A split may copy all of them regardless.
-    pub(super) value_bytes_max: u64,
     /// The address space to reserve for each new arena.
     pub(super) arena_bytes: u64,
     pub(super) uses_extents: bool,
@@ -96,6 +94,7 @@ impl ShardBuilder {
         mut self,
         old: &[Shard],
         readable: &RangeInclusive<u64>,
+        budget: &mut Budget,
         pace: &Pace,
     ) -> Result<Vec<NewShard>, Error> {
         self.start_shard(&old[0].from)?;
@@ -104,7 +103,7 @@ impl ShardBuilder {
         let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
         for Shard { arena, .. } in old {
             let usage = self.divide(arena, readable, pace)?;
-            let sharing = self.share_extents(arena, &usage);
+            let sharing = self.share_extents(arena, &usage, budget);
             let start = copied.len();
             walk(arena, readable, pace, |keys| self.add(keys, &sharing, readable, &mut copied))?;
             find_change_ids(arena, &mut copied[start..], &self.shards);
@@ -168,12 +167,13 @@ impl ShardBuilder {
         Ok(Usage { by_shard: usage, unreadable })
     }
 
-    fn share_extents(&mut self, arena: &Arena, usage: &Usage) -> Vec<Sharing> {
-        let CopyOptions { sizing, effort, value_bytes_max, .. } = self.options;
+    fn share_extents(&mut self, arena: &Arena, usage: &Usage, budget: &mut Budget) -> Vec<Sharing> {
+        let CopyOptions { sizing, effort, .. } = self.options;
+        let fits_on_disk = usage.by_shard.iter().flatten().sum::<u64>() <= budget.disk_bytes;
         let sharing = self.shards.iter_mut().zip(&usage.by_shard).map(|((_, tree), readable)| {
             if usage.by_shard.len() == 1 {
-                Sharing::choose(arena, usage, tree, effort, value_bytes_max)
-            } else if sizing == Sizing::Arena || !usage.unreadable.is_empty() {
+                Sharing::choose(arena, usage, tree, effort, budget)
+            } else if sizing == Sizing::Arena || !fits_on_disk || !usage.unreadable.is_empty() {
                 Sharing::apportion(arena, usage, readable, tree)
             } else {
                 Sharing::inherit(arena, readable, tree)

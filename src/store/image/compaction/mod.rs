@@ -23,7 +23,9 @@ use std::sync::Arc;
 
 use self::copy::{CopyOptions, ShardBuilder};
 pub(super) use self::plan::shard_address_bytes;
+pub use self::sharing::CopyReport;
 pub(crate) use self::sharing::copied_bytes;
+use self::sharing::{Budget, Effort};
 use super::files::Pace;
 use crate::proto::command::Revision;
 use crate::proto::level;
@@ -40,6 +42,7 @@ use crate::store::{Error, Store, Unreadable};
 pub struct Compaction {
     source: Source,
     options: CopyOptions,
+    budget: Budget,
     /// The shard's size at its last failed split. The next attempt waits until the size doubles.
     unsplit_bytes: u64,
     growth_bytes_max: u64,
@@ -72,6 +75,8 @@ pub struct CompactedShards {
     source: Source,
     new: Vec<NewShard>,
     freed_bytes: u64,
+    copy: CopyReport,
+    effort: Effort,
     /// The number of finished [`CatchUp`] jobs.
     rounds: u32,
     /// Whether a later write could not be replayed, because its value was unreadable.
@@ -104,6 +109,16 @@ impl Compaction {
         self.growth_bytes_max
     }
 
+    /// Limits the disk space for the values that are copied out of files. Returns the most that
+    /// they will take.
+    pub fn limit_disk_bytes(&mut self, bytes_max: u64) -> u64 {
+        self.budget.disk_bytes = bytes_max;
+        self.budget.report.disk_bytes_max = bytes_max;
+        let is_split = self.options.split_bytes.is_some();
+        let effort = if is_split { Effort::Reclaim } else { self.options.effort };
+        effort.copied_bytes(self.source.bytes).min(self.budget.memory_bytes).min(bytes_max)
+    }
+
     /// Provides an unused arena (memory region) for the compacted shard, if its capacity matches.
     /// Reuse avoids page faults on fresh memory, which are much of a compaction's cost.
     pub fn reuse(&mut self, spare: UnusedArena) {
@@ -115,14 +130,15 @@ impl Compaction {
     /// # Errors
     /// [`Error::Reserve`], [`Error::Unreadable`], or [`Error::Cancelled`] if `pace` is cancelled.
     pub fn run(self, pace: &Pace) -> Result<CompactedShards, Error> {
-        let Compaction { source, options, .. } = self;
+        let Compaction { source, options, mut budget, .. } = self;
         let CopyOptions { sizing, split_bytes, arena_bytes, .. } = options;
         let old = &source.shards.all()[source.range.clone()];
         let spare =
             self.spare.filter(|it| it.arena.capacity_bytes() == Arena::capacity_for(arena_bytes));
         let spare = spare.and_then(|it| Arena::recycle(it.arena));
         let builder = ShardBuilder::new(old, source.keys, source.bytes, options, spare);
-        let mut new = builder.copy(old, &(source.oldest.0..=source.newest.revision.0), pace)?;
+        let readable = source.oldest.0..=source.newest.revision.0;
+        let mut new = builder.copy(old, &readable, &mut budget, pace)?;
         if let [(_, only)] = &mut new[..] {
             only.unsplit_bytes = split_bytes.map_or(self.unsplit_bytes, |_| sizing.of(only));
         }
@@ -131,6 +147,8 @@ impl Compaction {
             source,
             new,
             freed_bytes,
+            copy: budget.report,
+            effort: options.effort,
             rounds: 0,
             is_incomplete: false,
             force: false,
@@ -142,6 +160,10 @@ impl CompactedShards {
     /// The memory that switching to the new shards would free.
     pub fn freed_bytes(&self) -> u64 {
         self.freed_bytes
+    }
+
+    pub fn copy_report(&self) -> CopyReport {
+        self.copy
     }
 
     /// The current size of the largest new arena.
@@ -166,7 +188,13 @@ impl CompactedShards {
         // The quota counts plain bytes, which a copy can free without being smaller.
         let new_saved: u64 = self.trees().map(|tree| tree.saved_bytes).sum();
         let frees_any = freed > 0 || new_saved < old.iter().map(|tree| tree.saved_bytes).sum();
-        is_resharding || self.source.is_repair || self.force && frees_any || freed >= least
+        let frees_files = self.effort == Effort::Reclaim
+            && (self.copy.has_replaced || freed > self.bytes() / FREED_DIVISOR);
+        is_resharding
+            || self.source.is_repair
+            || frees_files
+            || self.force && frees_any
+            || freed >= least
     }
 
     /// Replays into the compacted shards the writes made since the copy, up to `until`.
@@ -228,6 +256,16 @@ impl Store {
 
     pub fn shards(&self) -> usize {
         self.space.trees().len()
+    }
+
+    /// Directs new long values to extents that the compaction does not share. The copy replays
+    /// those values, so a shared extent would hold them a second time.
+    pub fn start_compaction(&mut self, compaction: &Compaction) {
+        // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
+        if self.uncached_bytes() > 0 || self.options.shard_bytes < u64::MAX {
+            let trees = &mut self.space.trees_mut()[compaction.source.range.clone()];
+            trees.iter_mut().for_each(|tree| tree.seal_extent(true));
+        }
     }
 
     /// Compacts every shard in turn on the calling thread.

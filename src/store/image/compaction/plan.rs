@@ -8,11 +8,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::copy::{CopyOptions, Sizing};
-use super::sharing::Effort;
+use super::sharing::{Budget, CopyReport, Effort};
 use super::{Compaction, DEAD_BYTES_MIN, Source, counts};
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::Store;
+use crate::store::keys::divided::DividedExtents;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::tree::Tree;
 
@@ -50,6 +51,19 @@ impl Store {
         })
     }
 
+    /// Plans a compaction that frees disk space, for each shard in turn.
+    pub fn next_reclaiming_compaction(&self, compactions: u64) -> Option<Compaction> {
+        let trees = self.space.trees().iter().enumerate();
+        let due = trees.filter(|(_, tree)| tree.compaction <= compactions && self.can_copy(tree));
+        let (number, _) = due.max_by_key(|(_, tree)| tree.compactable_bytes())?;
+        Some(self.plan_shard(number, Effort::Reclaim))
+    }
+
+    /// A shard whose history is too long to copy waits until that history is compacted.
+    fn can_copy(&self, tree: &Tree) -> bool {
+        self.history_copy_bytes(tree) <= self.compaction_headroom()
+    }
+
     /// Plans a compaction that copies the values out of corrupt extents.
     pub fn next_repair_compaction(&self, compactions: u64) -> Option<Compaction> {
         let is_due = |it: &Tree| it.compaction <= compactions && it.arena().extents().has_corrupt();
@@ -76,9 +90,7 @@ impl Store {
             return Some(self.compaction(number..number + 2, None));
         }
         let worth = trees.iter().enumerate().filter(|(_, tree)| {
-            // A shard whose history is too long to copy waits until that history is compacted.
-            let fits = self.history_copy_bytes(tree) <= self.compaction_headroom();
-            fits && tree.compaction <= compactions && is_due(tree)
+            self.can_copy(tree) && tree.compaction <= compactions && is_due(tree)
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
         // Split even above `split_bytes_max`: compacting without a split needs almost as much.
@@ -131,9 +143,14 @@ impl Store {
                 split_bytes,
                 sizing,
                 effort: Effort::Normal,
-                value_bytes_max,
                 arena_bytes: shard_address_bytes(self.options.arena_bytes, bytes, is_only),
                 uses_extents: self.level >= level::EXTENTS,
+            },
+            budget: Budget {
+                memory_bytes: if may_copy_all { values } else { value_bytes_max },
+                disk_bytes: u64::MAX,
+                divided: DividedExtents::of(self.space.trees()),
+                report: CopyReport::default(),
             },
             unsplit_bytes: if let [only] = trees { only.unsplit_bytes } else { 0 },
             growth_bytes_max: (free.saturating_sub(value_copy) / 2).max(self.memory_bytes() / 64),
@@ -173,7 +190,7 @@ impl Store {
 
     /// Estimates the bytes that have become unreadable since the shard's last compaction, assuming
     /// that the obsolete versions are spread evenly over the revisions.
-    fn expired_bytes(&self, tree: &Tree) -> u64 {
+    pub(crate) fn expired_bytes(&self, tree: &Tree) -> u64 {
         let values = tree.values();
         let leftover = values.leftover_bytes().saturating_sub(values.fragmented_bytes());
         let obsolete = tree.compactable_bytes().saturating_sub(leftover);

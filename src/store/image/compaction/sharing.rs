@@ -2,12 +2,14 @@
 //!
 //! At most 1/8 of the long values is copied, or 1/2 if the store is nearly full, starting with the
 //! sparsest extents. The remaining extents are shared along with their dead values, which later
-//! compactions reclaim.
+//! compactions reclaim. The copies must also fit in a [`Budget`] of memory and disk space.
 
 use std::collections::BTreeSet;
 
 use crate::store::Unreadable;
+use crate::store::image::disk_usage::with_parity;
 use crate::store::keys::arena::Arena;
+use crate::store::keys::divided::DividedExtents;
 use crate::store::keys::extents::{EXTENT_BYTES, ExtentRef, ValueAt};
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{Content, CopiedValue, Version};
@@ -20,6 +22,57 @@ pub(super) enum Effort {
     Normal,
     /// The store is nearly full.
     Aggressive,
+    /// Disk space is needed, so only the budget limits the copying.
+    Reclaim,
+}
+
+impl Effort {
+    /// How many bytes of long values may be copied, out of a total of `bytes`.
+    pub(super) fn copied_bytes(self, bytes: u64) -> u64 {
+        match self {
+            Effort::Reclaim => bytes,
+            _ => copied_bytes(bytes, self == Effort::Aggressive),
+        }
+    }
+}
+
+/// What a memory compaction may still copy.
+pub(super) struct Budget {
+    pub(super) memory_bytes: u64,
+    /// The disk space for the copies of values that already have a file.
+    pub(super) disk_bytes: u64,
+    pub(super) divided: DividedExtents,
+    pub(super) report: CopyReport,
+}
+
+/// What a memory compaction has copied out of files.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CopyReport {
+    /// The disk space that the compaction was given, and the part that its copies take.
+    pub disk_bytes_max: u64,
+    pub disk_bytes: u64,
+    /// The least disk space for replacing a sparse file that the budget did not cover.
+    pub next_bytes: Option<u64>,
+    /// Whether any extent was replaced.
+    pub has_replaced: bool,
+    /// Whether other shards must copy their values too before a file can be removed.
+    pub is_divided: bool,
+}
+
+impl Budget {
+    fn spend(&mut self, extent: &ExtentUsage<'_>) {
+        self.memory_bytes = self.memory_bytes.saturating_sub(extent.readable);
+        self.disk_bytes = self.disk_bytes.saturating_sub(extent.disk_bytes);
+        self.report.disk_bytes += extent.disk_bytes.min(with_parity(extent.readable));
+        self.report.has_replaced = true;
+        self.report.is_divided |= extent.old.portion.is_some();
+    }
+
+    /// Records that a sparse extent is left for a later compaction.
+    fn defer(&mut self, extent: &ExtentUsage<'_>) {
+        let report = &mut self.report;
+        report.next_bytes = Some(report.next_bytes.unwrap_or(u64::MAX).min(extent.disk_bytes));
+    }
 }
 
 /// How the readable versions of an arena use its extents.
@@ -42,7 +95,10 @@ struct ExtentUsage<'a> {
     old: &'a ExtentRef,
     bytes: u64,
     readable: u64,
+    /// The utilization of the whole extent, by all shards.
     permille: u64,
+    /// The disk space that all shards need in order to replace the extent's file.
+    disk_bytes: u64,
 }
 
 impl Sharing {
@@ -52,35 +108,45 @@ impl Sharing {
         Usage { by_shard, unreadable }: &Usage,
         tree: &mut Tree,
         effort: Effort,
-        copied_bytes_max: u64,
+        budget: &mut Budget,
     ) -> Sharing {
         let permille_max = match effort {
             Effort::Low => SPARSE_PERMILLE,
             Effort::Normal => FULL_PERMILLE,
             Effort::Aggressive => AGGRESSIVE_PERMILLE,
+            Effort::Reclaim => RECLAIM_PERMILLE,
         };
         let extents = arena.extents().references().zip(&by_shard[0]).enumerate();
         let mut extents: Vec<_> = extents
             .map(|(number, (old, &readable))| {
-                let bytes = old.bytes();
+                let len = old.extent.len() as u64;
+                let total = budget.divided.total_readable(old, readable);
                 // Small extents are treated as unused, so that they are merged.
-                let is_short = (old.extent.len() as u64) < SHORT_BYTES;
-                let permille = if is_short { 0 } else { readable * 1000 / bytes.max(1) };
-                ExtentUsage { number, old, bytes, readable, permille }
+                let is_merged = len < SHORT_BYTES && effort != Effort::Reclaim;
+                let permille = if is_merged { 0 } else { total * 1000 / len.max(1) };
+                let disk_bytes = if old.extent.is_written() { with_parity(total) } else { 0 };
+                ExtentUsage { number, old, bytes: old.bytes(), readable, permille, disk_bytes }
             })
             .collect();
-        extents.sort_by_key(|extent| extent.permille);
-        let bytes = extents.iter().map(|extent| extent.bytes).sum();
-        let mut left = copied_bytes(bytes, effort == Effort::Aggressive).min(copied_bytes_max);
+        extents.sort_by_key(|it| (!it.old.extent.is_corrupt(), it.permille));
+        let mut left = effort.copied_bytes(extents.iter().map(|extent| extent.bytes).sum());
         let mut numbers = vec![None; extents.len()];
-        for ExtentUsage { number, old, bytes, readable, permille } in extents {
-            let is_sparse = permille <= permille_max && readable <= left;
-            if (is_sparse || old.extent.is_corrupt()) && !unreadable.contains(&number) {
+        for extent in extents {
+            let ExtentUsage { number, old, bytes, readable, permille, disk_bytes } = extent;
+            let is_corrupt = old.extent.is_corrupt();
+            let is_wanted =
+                (is_corrupt || permille <= permille_max) && !unreadable.contains(&number);
+            let has_memory = is_corrupt || readable <= left.min(budget.memory_bytes);
+            if is_wanted && has_memory && disk_bytes <= budget.disk_bytes {
                 left = left.saturating_sub(readable);
-            } else {
-                let dead = bytes.saturating_sub(readable);
-                numbers[number] = tree.share(old.clone(), dead, permille > FULL_PERMILLE);
+                budget.spend(&extent);
+                continue;
             }
+            if is_wanted {
+                budget.defer(&extent);
+            }
+            let dead = bytes.saturating_sub(readable);
+            numbers[number] = tree.share(old.clone(), dead, permille > FULL_PERMILLE);
         }
         Sharing { numbers }
     }
@@ -147,4 +213,6 @@ const SPARSE_PERMILLE: u64 = 333;
 const FULL_PERMILLE: u64 = 875;
 /// The utilization, in per mille, up to which an aggressive compaction copies an extent.
 const AGGRESSIVE_PERMILLE: u64 = 999;
+/// The utilization, in per mille, up to which a file is rewritten in order to free disk space.
+const RECLAIM_PERMILLE: u64 = 980;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;

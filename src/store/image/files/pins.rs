@@ -15,6 +15,8 @@ struct Files {
     counts: Mutex<BTreeMap<String, usize>>,
     /// Serializes the removal of files with the pinning of files.
     removal: Mutex<()>,
+    /// The files that the last removal kept only because they were pinned.
+    deferred: Mutex<Vec<String>>,
 }
 
 /// A guard that keeps files pinned until it is dropped.
@@ -29,6 +31,20 @@ impl PinnedFiles {
         let mut counts = self.0.counts.lock();
         names.iter().for_each(|name| *counts.entry(name.clone()).or_default() += 1);
         PinGuard { pins: self.clone(), names }
+    }
+
+    pub(crate) fn set_deferred(&self, names: Vec<String>) {
+        *self.0.deferred.lock() = names;
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.0.deferred.lock().is_empty()
+    }
+
+    /// Whether a file whose removal was deferred can be removed now.
+    pub(crate) fn has_released(&self) -> bool {
+        let counts = self.0.counts.lock();
+        self.0.deferred.lock().iter().any(|name| !counts.contains_key(name))
     }
 
     /// Returns the pinned files, and a guard that blocks new pins until it is dropped.

@@ -133,7 +133,7 @@ pub(crate) fn number(bytes: &[u8], at: usize, len: usize) -> u64 {
 /// A running digest made of two independently seeded 64-bit hashes.
 ///
 /// It is not cryptographic and does not resist deliberate collisions.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Digest([u64; 2]);
 
 impl Digest {

@@ -44,7 +44,7 @@ use self::header::{
 };
 use self::label::{LABEL_BYTES_MAX, Label};
 use self::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
-use super::files::{Dir, SequentialReader, TemporaryFile, in_parallel};
+use super::files::{Dir, SequentialReader, TemporaryFile, in_parallel, threads_for};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
 use crate::store::Error;
@@ -89,6 +89,7 @@ impl Encoder {
 }
 
 /// A sequential reader that verifies a snapshot file as it reads.
+#[derive(Clone)]
 pub(crate) struct Decoder {
     pub(crate) source: SequentialReader,
     digest: Digest,
@@ -270,10 +271,9 @@ impl Decoder {
 
     /// Reads the next section into `section`. A long section is read in parallel on all CPUs.
     pub(crate) fn read_section_into(&mut self, section: &mut [u8]) -> Result<(), Error> {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let blocks = section.len().div_ceil(BLOCK_BYTES);
-        let per_thread = blocks.div_ceil(threads).max(BLOCKS_PER_THREAD_MIN);
         let bytes = section.len() as u64;
+        let blocks = section.len().div_ceil(BLOCK_BYTES);
+        let per_thread = blocks.div_ceil(threads_for(bytes)).max(BLOCKS_PER_THREAD_MIN);
         let mut batches = Vec::new();
         for buffer in section.chunks_mut(per_thread * BLOCK_BYTES) {
             batches.push((self.split_off(buffer.len() as u64)?, buffer));
@@ -330,7 +330,7 @@ pub(crate) fn decode_level(bytes: &[u8]) -> Option<Level> {
     crate::proto::decode(bytes, "feature level").ok()
 }
 
-fn block_crc(block: u64, bytes: &[u8]) -> u32 {
+pub(crate) fn block_crc(block: u64, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&block.to_le_bytes());
     hasher.update(bytes);

@@ -32,13 +32,14 @@
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
-//! | `DICT` | the compression dictionaries in order, in postcard; omitted if there are none, as before feature level 11 |
-//! | `SAVE` | for each shard, how much larger it would be without compression, in postcard; omitted if no value is compressed |
+//! | `DICT` | the compression dictionaries in order (a dropped one is empty), in postcard; omitted if there are none, as before feature level 11 |
+//! | `SAVE` | for each shard, how much larger it would be without compression, and then optionally for each shard a bitmap of the dictionaries that it uses, in postcard; omitted if no value is compressed |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](crate::store::image::shared::FileList) |
 //! | `PART` | the statistics of each shard, in postcard ([`ShardStats`]); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
 //! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](crate::store::image::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
 //! | `XREF` | which extent files each shard uses, in postcard ([`References`](crate::store::image::shared::extents::References)); omitted if no split has divided an extent, as before feature level 11 |
+//! | `COPY` | the byte 1; present if the shared files are retained in both file sets; readers may skip it |
 //! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
 //! | `KEYS` | the raw arena (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section per shard, in key order |
 //! | `VALS` | the long values: all extents, concatenated; omitted if there are no extents. In format version 6 it contains all shared files, which are not divided into blocks and may be stored next to the snapshot instead |
@@ -109,6 +110,7 @@ impl Tag {
         SHARDS = b"PART",
         CHUNKS = b"PIEC",
         REFERENCES = b"XREF",
+        SECOND_COPIES = b"COPY",
         RETAINED = b"HELD",
         ARENA = b"KEYS",
         VALUES = b"VALS",
@@ -125,7 +127,8 @@ impl Section {
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
         // Older releases may skip the sections that a restore writes at any feature level.
         let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::ETCD_IDS, Tag::AUTHORITIES, Tag::READ_ONLY]
-            .contains(&tag);
+            .contains(&tag)
+            && tag != Tag::SECOND_COPIES;
         Section { tag, is_required, version: 0, bytes }
     }
 

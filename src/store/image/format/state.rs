@@ -15,7 +15,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{AuditLog, ClusterMetadata, Dictionaries, Options, Store};
+use crate::store::{AuditLog, ClusterMetadata, Dictionaries, DictionarySet, Options, Store};
 
 /// A copy of the replicated state other than the keys, which any thread can encode.
 pub(crate) struct FrozenState {
@@ -40,6 +40,13 @@ impl FrozenState {
             history: store.history.clone(),
             stamps: store.freeze_stamps(),
             dictionaries: store.space.dictionaries().clone(),
+        }
+    }
+
+    /// Drops the dictionaries that neither the stored values nor any later write can use.
+    pub(crate) fn retain_dictionaries(&mut self, used: DictionarySet) {
+        if self.level >= level::DICTIONARY_REMOVAL {
+            self.dictionaries = self.dictionaries.without_unused(used);
         }
     }
 

@@ -29,7 +29,18 @@ impl std::fmt::Debug for Export {
 impl Reader {
     /// The response to `want`, or `None` if this store does not have the requested revision.
     pub fn export(self, want: &FetchKeys) -> Option<Export> {
+        if want.is_for_value() {
+            let latest = self.latest();
+            return self.export_value(want, latest);
+        }
         Export::new(self, want, want.before.as_deref(), Revision(want.newest))
+    }
+
+    /// Exports one key at the revision up to `latest` that is nearest to the requested one.
+    pub(super) fn export_value(self, want: &FetchKeys, latest: Revision) -> Option<Export> {
+        let at = want.newest.max(self.retained_from().0).min(latest.0);
+        let want = FetchKeys { oldest: at, newest: at, ..want.clone() };
+        Export::new(self, &want, want.before.as_deref(), Revision(at))
     }
 }
 
@@ -60,7 +71,7 @@ impl Export {
     }
 
     pub fn is_one_key(&self) -> bool {
-        self.sent.before.as_ref().and_then(|it| it.strip_suffix(&[0])) == Some(&self.sent.from)
+        self.sent.is_for_value()
     }
 
     /// Streams the response, stopping early if `send` returns false.

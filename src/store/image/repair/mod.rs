@@ -7,7 +7,7 @@
 //! response on the peer, and [`SnapshotRepair::supply`] consumes it. A peer that is itself under
 //! repair may supply only the start of the range, and the rest is then requested separately.
 //! [`SnapshotRepair::write`] rewrites the snapshot. Meanwhile, the intact shards are available to
-//! other nodes as a [`PartialStore`]. A running node fetches single values instead (`lost_values`).
+//! other nodes as a [`PartialStore`]. Lost values do not make a shard corrupt (`lost_values`).
 //!
 //! A shard is accepted only if its key count and size match those recorded in the snapshot. If the
 //! peer's history starts later than the snapshot's, the repaired store rejects reads at the earlier
@@ -25,8 +25,8 @@ use std::sync::Arc;
 use self::partial::{IntactKeys, KeySpan, PartialStore};
 use super::compaction::shard_address_bytes;
 use super::files::{Dir, Pace};
-use super::snapshot::SnapshotMeta;
 use super::snapshot::load::{LoadedSnapshot, OnCorruption};
+use super::snapshot::{Copies, SnapshotMeta};
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
 use crate::proto::compression::{CompressedValue, Compression};
@@ -225,6 +225,7 @@ impl SnapshotRepair {
         let mut checkpoint = store.checkpoint();
         // Verify reused files: a repaired shard's file may have the same name as a corrupt file.
         checkpoint.verify_all = true;
+        checkpoint.copies = Copies::One;
         checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
     }
 

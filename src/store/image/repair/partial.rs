@@ -123,7 +123,9 @@ impl PartialStore {
 
     /// Whether replaying entries could help to supply `want`.
     pub fn needs_replay(&self, want: &FetchRange) -> bool {
-        want.keys.newest > self.certain_revision().0 && self.keys.prefix(&want.keys).is_some()
+        want.index > Index(0)
+            && want.keys.newest > self.certain_revision().0
+            && self.keys.prefix(&want.keys).is_some()
     }
 
     /// The index of the entry to replay next, or `None` if the replay cannot continue.
@@ -165,6 +167,10 @@ impl PartialStore {
     /// The start of the requested keys, if the replay has determined them at the requested index.
     /// The caller has verified that the peer's entry at that index is in the replayed log.
     pub fn export(&self, want: &FetchRange) -> Option<Export> {
+        if want.index == Index(0) && want.keys.is_for_value() {
+            self.keys.prefix(&want.keys)?;
+            return self.store.reader().export_value(&want.keys, self.certain_revision());
+        }
         let newest = Revision(want.keys.newest);
         let replayed = want.index.0.checked_sub(self.first.0);
         let replayed = replayed.and_then(|count| self.revisions.get(count as usize));

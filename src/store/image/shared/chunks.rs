@@ -181,6 +181,14 @@ pub(crate) fn restore(
     Ok(baseline)
 }
 
+/// For each line in a patch file, its offset in the chunk and its range in the file.
+pub(crate) fn patched_lines(patch: &[u8]) -> impl Iterator<Item = (u64, Range<u32>)> {
+    (1..).zip(patch.as_chunks::<ENTRY_BYTES>().0).map(|(count, &[a, b, c, d, ..])| {
+        let (number, end) = (u32::from_le_bytes([a, b, c, d]), count * ENTRY_BYTES as u32);
+        (u64::from(number) * LINE_BYTES as u64, end - LINE_BYTES as u32..end)
+    })
+}
+
 /// Applies a patch file to a chunk in memory. Returns the numbers of the 64-byte lines it replaced.
 fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<Vec<u32>> {
     let (entries, []) = patch.as_chunks::<ENTRY_BYTES>() else { return None };

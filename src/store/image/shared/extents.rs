@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::corrupt_file::RemainingCopies;
 use super::file::{FileId, FileSource, Location};
 use super::value_file::ValueFile;
 use super::writer::SharedWriter;
-use crate::store::keys::extents::Extent;
+use crate::store::keys::extents::{Extent, ExtentFile};
 use crate::store::keys::frozen::FrozenKeys;
 use crate::store::{Error, Scratch};
 
@@ -22,6 +23,8 @@ pub(crate) struct PlannedExtent {
     /// The number of later extents in its shard.
     age: usize,
     should_evict: bool,
+    /// The file from which the values will be read.
+    file: Option<Arc<dyn ExtentFile>>,
 }
 
 /// Lists each extent once, and selects the oldest ones for eviction. Also returns the references,
@@ -36,7 +39,13 @@ pub(crate) fn plan(
         for ((reference, len), age) in shard.extents.iter().zip((0..shard.extents.len()).rev()) {
             let position = positions.entry(Arc::as_ptr(&reference.extent)).or_insert_with(|| {
                 let extent = Arc::clone(&reference.extent);
-                planned.push(PlannedExtent { extent, len: *len, age, should_evict: false });
+                planned.push(PlannedExtent {
+                    extent,
+                    len: *len,
+                    age,
+                    should_evict: false,
+                    file: None,
+                });
                 planned.len() as u32 - 1
             });
             references.push((*position, reference.portion));
@@ -54,23 +63,41 @@ pub(crate) fn plan(
 }
 
 impl PlannedExtent {
-    /// Ensures that the snapshot has the extent's file, and evicts the extent as planned.
-    pub(crate) fn write(&self, writer: &mut SharedWriter) -> Result<FileId, Error> {
-        let PlannedExtent { extent, len, .. } = self;
+    /// Whether the values are only in files after the snapshot.
+    pub(crate) fn leaves_memory(&self) -> bool {
+        self.should_evict || self.extent.is_evicted()
+    }
+
+    /// Ensures that the snapshot has the extent's file.
+    pub(crate) fn write(&mut self, writer: &mut SharedWriter) -> Result<FileId, Error> {
+        let PlannedExtent { extent, len, .. } = &*self;
         let file_id = FileId { bytes: *len as u32, hash: extent.hash(*len)? };
         if !extent.is_evicted() || !writer.reuse(&file_id)? {
             match extent.read(0..*len) {
-                // The corrupt file still has the other values, and snapshots must not stop. With a
-                // truncated file, however, this snapshot could not be loaded.
-                Err(_) if extent.is_corrupt() && writer.can_open(&file_id) => return Ok(file_id),
+                // Snapshots must not stop for lost values, so this one lists the corrupt file.
+                Err(_) if extent.is_corrupt() => {}
+                contents if self.should_evict => writer.add_verified(file_id, &contents?)?,
                 contents => writer.add(file_id, &contents?)?,
             }
         }
-        // An evicted extent switches to this snapshot's copy, because the other may be removed.
-        if self.should_evict || extent.is_evicted() {
-            extent.evict(ValueFile::open(&writer.group.dir, file_id, writer.set)?);
+        if extent.is_corrupt() {
+            let copies = RemainingCopies::open(&writer.group.dir, file_id)?;
+            if !copies.0.is_empty() {
+                self.file = Some(Arc::new(copies));
+            }
+        } else if self.leaves_memory() {
+            // An evicted extent switches to this snapshot's copy, because the other may be removed.
+            self.file = Some(ValueFile::open(&writer.group.dir, file_id, writer.set)?);
         }
         Ok(file_id)
+    }
+
+    /// Evicts the extent as planned. The snapshot must be complete: after a failure, the extent
+    /// would occupy the space of a removed file, which the next attempt has to write again.
+    pub(crate) fn maybe_evict(self) {
+        if let Some(file) = self.file {
+            self.extent.evict(file);
+        }
     }
 }
 

@@ -59,7 +59,7 @@ impl FileId {
     }
 
     /// The length of this file with its parity trailer.
-    pub(super) fn bytes_with_parity(&self) -> u64 {
+    pub(crate) fn bytes_with_parity(&self) -> u64 {
         u64::from(self.bytes) + parity::trailer_bytes(self.bytes as usize) as u64
     }
 
@@ -130,12 +130,14 @@ impl FileId {
         let path = self.path(dir, set);
         let file = dir.disk.open(&path)?;
         let reason = "shared file hash mismatch";
-        if file.bytes()? != self.bytes_with_parity() {
+        let len = file.bytes()?;
+        // A truncation may have removed only a part of the trailer.
+        if len <= u64::from(self.bytes) || len > self.bytes_with_parity() {
             return Err(Error::Corrupt { path, offset: 0, reason });
         }
         let offsets = || (0..).step_by(disk::BLOCK_BYTES);
         let mut stored = vec![0; self.bytes_with_parity() as usize];
-        for (offset, page) in offsets().zip(stored.chunks_mut(disk::BLOCK_BYTES)) {
+        for (offset, page) in offsets().zip(stored[..len as usize].chunks_mut(disk::BLOCK_BYTES)) {
             match file.read_at(offset, page) {
                 Err(error) if error.is_data_loss() => page.fill(0),
                 read => read?,
@@ -170,7 +172,7 @@ impl FileId {
             && self.correct(dir, set).is_err_and(|error| error.is_lost())
     }
 
-    pub(super) fn open(&self, dir: &Dir, set: FileSet) -> Result<SequentialReader, Error> {
+    pub(crate) fn open(&self, dir: &Dir, set: FileSet) -> Result<SequentialReader, Error> {
         SequentialReader::open(dir, &self.path(dir, set))
     }
 }
@@ -254,4 +256,4 @@ impl FileSource {
 }
 
 /// The file name suffix for each file set.
-pub(super) const SUFFIXES: [&str; 2] = [".a.values", ".b.values"];
+pub(crate) const SUFFIXES: [&str; 2] = [".a.values", ".b.values"];

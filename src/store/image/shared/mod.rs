@@ -12,13 +12,15 @@
 //!   has the right contents or is corrupt.
 //! - There are two file sets. With [`Copies::Two`], consecutive snapshots alternate between them,
 //!   and a corrupt file can often be replaced by its second copy. With [`Copies::One`], they use
-//!   the same set. A received snapshot keeps the sender's set.
+//!   the same set. A received snapshot keeps the sender's set. See also `second_copies`.
 
 pub(super) mod chunks;
+mod corrupt_file;
 pub(super) mod extents;
 pub(super) mod file;
 pub(super) mod parity;
 pub(super) mod scrub;
+mod second_copies;
 mod value_file;
 pub(super) mod writer;
 
@@ -162,10 +164,14 @@ impl Dir {
     }
 
     /// Durably removes a snapshot's corrupt shared files, which a later snapshot would otherwise
-    /// reuse based on their names.
+    /// reuse based on their names. Other snapshots keep theirs, which may still have intact values.
     pub(super) fn remove_corrupt_files(&self, path: &Path) -> Result<(), Error> {
         let Ok(Some(FileList { set, files, .. })) = self.file_list(path) else { return Ok(()) };
-        let mut lost = files.iter().filter(|file_id| file_id.is_lost(self, set));
+        let others = self.list()?.into_iter().filter(|(_, other)| other != path);
+        let lists = others.filter_map(|(_, other)| self.file_list(&other).ok().flatten());
+        let used: BTreeSet<FileId> = lists.flat_map(|list| list.files).collect();
+        let is_needed = |id: &FileId| used.contains(id) && id.is_lost(self, set.other());
+        let mut lost = files.iter().filter(|id| id.is_lost(self, set) && !is_needed(id));
         lost.try_for_each(|file_id| self.unlink(&file_id.name(set)))?;
         self.sync()
     }
@@ -176,7 +182,7 @@ impl Dir {
     /// [`Error::Disk`].
     pub fn remove_unused(&self) -> Result<(), Error> {
         let Some(pins) = &self.pins else { return Ok(()) };
-        let (_removal, pins) = pins.lock();
+        let (_removal, pinned) = pins.lock();
         let all = self.names()?;
         let mut files: BTreeSet<&String> =
             all.iter().filter(|name| SUFFIXES.iter().any(|it| name.ends_with(it))).collect();
@@ -187,7 +193,8 @@ impl Dir {
         let snapshots = self.list()?.into_iter().map(|(_, path)| (path, true));
         let corrupt = all.iter().filter(|name| name.ends_with(CORRUPT_EXTENSION));
         let corrupt = corrupt.map(|name| (self.path.join(name), false));
-        for (path, is_needed) in snapshots.chain(corrupt) {
+        let mut newest = Vec::new();
+        for (age, (path, is_needed)) in snapshots.chain(corrupt).enumerate() {
             let named = match self.file_list(&path) {
                 Ok(named) => named,
                 // A snapshot with an unreadable file list may reference any file.
@@ -195,14 +202,26 @@ impl Dir {
                 Err(_) => None,
             };
             let Some(FileList { set, files: named, .. }) = named else { continue };
+            let has_second_copies = self.has_second_copies(&path);
             for file_id in named {
                 // If the file is missing, keep its copy in the other file set as the fallback.
                 let name = file_id.name(set);
-                let exists = files.contains(&name);
-                needed.insert(if exists { name } else { file_id.name(set.other()) });
+                if has_second_copies || !files.contains(&name) {
+                    needed.insert(file_id.name(set.other()));
+                }
+                needed.insert(name);
+                newest.extend((age == 0).then_some((file_id, set)));
             }
         }
-        files.retain(|name| !needed.contains(*name) && !pins.contains_key(*name));
+        files.retain(|name| !needed.contains(*name));
+        pins.set_deferred(files.extract_if(.., |it| pinned.contains_key(*it)).cloned().collect());
+        // A second copy may be the last intact one.
+        for (file_id, set) in newest {
+            let second = file_id.name(set.other());
+            if files.contains(&second) && file_id.verify(self, set).is_err() {
+                files.remove(&second);
+            }
+        }
         files.iter().try_for_each(|name| self.unlink(name))?;
         if files.is_empty() { Ok(()) } else { self.sync() }
     }

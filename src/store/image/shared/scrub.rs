@@ -83,6 +83,8 @@ impl Scrub {
     /// Whether the store may depend on the intact values in this corrupt file.
     fn is_last_copy(&self, file_id: &FileId, set: FileSet) -> bool {
         let newest = self.dir.referenced_files().into_iter().next().unwrap_or_default();
-        newest.iter().any(|(it, _)| it == file_id) && file_id.is_lost(&self.dir, set.other())
+        // A file that cannot be opened, for example for lack of descriptors, proves nothing.
+        let may_be_needed = newest.is_empty() || newest.iter().any(|(it, _)| it == file_id);
+        may_be_needed && file_id.verify(&self.dir, set.other()).is_err()
     }
 }

@@ -1,21 +1,21 @@
 //! Reads single values from the shared file of an evicted extent.
 //!
-//! Every read is verified with the block checksums in the file's parity trailer. The file is kept
-//! open, so a reader of an old shard is unaffected if a later snapshot removes it.
+//! Every read is verified with the block checksums in the file's parity trailer. A reader of an
+//! old shard is unaffected if a later snapshot removes the file (see `pool`).
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::file::{FileId, FileSet};
 use super::parity::{self, BLOCK_BYTES, CRC_BYTES, Parity};
-use crate::disk::File;
 use crate::lock::Mutex;
 use crate::store::image::files::Dir;
+use crate::store::image::files::pool::PooledFile;
 use crate::store::keys::extents::ExtentFile;
 use crate::store::{Error, corruption};
 
 pub(super) struct ValueFile {
-    file: Arc<dyn File>,
+    file: Arc<PooledFile>,
     id: FileId,
     dir: Dir,
     set: FileSet,
@@ -24,9 +24,8 @@ pub(super) struct ValueFile {
 impl ValueFile {
     /// Opens a file that has a parity trailer, without reading it.
     pub(super) fn open(dir: &Dir, id: FileId, set: FileSet) -> Result<Arc<ValueFile>, Error> {
-        let file = dir.disk.open(&id.path(dir, set))?;
-        file.disable_readahead();
-        let is_complete = file.bytes()? == id.bytes_with_parity();
+        let file = PooledFile::open(&dir.disk, &id.path(dir, set))?;
+        let is_complete = file.with(|file| file.bytes())? == id.bytes_with_parity();
         let dir = Dir::new(Arc::clone(&dir.disk), dir.path.clone());
         let file = ValueFile { file, id, dir, set };
         if is_complete { Ok(Arc::new(file)) } else { Err(file.corrupt(0, "wrong file length")) }
@@ -62,7 +61,7 @@ impl ValueFile {
         tracing::warn!(?path, "using the second copy of a snapshot file: check the disk");
         contents.extend(Parity::of(&contents, self.id.hash).trailer());
         // Ignore errors: the disk may be read-only.
-        let _ = self.file.write_at(0, &contents).and_then(|()| self.file.sync());
+        let _ = self.file.overwrite(&contents);
         Ok(contents)
     }
 
@@ -73,20 +72,22 @@ impl ValueFile {
 
 impl ExtentFile for ValueFile {
     fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>> {
-        self.read_with(range, |at, to| self.file.read_cached(at, to).then_some(()).ok_or(()))
-            .ok()?
+        self.file.try_with(|file| {
+            self.read_with(range, |at, to| file.read_cached(at, to).then_some(()).ok_or(())).ok()?
+        })?
     }
 
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
-        let value = self.read_with(range.clone(), |at, to| self.file.read_at(at, to))?;
+        let value =
+            self.file.with(|file| self.read_with(range.clone(), |at, to| file.read_at(at, to)))?;
         value.ok_or_else(|| self.corrupt(range.start, "value checksum mismatch"))
     }
 
     fn start_read(&self, range: Range<usize>) {
         let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
         for (base, bytes) in [(0, BLOCK_BYTES), (self.id.bytes as usize, CRC_BYTES)] {
-            self.file
-                .start_read((base + blocks.start * bytes) as u64, (blocks.len() * bytes) as u64);
+            let (offset, len) = (base + blocks.start * bytes, blocks.len() * bytes);
+            self.file.try_with(|file| file.start_read(offset as u64, len as u64));
         }
     }
 

@@ -11,7 +11,7 @@ use super::parity::Parity;
 use crate::proto::command::Level;
 use crate::proto::level;
 use crate::store::image::files::pins::PinGuard;
-use crate::store::image::files::{FileGroup, SequentialReader, TemporaryFile};
+use crate::store::image::files::{FileGroup, SequentialReader, TEMPORARY, TemporaryFile};
 use crate::store::{Error, corruption};
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
@@ -59,18 +59,21 @@ impl SharedWriter {
     /// Whether the directory has either of the file's two copies. The contents are not verified.
     pub(crate) fn has(&self, file_id: &FileId) -> bool {
         [FileSet::A, FileSet::B].iter().any(|&set| self.existing.contains(&file_id.name(set)))
-    }
-
-    /// Whether a restart could open either copy of the file in order to read values from it.
-    pub(super) fn can_open(&self, file_id: &FileId) -> bool {
-        let copies = [FileSet::A, FileSet::B].map(|set| file_id.open(&self.group.dir, set));
-        copies.into_iter().flatten().any(|file| file.len == file_id.bytes_with_parity())
+            && !self.existing.contains(&corruption_marker(file_id))
     }
 
     /// Writes `bytes` as a shared file, unless an intact file with that hash exists.
     pub(crate) fn add(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
         self.pins.push(self.group.dir.pin(&[file_id]));
         if self.is_intact(&file_id)? { Ok(()) } else { self.write(&file_id, bytes) }
+    }
+
+    /// Like [`SharedWriter::add`], but reads an existing file, because `bytes` will be freed.
+    pub(super) fn add_verified(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
+        let verify_all = std::mem::replace(&mut self.verify_all, true);
+        let added = self.add(file_id, bytes);
+        self.verify_all = verify_all;
+        added
     }
 
     /// Reuses an existing shared file for this snapshot, copying it from the other of the two file
@@ -110,18 +113,28 @@ impl SharedWriter {
         let name = file_id.name(self.set);
         file.rename_to(&name)?;
         self.existing.insert(name);
+        if let Some(marker) = self.existing.take(&corruption_marker(file_id)) {
+            self.group.dir.unlink(&marker)?;
+        }
         self.new_bytes += u64::from(file_id.bytes);
         Ok(())
     }
 
-    /// If both copies of a file are missing or corrupt, removes them and returns the file's path.
-    pub(crate) fn remove_corrupt(&self, file_id: &FileId) -> Result<Option<PathBuf>, Error> {
+    /// If both copies of a file are missing or corrupt, makes the next transfer fetch the file, and
+    /// returns its path.
+    pub(crate) fn reject_corrupt(&self, file_id: &FileId) -> Result<Option<PathBuf>, Error> {
         let dir = &self.group.dir;
         let sets = [self.set, self.set.other()];
         if !sets.iter().all(|&set| file_id.is_lost(dir, set)) {
             return Ok(None);
         }
-        sets.iter().try_for_each(|&set| dir.unlink(&file_id.name(set)))?;
+        if dir.referenced_files().iter().flatten().any(|(id, _)| id == file_id) {
+            // This node's own snapshot may have the last copy of the file's intact values.
+            dir.unlink(&corruption_marker(file_id))?;
+            dir.disk.create(&dir.path.join(corruption_marker(file_id)))?;
+        } else {
+            sets.iter().try_for_each(|&set| dir.unlink(&file_id.name(set)))?;
+        }
         Ok(Some(file_id.path(dir, self.set)))
     }
 
@@ -154,11 +167,19 @@ impl SharedWriter {
             return Ok(exists);
         }
         self.group.throttle(file_id.bytes as usize)?;
-        let checked = file_id.verify(dir, self.set);
-        if let Err(error) = &checked {
-            corruption::record();
-            tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");
+        match file_id.verify(dir, self.set) {
+            Err(Error::Disk(error)) if error.is_out_of_descriptors() => Err(error.into()),
+            Err(error) => {
+                corruption::record();
+                tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");
+                Ok(false)
+            }
+            Ok(()) => Ok(true),
         }
-        Ok(checked.is_ok())
     }
+}
+
+/// The name of an empty file that keeps a transfer from reusing a corrupt file.
+fn corruption_marker(file_id: &FileId) -> String {
+    format!("{}.corrupt{TEMPORARY}", file_id.name(FileSet::A))
 }

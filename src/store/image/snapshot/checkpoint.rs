@@ -71,9 +71,11 @@ impl Store {
         if evicts || self.options.shard_bytes < u64::MAX {
             self.space.trees_mut().iter_mut().for_each(|tree| tree.seal_extent(evicts));
         }
+        let mut state = FrozenState::of(self);
+        state.retain_dictionaries(self.used_dictionaries());
         Checkpoint {
             frozen: self.space.freeze(),
-            state: FrozenState::of(self),
+            state,
             applied: self.applied,
             revision: self.revision,
             oldest: self.history.oldest(),
@@ -145,7 +147,8 @@ impl Checkpoint {
         };
         let mut sections = state.encode();
         let savings: Vec<u64> = frozen.shards.iter().map(|it| it.saved_bytes).collect();
-        sections.add_if(savings.iter().any(|&bytes| bytes > 0), Tag::SAVINGS, &savings);
+        let used: Vec<_> = frozen.shards.iter().map(|it| it.dictionaries).collect();
+        sections.add_if(savings.iter().any(|&bytes| bytes > 0), Tag::SAVINGS, &(&savings, used));
         sections.add_if(retained_from > oldest, Tag::RETAINED, &retained_from.0);
         if !is_chunked && let [only] = &frozen.shards[..] {
             sections.add_if(only.dead_bytes >= DEAD_BYTES_MIN, Tag::DEAD, &only.dead_bytes);
@@ -174,8 +177,10 @@ impl Checkpoint {
         }
         let (extents, references) = extents::plan(&frozen, self.cache_bytes);
         main.sections.add_encoded(Tag::REFERENCES, references.as_ref().map(encode));
+        let evicts = extents.iter().any(extents::PlannedExtent::leaves_memory);
+        main.sections.add_if(evicts && self.copies == Copies::Two, Tag::SECOND_COPIES, &true);
         let list = FileList { set, fragmented_bytes: frozen.fragmented_bytes(), files };
-        main.write_with_extents(file, &mut writer, list, &extents)
+        main.write_with_extents(file, &mut writer, list, extents)
     }
 }
 
@@ -213,7 +218,7 @@ impl MainFile<'_> {
         file: TemporaryFile,
         writer: &mut SharedWriter,
         mut list: FileList,
-        extents: &[extents::PlannedExtent],
+        mut extents: Vec<extents::PlannedExtent>,
     ) -> Result<SnapshotInfo, Error> {
         // The hashes are slow to compute, so the list follows the keys. The section table needs
         // only the length of the list, which does not depend on the hashes.
@@ -224,14 +229,19 @@ impl MainFile<'_> {
             Section::of(Tag::VALUES, list.bytes()),
         ];
         let mut output = self.start(file, &rest)?;
-        for (extent, file_id) in extents.iter().zip(&mut list.files[first..]) {
+        for (extent, file_id) in extents.iter_mut().zip(&mut list.files[first..]) {
             (self.on_progress)();
             *file_id = extent.write(writer)?;
+        }
+        if self.header.has(Tag::SECOND_COPIES) {
+            writer.add_second_copies(&list.files[first..], self.on_progress)?;
         }
         output.file.group.dir.sync()?;
         encode(&list).chunks(BLOCK_BYTES).try_for_each(|block| output.block(block))?;
         output.bytes += writer.new_bytes;
-        super::finish(output, &self.header)
+        let info = super::finish(output, &self.header)?;
+        extents.into_iter().for_each(extents::PlannedExtent::maybe_evict);
+        Ok(info)
     }
 
     /// Writes the header, the metadata and the arenas. The caller writes the sections in `rest`.

@@ -25,13 +25,22 @@ use crate::store::keys::extents::{Extent, ExtentRef};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
-use crate::store::{Error, Options, Store};
+use crate::store::{DictionarySet, Error, Options, Store};
 
 impl Store {
     /// Loads a store from a snapshot, verifying every byte that it reads. If the long values exceed
     /// the cache, their files are only opened.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
         LoadedSnapshot::read(dir, path, options, OnCorruption::Fail)?.store()
+    }
+
+    /// Like [`Store::load`], but the values in missing or corrupt files are merely unreadable.
+    pub fn load_with_lost_values(
+        dir: &Dir,
+        path: &Path,
+        options: Options,
+    ) -> Result<(Store, SnapshotMeta), Error> {
+        LoadedSnapshot::read(dir, path, options, OnCorruption::SkipValues)?.store()
     }
 }
 
@@ -50,7 +59,7 @@ pub(crate) struct LoadedShard {
     /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     pub(crate) counts: SizeCounts,
-    /// The shard's data, or `None` if one of its files is corrupt.
+    /// The shard's data, or `None` if a file of its arena is corrupt.
     pub(crate) tree: Option<Tree>,
 }
 
@@ -58,16 +67,10 @@ pub(crate) struct LoadedShard {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnCorruption {
     Fail,
+    /// Fails only if keys are lost.
+    SkipValues,
+    /// Also skips a shard that has lost keys.
     SkipShard,
-}
-
-impl OnCorruption {
-    fn apply<T>(self, read: Result<T, Error>) -> Result<Option<T>, Error> {
-        match read {
-            Err(error) if error.is_lost() && self == OnCorruption::SkipShard => Ok(None),
-            read => read.map(Some),
-        }
-    }
 }
 
 /// The long values loaded from a snapshot whose keys are in the main file, not in separate files.
@@ -94,16 +97,32 @@ impl LoadedSnapshot {
     ) -> Result<LoadedSnapshot, Error> {
         let mut loaded = LoadedSnapshot::open(dir, path, options)?;
         loaded.read_sections(on_corruption)?;
-        let savings: Vec<u64> = loaded.sections.decode(Tag::SAVINGS).unwrap_or_default();
-        for (shard, saved_bytes) in loaded.shards.iter_mut().zip(savings) {
-            shard.tree.iter_mut().for_each(|tree| tree.saved_bytes = saved_bytes);
-        }
+        loaded.restore_compression()?;
         if loaded.sections.get(Tag::RETAINED).is_some() {
             let from = loaded.sections.decode(Tag::RETAINED).map(Revision);
             let from = loaded.require(from.filter(|it| *it <= loaded.header.revision))?;
             loaded.retained_from = loaded.retained_from.max(from);
         }
         Ok(loaded)
+    }
+
+    /// Gives each shard its savings and the dictionaries that it uses.
+    fn restore_compression(&mut self) -> Result<(), Error> {
+        let savings: Vec<u64> = match self.sections.get(Tag::SAVINGS) {
+            Some(_) => self.require(self.sections.decode(Tag::SAVINGS))?,
+            None => vec![0; self.shards.len()],
+        };
+        // Earlier releases record only the savings.
+        let (_, used): (Vec<u64>, Vec<DictionarySet>) =
+            self.sections.decode(Tag::SAVINGS).unwrap_or_default();
+        for (number, (shard, saved_bytes)) in self.shards.iter_mut().zip(savings).enumerate() {
+            let Some(tree) = &mut shard.tree else { continue };
+            let assumed =
+                if saved_bytes > 0 { DictionarySet::ALL } else { DictionarySet::default() };
+            tree.saved_bytes = saved_bytes;
+            tree.dictionaries = used.get(number).copied().unwrap_or(assumed);
+        }
+        Ok(())
     }
 
     /// Reads the sections that precede the keys. Returns a store without keys, the header, and a
@@ -208,11 +227,11 @@ impl LoadedSnapshot {
         let mut extents = extents.into_iter();
         let mut loaded = Vec::new();
         for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
-            let own: Vec<_> = extents.by_ref().take(shard.extents as usize).flatten().collect();
+            let own: Vec<_> = extents.by_ref().take(shard.extents as usize).collect();
             let mut writer = self.reserve(arena.bytes, arenas.len())?;
             let baseline = chunks::restore(&chunks, chunk_bytes, writer.restore(arena.bytes)?);
-            let tree = match on_corruption.apply(baseline)? {
-                Some(baseline) if own.len() == shard.extents as usize => {
+            let tree = match baseline {
+                Ok(baseline) => {
                     let mut tree = self.require(tree(writer, shard, &own))?;
                     // The next snapshot can reuse the files only if the chunk size is unchanged.
                     if chunk_bytes == self.options.chunk_bytes {
@@ -220,7 +239,8 @@ impl LoadedSnapshot {
                     }
                     Some(tree)
                 }
-                Some(_) | None => None,
+                Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
+                Err(error) => return Err(error),
             };
             // The first shard has no lower bound, whatever key the snapshot records for it.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
@@ -229,20 +249,29 @@ impl LoadedSnapshot {
         Ok(loaded)
     }
 
-    /// The extents of all shards, in order; `None` for a corrupt one that is skipped.
+    /// The extents of all shards, in order.
     fn read_extents(
         &self,
         files: &[FileSource],
         on_corruption: OnCorruption,
-    ) -> Result<Vec<Option<ExtentRef>>, Error> {
+    ) -> Result<Vec<ExtentRef>, Error> {
         let bytes = files.iter().map(|file| u64::from(file.file_id.bytes)).sum();
         let stays_in_file = self.leaves_values_in_files(bytes);
         let scratch = self.input.source.dir.scratch.as_ref().filter(|_| stays_in_file);
+        // A node that has removed its files to free space has no faulty disk to report.
+        let is_discarded =
+            on_corruption != OnCorruption::Fail && self.input.source.dir.is_discarded();
         let read = |file: &FileSource| {
-            on_corruption.apply(match scratch {
+            let extent = match scratch {
                 Some(scratch) => file.offline_extent(scratch),
                 None => file.extent(stays_in_file),
-            })
+            };
+            match extent {
+                Err(error) if error.is_lost() && on_corruption != OnCorruption::Fail => {
+                    file.corrupt_extent((!is_discarded).then_some(&error))
+                }
+                extent => extent,
+            }
         };
         let mut all = Vec::new();
         for files in files.chunks(if scratch.is_some() { SPILLING_FILES_MAX } else { usize::MAX }) {
@@ -253,8 +282,8 @@ impl LoadedSnapshot {
             None => (0..all.len() as u32).map(|position| (position, None)).collect(),
         };
         let resolve = |(position, portion): (u32, Option<u32>)| {
-            let extent = self.require(all.get(position as usize))?;
-            Ok(extent.clone().map(|extent| ExtentRef { extent, portion }))
+            let extent = self.require(all.get(position as usize).cloned())?;
+            Ok(ExtentRef { extent, portion })
         };
         references.into_iter().map(resolve).collect()
     }
@@ -271,8 +300,7 @@ impl LoadedSnapshot {
             let list = self.require(self.sections.get(Tag::EXTENTS))?;
             let fragmented_bytes = self.input.file_list(&self.header, list)?.fragmented_bytes;
             let files = self.input.files(&self.header, list)?;
-            let all =
-                self.read_extents(&files, OnCorruption::Fail)?.into_iter().flatten().collect();
+            let all = self.read_extents(&files, OnCorruption::Fail)?;
             return Ok(Values { all, fragmented_bytes });
         }
         let extents = self.sections.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(

@@ -24,6 +24,7 @@ mod retention;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use self::retention::Remainder;
 pub use super::files::Dir;
 use super::files::{CORRUPT_EXTENSION, in_parallel};
 pub(crate) use super::format::header::Header;
@@ -207,15 +208,48 @@ impl Dir {
     /// # Errors
     /// As [`Dir::load_newest`].
     pub fn newest(&self, options: Options) -> Result<Recovery, Error> {
+        self.first_loadable(|path| Store::load(self, path, options))
+    }
+
+    /// Loads the newest snapshot whose keys are intact. Some of its values may be unreadable.
+    ///
+    /// # Errors
+    /// As [`Dir::load_newest`].
+    pub fn newest_with_lost_values(&self, options: Options) -> Result<Recovery, Error> {
+        self.first_loadable(|path| Store::load_with_lost_values(self, path, options))
+    }
+
+    fn first_loadable(
+        &self,
+        load: impl Fn(&Path) -> Result<(Store, SnapshotMeta), Error>,
+    ) -> Result<Recovery, Error> {
         let mut corrupt = Vec::new();
         for (_, path) in self.list()? {
-            match Store::load(self, &path, options) {
+            match load(&path) {
                 Ok(loaded) => return Ok(Recovery { loaded: Some(loaded), corrupt }),
                 Err(error) if error.is_lost() => corrupt.push(error),
                 Err(error) => return Err(error),
             }
         }
         Ok(Recovery { loaded: None, corrupt })
+    }
+
+    /// If the newest snapshot is corrupt, and a WAL that starts after `log_base` can rebuild its
+    /// state, renames the corrupt snapshots. Returns the index from which the next start replays.
+    ///
+    /// # Errors
+    /// As [`Dir::newest_intact`].
+    pub fn revert_to_intact(&self, log_base: Index) -> Result<Option<Index>, Error> {
+        let intact = self.newest_intact()?.unwrap_or_default().0;
+        let mut corrupt = self.list()?;
+        corrupt.retain(|(index, _)| *index > intact);
+        if intact < log_base || corrupt.is_empty() {
+            return Ok(None);
+        }
+        for (_, path) in corrupt {
+            self.disk.rename(&path, &path.with_extension(CORRUPT_EXTENSION))?;
+        }
+        self.sync().map(|()| Some(intact))
     }
 
     /// Renames the corrupt snapshots that [`Dir::load_newest`] found, so that they are no longer

@@ -3,14 +3,43 @@
 use crate::disk::Space;
 use crate::raft::Index;
 use crate::store::Error;
+use crate::store::image::disk_usage::with_parity;
 use crate::store::image::files::{Dir, TEMPORARY};
+use crate::store::image::shared::file::SUFFIXES;
+
+/// What a snapshot directory holds besides its newest snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct Remainder {
+    /// The size of the files that only the older snapshots use.
+    pub older_bytes: u64,
+    /// Whether a backup or a transfer keeps unused files from being removed.
+    pub is_pinned: bool,
+}
 
 impl Dir {
+    pub fn remainder(&self) -> Remainder {
+        let is_pinned = self.pins.as_ref().is_some_and(|pins| pins.has_deferred());
+        Remainder { older_bytes: self.older_bytes(), is_pinned }
+    }
+
+    /// Removes the unused files that a backup or a transfer has released.
+    ///
+    /// # Errors
+    /// [`Error::Disk`].
+    pub fn remove_released(&self) -> Result<(), Error> {
+        let has_released = self.pins.as_ref().is_some_and(|pins| pins.has_released());
+        if has_released { self.remove_unused() } else { Ok(()) }
+    }
+
     /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
     pub fn available_bytes(&self) -> u64 {
-        let older = self.sizes().iter().skip(1).sum::<u64>().saturating_sub(self.common_bytes());
-        let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
-        self.free_bytes().saturating_add(reserved).saturating_add(older)
+        let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.lendable_bytes());
+        self.free_bytes().saturating_add(reserved).saturating_add(self.older_bytes())
+    }
+
+    /// The size of the files that only the older snapshots use.
+    pub(crate) fn older_bytes(&self) -> u64 {
+        self.sizes().iter().skip(1).sum::<u64>().saturating_sub(self.common_bytes())
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -32,6 +61,31 @@ impl Dir {
             self.retain(1)?;
         }
         Ok(is_intact)
+    }
+
+    /// Whether a snapshot of this size needs the space that [`Dir::discard_shared_files`] frees.
+    pub(crate) fn fits_only_after_discarding(&self, bytes: u64) -> bool {
+        let newest = self.referenced_files().into_iter().next().unwrap_or_default();
+        let existing = newest.iter().filter_map(|(file, set)| file.open(self, *set).ok());
+        let own: u64 = existing.map(|file| file.len).sum();
+        let available = self.available_bytes();
+        available < with_parity(bytes) && with_parity(bytes) <= available.saturating_add(own)
+    }
+
+    /// Removes all keys and values of a stopped node whose state a peer can replace. The main
+    /// file of the newest snapshot stays, so that the next start repairs it from other nodes.
+    pub(crate) fn discard_shared_files(&self) -> Result<(), Error> {
+        self.retain(1)?;
+        let names = self.names()?;
+        let mut shared = names.iter().filter(|name| SUFFIXES.iter().any(|it| name.ends_with(it)));
+        shared.try_for_each(|name| self.unlink(name))?;
+        self.sync()
+    }
+
+    /// Whether the newest snapshot has lost all its shared files.
+    pub(crate) fn is_discarded(&self) -> bool {
+        let newest = self.referenced_files().into_iter().next().unwrap_or_default();
+        !newest.is_empty() && newest.iter().all(|(file, set)| file.open(self, *set).is_err())
     }
 
     /// Removes temporary files. Complete shared files that no snapshot references are kept, so that

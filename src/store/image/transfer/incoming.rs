@@ -27,6 +27,8 @@ use crate::store::{Error, Options, Store};
 /// files, which [`Dir::remove_unused`] removes.
 pub struct Incoming {
     main: TemporaryFile,
+    /// The temporary name of the shared file that is being received.
+    shared_name: &'static str,
     /// The stream offset of the next byte.
     offset: u64,
     stage: Stage,
@@ -71,10 +73,19 @@ impl Incoming {
     /// # Errors
     /// [`Error::Disk`] if the file cannot be created.
     pub fn create(dir: &Dir) -> Result<Incoming, Error> {
+        Incoming::with_names(dir, "incoming", "incoming.values")
+    }
+
+    /// Like [`Incoming::create`], for a repair that may overlap a transfer from the leader.
+    pub(crate) fn for_repair(dir: &Dir) -> Result<Incoming, Error> {
+        Incoming::with_names(dir, "fetched", "fetched.values")
+    }
+
+    fn with_names(dir: &Dir, name: &str, shared_name: &'static str) -> Result<Incoming, Error> {
         dir.create()?;
-        let main = TemporaryFile::create(dir, "incoming", Pace::default())?;
+        let main = TemporaryFile::create(dir, name, Pace::default())?;
         let stage = if dir.pins.is_some() { Stage::Header(Vec::new()) } else { Stage::SingleFile };
-        Ok(Incoming { main, offset: 0, stage })
+        Ok(Incoming { main, shared_name, offset: 0, stage })
     }
 
     /// Writes the next bytes of the stream.
@@ -230,8 +241,7 @@ impl Incoming {
         // An invalid level is reported when the complete snapshot is verified.
         let level = input.header().and_then(|header| input.read_level(&header));
         let level = level.ok().flatten().unwrap_or(Level::FIRST);
-        let writer =
-            SharedWriter::new(&self.main, list.set, "incoming.values", level, &list.files)?;
+        let writer = SharedWriter::new(&self.main, list.set, self.shared_name, level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
@@ -309,7 +319,7 @@ impl IncomingFiles {
         }
         let (skipped, received): (Vec<_>, Vec<_>) = self.all.iter().partition(|it| it.is_present);
         let remove = |files: &[&StreamedFile]| {
-            let mut removed = files.iter().map(|file| self.writer.remove_corrupt(&file.id));
+            let mut removed = files.iter().map(|file| self.writer.reject_corrupt(&file.id));
             removed.try_fold(None, |first, next| Ok(first.or(next?)))
         };
         match (remove(&received), remove(&skipped)) {

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use super::redaction::Redaction;
 use crate::disk::File;
 use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
-use crate::store::image::files::Dir;
 use crate::store::image::files::pins::PinGuard;
+use crate::store::image::files::{Dir, Pace, SequentialReader};
 use crate::store::image::format::header::{DIGEST_BYTES, FOOTER_BYTES};
 use crate::store::image::shared::file::FileSource;
+use crate::store::image::snapshot;
 
 /// A snapshot being sent. It stays readable even if the snapshot is removed in the meantime.
 pub struct Outgoing {
@@ -19,6 +21,7 @@ pub struct Outgoing {
     bytes: u64,
     digest: [u8; DIGEST_BYTES],
     shared: Option<OutgoingFiles>,
+    redaction: Redaction,
 }
 
 /// The shared files of a snapshot, which are sent just before its footer.
@@ -28,6 +31,7 @@ struct OutgoingFiles {
     ends: Vec<u64>,
     /// The index and contents of the last file read. Each file is verified whole before it is sent.
     last: Mutex<Option<(usize, Vec<u8>)>>,
+    marks_lost_values: bool,
     _pin: PinGuard,
 }
 
@@ -40,10 +44,17 @@ impl Outgoing {
         let Some((_, path)) = dir.list()?.into_iter().find(|found| found.0 == index) else {
             return Ok(None);
         };
-        let file = dir.disk.open(&path)?;
-        let digest = dir.digest(&path)?;
-        let Some((list, pins)) = dir.pin_files(&path)? else {
-            return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, shared: None }));
+        let (digest, file, pinned) = loop {
+            let opened = (dir.digest(&path)?, dir.disk.open(&path)?, dir.pin_files(&path)?);
+            // The snapshot may have been rewritten in the meantime, with other files.
+            if opened.0 == dir.digest(&path)? {
+                break opened;
+            }
+        };
+        let redaction = Redaction::default();
+        let Some((list, pins)) = pinned else {
+            let bytes = file.bytes()?;
+            return Ok(Some(Outgoing { file, index, bytes, digest, shared: None, redaction }));
         };
         let files = list.external_sources(&dir.with_low_priority(), &path);
         let ends = list.files.iter().scan(0, |end, file| {
@@ -52,8 +63,34 @@ impl Outgoing {
         });
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
-        let shared = Some(OutgoingFiles { files, ends, last: Mutex::default(), _pin: pins });
-        Ok(Some(Outgoing { file, index, bytes, digest, shared }))
+        let shared = Some(OutgoingFiles {
+            files,
+            ends,
+            last: Mutex::default(),
+            marks_lost_values: false,
+            _pin: pins,
+        });
+        Ok(Some(Outgoing { file, index, bytes, digest, shared, redaction }))
+    }
+
+    /// Erases the values of compacted revisions from the stream, for a backup. This may read the
+    /// whole snapshot. [`Outgoing::digest`] remains that of the snapshot in `dir`.
+    ///
+    /// # Errors
+    /// As [`Dir::verify`], or [`Error::Cancelled`] if `pace` is cancelled.
+    pub fn redacted(self, dir: &Dir, pace: &Pace) -> Result<Outgoing, Error> {
+        let path = dir.path.join(snapshot::name(self.index));
+        let main = SequentialReader::of(&dir.with_low_priority(), &path, Arc::clone(&self.file))?;
+        let is_partial = self.shared.as_ref().is_some_and(|it| it.marks_lost_values);
+        Ok(Outgoing { redaction: Redaction::of(&main, is_partial, pace)?, ..self })
+    }
+
+    /// Sends the intact parts of corrupt files instead of failing. Only
+    /// [`Store::load_with_lost_values`](crate::store::Store::load_with_lost_values) accepts them.
+    #[must_use]
+    pub fn with_lost_values(self) -> Outgoing {
+        let shared = self.shared.map(|it| OutgoingFiles { marks_lost_values: true, ..it });
+        Outgoing { shared, ..self }
     }
 
     /// The index of the last log entry included in the snapshot.
@@ -76,6 +113,12 @@ impl Outgoing {
     /// # Errors
     /// [`Error::Disk`], or [`Error::Corrupt`] if a shared file is corrupt.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
+        let mut bytes = self.read_stored(offset, bytes_max)?;
+        self.redaction.apply(offset, &mut bytes);
+        Ok(bytes)
+    }
+
+    fn read_stored(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let Some(shared) = &self.shared else {
             return self.read_file(offset, self.bytes.saturating_sub(offset), bytes_max);
         };
@@ -106,7 +149,12 @@ impl OutgoingFiles {
         let mut last = self.last.lock();
         let file = match last.take().filter(|(known, _)| *known == number) {
             Some((_, file)) => file,
-            None => self.files[number].bytes()?,
+            None => match self.files[number].bytes() {
+                Err(error) if error.is_lost() && self.marks_lost_values => {
+                    self.files[number].marked_bytes()?
+                }
+                file => file?,
+            },
         };
         let rest = &file[(offset - start) as usize..];
         let bytes = rest[..bytes_max.min(rest.len())].to_vec();

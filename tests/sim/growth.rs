@@ -1,13 +1,17 @@
-//! Builds a cluster as join tokens do: n1 bootstraps alone, with a configuration that lists only
-//! itself, and the other nodes join one at a time while clients write.
+//! Builds a cluster as join tokens and kubeadm do: n1 bootstraps alone, with a configuration that
+//! lists only itself, and the other nodes join one at a time while clients write.
 
 use crate::oracle::Violation;
 use crate::world::World;
 
 impl World {
     /// Adds the other nodes, and runs until all of them are voters. Faults start afterwards.
-    pub(crate) fn join_by_tokens(&mut self) -> Result<(), Violation> {
-        self.coverage.count("tokens: cluster built");
+    pub(crate) fn grow(&mut self) -> Result<(), Violation> {
+        self.coverage.count(if self.options.has_peer_urls() {
+            "etcd: cluster grown from one member"
+        } else {
+            "tokens: cluster built"
+        });
         let think_us = self.options.think_us;
         self.options.think_us = self.think_us_while_joining();
         for node in 1..self.options.nodes {
@@ -16,10 +20,11 @@ impl World {
                 if world.now >= next_request && world.oracle.is_bootstrapped() {
                     next_request = world.now + RETRY_US;
                     world.keep_first_image();
-                    world.request_join(node);
+                    world.request_join(node, false);
                 }
                 world.oracle.membership().is_some_and(|it| it.last_id > node as u64)
             })?;
+            self.hosts[node].is_joining = true;
             self.start(node)?;
         }
         self.run_until("promotion", |world| {
@@ -36,7 +41,7 @@ impl World {
     /// persists only one replication window per fsync, and cannot catch up if clients write more.
     fn think_us_while_joining(&self) -> u64 {
         let protocol = &self.options.protocol;
-        let write_bytes = WRITE_BYTES + protocol.padding as u64;
+        let write_bytes = WRITE_BYTES + self.options.padding() as u64;
         let writes_per_sync = (protocol.window_bytes_max / write_bytes).clamp(1, 64);
         THINK_US.max(2 * self.clients.len() as u64 * self.slowest_sync_us() / writes_per_sync)
     }

@@ -1,0 +1,16 @@
+//! Reads values from files for tasks that share their thread with the event loop.
+
+use crate::server::{Service, WorkClass, WorkPermit};
+use crate::store::{LoadedValues, ReadAhead};
+use crate::task;
+
+/// The permit limits the memory of the values, so drop both before waiting for anything.
+pub(super) async fn read_ahead(
+    service: &Service,
+    reads: Option<ReadAhead>,
+) -> (LoadedValues, Option<WorkPermit>) {
+    let Some(reads) = reads else { return Default::default() };
+    let permit = service.limits.slow_work.acquire(WorkClass::FileRead).await;
+    // Joining the thread fails only while the node is shutting down.
+    task::spawn_blocking(|| (reads.run(), Some(permit))).await.unwrap_or_default()
+}

@@ -1,0 +1,207 @@
+//! Tests of value files that are missing, or corrupt beyond what their parity corrects.
+
+use std::path::PathBuf;
+
+use super::history::{compact, rows};
+use super::shared_files::{CLUSTER, Fixture, dir_on};
+use super::{Client, OPTIONS, newest};
+use crate::disk::{Disk, MemDisk};
+use crate::proto::command::Revision;
+use crate::raft::Index;
+use crate::store::keys::extents::EXTENT_BYTES;
+use crate::store::snapshot::Copies;
+use crate::store::{Options, Outgoing, Pace, SnapshotRepair, Store};
+
+const UNCACHED: Options = Options { cache_bytes: 0, ..OPTIONS };
+const VALUES_PER_FILE: usize = EXTENT_BYTES / 900;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Delete,
+    Truncate,
+    /// Affects the first 19 values.
+    ZeroStart,
+}
+
+const FAULTS: [(Fault, usize); 3] =
+    [(Fault::Delete, VALUES_PER_FILE), (Fault::Truncate, VALUES_PER_FILE), (Fault::ZeroStart, 19)];
+
+/// A store with three value files in its only snapshot.
+fn saved(options: Options, copies: Copies) -> Fixture {
+    let mut fixture = Fixture::of(Client::of(newest(options)));
+    (0..3 * VALUES_PER_FILE as u64).for_each(|key| fixture.put(key));
+    save(&mut fixture, copies);
+    fixture
+}
+
+fn save(fixture: &mut Fixture, copies: Copies) -> PathBuf {
+    let store = &mut fixture.client.store;
+    let mut checkpoint = store.checkpoint();
+    checkpoint.copies = copies;
+    let meta = store.describe(CLUSTER).meta;
+    let info = checkpoint.write(&fixture.dir, &meta, &Pace::default(), &mut || ()).unwrap();
+    store.on_checkpoint();
+    fixture.dir.retain(1).unwrap();
+    info.path
+}
+
+fn file(fixture: &Fixture, number: usize) -> PathBuf {
+    fixture.dir.path().join(format!("{}.a.values", extent_hashes(&fixture.client.store)[number]))
+}
+
+pub(super) fn extent_hashes(store: &Store) -> Vec<String> {
+    let extents = store.space.trees().iter().flat_map(|tree| tree.arena().extents().iter());
+    extents.map(|it| blake3::Hash::from(it.hash(it.len()).unwrap()).to_string()).collect()
+}
+
+fn inject(fixture: &Fixture, number: usize, fault: Fault) {
+    let (disk, path) = (&fixture.disk, file(fixture, number));
+    match fault {
+        Fault::Delete => disk.remove(&path).unwrap(),
+        Fault::Truncate => disk.tamper(&path, |bytes| bytes.truncate(5000)),
+        Fault::ZeroStart => disk.tamper(&path, |bytes| bytes[..16 << 10].fill(0)),
+    }
+}
+
+/// Returns the number of lost values.
+fn restart(fixture: &mut Fixture, options: Options) -> usize {
+    fixture.client.store = fixture.dir.newest_with_lost_values(options).unwrap().loaded.unwrap().0;
+    let reader = fixture.client.store.reader();
+    reader.verify_files();
+    reader.lost_values().count()
+}
+
+fn is_intact(fixture: &Fixture) -> bool {
+    let store = &fixture.client.store;
+    rows(&store.reader(), store.revision()) == fixture.model
+}
+
+#[test]
+fn a_corrupt_snapshot_is_set_aside_only_if_the_wal_can_rebuild_it() {
+    for (fault, _) in FAULTS {
+        let fixture = saved(UNCACHED, Copies::One);
+        assert_eq!(fixture.dir.revert_to_intact(Index(0)).unwrap(), None);
+        inject(&fixture, 1, fault);
+        assert_eq!(fixture.dir.revert_to_intact(Index(1)).unwrap(), None);
+        assert_eq!(fixture.dir.revert_to_intact(Index(0)).unwrap(), Some(Index(0)), "{fault:?}");
+        assert!(fixture.dir.list().unwrap().is_empty());
+    }
+}
+
+#[test]
+fn stores_at_different_revisions_supply_each_others_lost_values() {
+    for (options, (fault, count)) in
+        [UNCACHED, OPTIONS].into_iter().flat_map(|it| FAULTS.map(|fault| (it, fault)))
+    {
+        let mut nodes = [0, 1].map(|_| saved(options, Copies::One));
+        // The stores have no readable revision in common.
+        nodes[1].set(b"later", b"");
+        compact(&mut nodes[1].client.store, Revision(u64::MAX));
+        save(&mut nodes[1], Copies::One);
+        for (number, node) in nodes.iter_mut().enumerate() {
+            inject(node, number, fault);
+            assert_eq!(restart(node, options), count, "{fault:?}");
+            let path = save(node, Copies::One);
+            assert_eq!(restart(node, options), count, "{fault:?}, after a snapshot");
+            assert_eq!(SnapshotRepair::open(&node.dir, &path, options).unwrap().wanted(), None);
+        }
+        for (node, peer) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
+            for value in node.client.store.reader().lost_values() {
+                peer.client
+                    .store
+                    .reader()
+                    .export(&value.want)
+                    .unwrap()
+                    .send(|it| !value.supply(it));
+            }
+            assert!(is_intact(node), "{fault:?}");
+        }
+    }
+}
+
+#[test]
+fn another_version_does_not_replace_a_lost_value() {
+    let [mut node, mut peer] = [0, 1].map(|_| saved(UNCACHED, Copies::One));
+    peer.put(0);
+    compact(&mut peer.client.store, Revision(u64::MAX));
+    save(&mut peer, Copies::One);
+    restart(&mut peer, UNCACHED);
+    inject(&node, 0, Fault::Delete);
+    restart(&mut node, UNCACHED);
+    let reader = node.client.store.reader();
+    for value in reader.lost_values() {
+        peer.client.store.reader().export(&value.want).unwrap().send(|it| !value.supply(it));
+        assert_eq!(value.is_supplied(), value.want.from != [0; 8]);
+    }
+}
+
+#[test]
+fn evicted_values_have_two_copies_without_an_older_snapshot() {
+    for (fault, _) in FAULTS {
+        let mut fixture = saved(UNCACHED, Copies::Two);
+        inject(&fixture, 0, fault);
+        assert!(is_intact(&fixture), "{fault:?}");
+        inject(&fixture, 1, fault);
+        assert_eq!(restart(&mut fixture, UNCACHED), 0, "{fault:?}");
+    }
+}
+
+#[test]
+fn only_the_second_copies_of_intact_files_are_removed_for_space() {
+    let removals: [fn(&mut Fixture); 2] = [
+        |fixture| assert!(fixture.dir.remove_second_copies().unwrap()),
+        |fixture| drop(save(fixture, Copies::One)),
+    ];
+    for remove in removals {
+        let mut fixture = saved(UNCACHED, Copies::Two);
+        inject(&fixture, 0, Fault::ZeroStart);
+        remove(&mut fixture);
+        assert_eq!(fixture.names().iter().filter(|name| name.ends_with(".b.values")).count(), 1);
+        assert_eq!(restart(&mut fixture, UNCACHED), 0);
+    }
+}
+
+#[test]
+fn values_are_not_evicted_to_a_corrupt_file() {
+    let mut fixture = saved(OPTIONS, Copies::One);
+    inject(&fixture, 0, Fault::ZeroStart);
+    fixture.client.store.options.cache_bytes = 0;
+    save(&mut fixture, Copies::One);
+    assert!(fixture.client.store.evicted_bytes() > 0 && is_intact(&fixture));
+}
+
+#[test]
+fn a_truncated_trailer_costs_no_values() {
+    let mut fixture = saved(UNCACHED, Copies::One);
+    fixture.disk.tamper(&file(&fixture, 0), |bytes| bytes.truncate(bytes.len() - 100));
+    assert_eq!(restart(&mut fixture, UNCACHED), 0);
+}
+
+#[test]
+fn a_partial_backup_has_every_readable_key() {
+    for (fault, count) in FAULTS {
+        let mut fixture = saved(UNCACHED, Copies::One);
+        // Only an old version of this key is lost.
+        fixture.put(0);
+        save(&mut fixture, Copies::One);
+        inject(&fixture, 0, fault);
+        let index = fixture.client.store.applied_index();
+        let outgoing = Outgoing::open(&fixture.dir, index).unwrap().unwrap().with_lost_values();
+        let mut stream = Vec::new();
+        while (stream.len() as u64) < outgoing.bytes() {
+            stream.extend(outgoing.read(stream.len() as u64, usize::MAX).unwrap());
+        }
+        fixture.disk = MemDisk::new();
+        fixture.dir = dir_on(&fixture.disk);
+        let path = fixture.dir.path().join("download");
+        fixture.disk.create(&path).unwrap().write_at(0, &stream).unwrap();
+        assert!(fixture.dir.verify(&path).is_err());
+        fixture.client.store =
+            Store::load_with_lost_values(&fixture.dir, &path, OPTIONS).unwrap().0;
+        let omitted = fixture.client.store.discard_lost_values().unwrap();
+        assert_eq!(omitted.len(), count - 1, "{fault:?}");
+        fixture.model.retain(|key, _| !omitted.contains(key));
+        let path = save(&mut fixture, Copies::One);
+        fixture.assert_loads(&fixture.dir, &path);
+    }
+}

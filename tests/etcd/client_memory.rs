@@ -1,0 +1,48 @@
+//! etcd clients are limited by the memory that they use, not by fixed counts.
+
+use std::process::Command;
+
+use crate::harness::drop_in::DropIn;
+use crate::harness::{QUICRAFT, clear_env, until};
+use crate::rpc::{Connection, text};
+
+#[tokio::test]
+async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_full() {
+    let mut member = DropIn::new("n1");
+    member.env.push(("QUICRAFT_MEMORY_MAX", "64MiB".to_owned()));
+    member.start(QUICRAFT);
+    member.put("a", "1").await;
+    let watch = async |key: &str, count: usize| {
+        let request = format!("create_request {{ key: \"{key}\" start_revision: 3 }}");
+        let mut client = Connection::open(member.client).await;
+        client.open_stream("Watch/Watch", &vec![request; count].join("; ")).await.unwrap()
+    };
+    let mut streams = Vec::new();
+    for _ in 0..350 {
+        let mut stream = watch("a", 2).await;
+        for _ in 0..2 {
+            assert!(!text(&stream.next().await.unwrap().unwrap()).contains("canceled"));
+        }
+        streams.push(stream);
+    }
+
+    let mut greedy = watch(&"k".repeat(4000), 500).await;
+    while let Some(response) = greedy.next().await.unwrap() {
+        assert!(!text(&response).contains("canceled"));
+    }
+    let error = greedy.error();
+    assert!(error.starts_with("error 14") && error.contains("too many watches"), "{error}");
+
+    member.put("a", "2").await;
+    for stream in &mut streams {
+        assert!(text(&stream.next().await.unwrap().unwrap()).contains("events"));
+    }
+    until("the finding", async || {
+        let mut status = Command::new(QUICRAFT);
+        clear_env(&mut status);
+        status.args(["status", "-o", "json", "--endpoints", &format!("http://{}", member.client)]);
+        let output = status.current_dir(member.path("")).output().unwrap().stdout;
+        String::from_utf8_lossy(&output).contains("client memory is full").then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,31 @@
+//! Isolates child processes from the environment of the test runner.
+
+use std::fs;
+use std::process::Command;
+use std::sync::Once;
+
+/// Keeps the `QUICRAFT_*` environment variables of the test runner from reaching a child process,
+/// and likewise the signals that the runner ignores under `nohup` or as a background job.
+pub fn clear_env(command: &mut Command) {
+    static SIGNALS: Once = Once::new();
+    SIGNALS.call_once(catch_ignored_signals);
+    for (name, _) in std::env::vars_os() {
+        if ["QUICRAFT_", "ETCDCTL_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
+            command.env_remove(name);
+        }
+    }
+}
+
+/// Replaces `SIG_IGN`, which a child process inherits, with an empty handler, which it does not.
+fn catch_ignored_signals() {
+    extern "C" fn ignore(_: libc::c_int) {}
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+    let ignored = u64::from_str_radix(mask.trim(), 16).unwrap();
+    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
+        if ignored & (1 << (signal - 1)) != 0 {
+            // SAFETY: the handler does nothing, so it is async-signal-safe.
+            unsafe { libc::signal(signal, ignore as *const () as libc::sighandler_t) };
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Stores that fill their own disks: deleting or overwriting values must always free space.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::collections::BTreeMap;
+
+use quicraft::node::RequestBody;
+use quicraft::proto::client::Refusal;
+use quicraft::proto::command::{Command, Op};
+use quicraft::store::snapshot::Copies;
+
+use crate::cluster::Cluster;
+use crate::footprint::restart;
+use crate::responses::Response;
+use crate::snapshots::Lost;
+
+const DISK_BYTES: u64 = 40 << 20;
+const VALUE_BYTES: u64 = 15 << 10;
+
+/// A cluster with small disks, and the number of the last write to each of its keys.
+struct Model {
+    cluster: Cluster,
+    keys: BTreeMap<u64, u64>,
+    writes: u64,
+}
+
+fn value(write: u64) -> Vec<u8> {
+    write.to_le_bytes().repeat(VALUE_BYTES as usize / 8)
+}
+
+/// Scatters consecutive numbers, so that every file has keys of every range.
+fn name(key: u64) -> String {
+    format!("{:016x}", key.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+impl Model {
+    fn start(configure: impl FnOnce(&mut Cluster)) -> Model {
+        Model::with_nodes(1, configure)
+    }
+
+    fn with_nodes(size: usize, configure: impl FnOnce(&mut Cluster)) -> Model {
+        let mut cluster = Cluster::with_snapshots_every(size, DISK_BYTES / 32);
+        cluster.store.cache_bytes = 1 << 20;
+        cluster.retention.revisions = u64::MAX;
+        cluster.cells.iter().for_each(|cell| cell.disk.set_capacity(Some(DISK_BYTES)));
+        configure(&mut cluster);
+        (0..size).for_each(|node| restart(&mut cluster, node));
+        let leader = cluster.elect();
+        cluster.raise_level(leader);
+        Model { cluster, keys: BTreeMap::new(), writes: 0 }
+    }
+
+    fn try_apply(&mut self, op: Op<'_>) -> Response {
+        self.writes += 1;
+        let leader = self.cluster.elect();
+        let since_index = self.cluster.status(leader).applied_index;
+        let command = Command::WriteOnce { id: self.writes, since_index, op };
+        let request = self.cluster.send_write(leader, &command);
+        self.cluster.wait(leader, request)
+    }
+
+    /// Returns false if the disk is full.
+    fn put(&mut self, key: u64) -> bool {
+        for _ in 0..50 {
+            let (name, value) = (name(key), value(self.writes + 1));
+            match self.try_apply(Op::Put { key: name.as_bytes(), value: &value }) {
+                Response::Outcome(_) => {
+                    self.keys.insert(key, self.writes);
+                    return true;
+                }
+                Response::Refused(Refusal::NoSpace) => return false,
+                _ => self.pass_second(),
+            }
+        }
+        panic!("a put is neither accepted nor rejected");
+    }
+
+    /// Adds keys until the disk is full, but at most `bytes_max`. Returns the size of their values.
+    fn add(&mut self, bytes_max: u64) -> u64 {
+        let new = (self.writes..).take((bytes_max / VALUE_BYTES) as usize);
+        new.take_while(|key| self.put(*key)).count() as u64 * VALUE_BYTES
+    }
+
+    /// Deletes every `step`-th key and compacts. No request may have to be repeated.
+    fn delete(&mut self, step: usize) {
+        for key in Vec::from_iter(self.keys.keys().copied().step_by(step)) {
+            let response = self.try_apply(Op::Delete { key: name(key).as_bytes() });
+            assert!(matches!(response, Response::Outcome(_)), "{response:?}");
+            self.keys.remove(&key);
+        }
+        self.compact();
+    }
+
+    fn compact(&mut self) {
+        let leader = self.cluster.elect();
+        let revision = self.cluster.status(leader).revision;
+        let response = self.try_apply(Op::Compact { revision });
+        assert!(matches!(response, Response::Outcome(_)), "{response:?}");
+    }
+
+    fn pass_second(&mut self) {
+        self.cluster.now_ms += 1000;
+        self.cluster.idle();
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.keys.len() as u64 * VALUE_BYTES
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.cluster.cells[0].disk.used_bytes()
+    }
+
+    fn crash_and_verify(&mut self) {
+        restart(&mut self.cluster, 0);
+        self.cluster.elect();
+        while self.cluster.status(0).applied_index < self.cluster.status(0).commit_index {
+            self.pass_second();
+        }
+        for (&key, &write) in &self.keys {
+            let is_equal = self.cluster.get(0, &name(key)) == Response::Value(value(write));
+            assert!(is_equal, "key {key}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "long tier"]
+fn deleting_a_fifth_of_every_file_frees_a_full_disk() {
+    let cases: [fn(&mut Cluster); 4] = [
+        |_| (),
+        |cluster| cluster.store.cache_bytes = u64::MAX,
+        |cluster| cluster.snapshot_copies = Some(Copies::Two),
+        // Shards that are split late share their files.
+        |cluster| cluster.store.shard_bytes = 1,
+    ];
+    for (case, configure) in cases.into_iter().enumerate() {
+        let mut model = Model::start(configure);
+        let capacity = model.add(DISK_BYTES);
+        let copies = if model.cluster.snapshot_copies.is_some() { 2 } else { 1 };
+        assert!(copies * capacity > DISK_BYTES / 10 * 6, "case {case}: {capacity}");
+        model.delete(5);
+        let added = model.add(DISK_BYTES);
+        assert!(added > capacity / 6, "case {case}: {added} of {capacity}");
+        model.crash_and_verify();
+    }
+}
+
+#[test]
+#[ignore = "long tier"]
+fn updates_are_never_rejected_while_live_data_takes_60_percent_of_the_disk() {
+    let mut model = Model::start(|_| ());
+    model.add(DISK_BYTES / 10 * 6);
+    let keys = Vec::from_iter(model.keys.keys().copied());
+    for update in 0..keys.len() {
+        assert!(model.put(keys[update * 7919 % keys.len()]), "update {update}");
+        if update % 100 == 0 {
+            model.compact();
+        }
+    }
+    model.crash_and_verify();
+}
+
+#[test]
+#[ignore = "long tier"]
+fn a_full_follower_frees_space_before_it_catches_up_with_new_data() {
+    let mut model = Model::with_nodes(3, |cluster| cluster.replay_bytes = Some(32 << 20));
+    model.add(DISK_BYTES);
+    model.delete(8);
+    assert!(model.put(0), "the leader waits for the followers to free their space");
+    model.pass_second();
+    let follower = (model.cluster.elect() + 1) % 3;
+    model.cluster.crash(follower);
+    model.delete(2);
+    (0..3).for_each(|node| _ = model.cluster.send(node, RequestBody::Defragment));
+    assert!(model.add(4 << 20) > 3 << 20);
+    model.cluster.delayed_compactions = Some((follower, Vec::new()));
+    restart(&mut model.cluster, follower);
+    let used = model.cluster.cells[follower].disk.used_bytes();
+    model.pass_second();
+    let grown = model.cluster.cells[follower].disk.used_bytes().saturating_sub(used);
+    assert!(grown < 3 << 20, "{grown} bytes: {:?}", model.cluster.status(follower));
+    let (_, compacted) = model.cluster.delayed_compactions.take().unwrap();
+    model.cluster.cells[follower].input.compacted.extend(compacted);
+    model.cluster.expect_equal_states();
+    assert_eq!(model.cluster.snapshots_sent, 0);
+}
+
+#[test]
+fn a_wal_that_exceeds_the_free_space_is_applied_and_freed_in_steps() {
+    let mut model = Model::start(|cluster| {
+        cluster.store.cache_bytes = 0;
+        cluster.lost = Lost::Failed;
+    });
+    model.add(6 << 20);
+    model.cluster.cells[0].disk.set_capacity(Some(model.used_bytes() + (2 << 20)));
+    model.cluster.lost = Lost::Nothing;
+    model.crash_and_verify();
+    let status = model.cluster.status(0);
+    assert!(status.snapshot_index > status.applied_index / 2, "{status:?}");
+}
+
+#[test]
+fn a_defragmentation_returns_when_the_space_is_free() {
+    for (copies, count) in [(Copies::One, 1), (Copies::Two, 2)] {
+        let mut model = Model::start(|cluster| cluster.snapshot_copies = Some(copies));
+        model.add(4 << 20);
+        model.delete(3);
+        let request = model.cluster.send(0, RequestBody::Defragment);
+        let response = (0..1000).find_map(|_| {
+            model.cluster.now_ms += 10;
+            model.cluster.run(1);
+            model.cluster.response(0, request)
+        });
+        assert_eq!(response, Some(Response::Other));
+        let (used, live) = (model.used_bytes(), count * model.live_bytes());
+        assert!(used < live + live / 5, "{copies:?}: {used} bytes for {live}");
+        model.crash_and_verify();
+    }
+}
