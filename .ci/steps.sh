@@ -8,6 +8,12 @@ job_pids=()
 
 elapsed() { echo "$((SECONDS / 60)) min $((SECONDS % 60)) s"; }
 
+# The user and system time of this shell and of all processes that have been waited for.
+cpu_time() {
+    sed 's/.*) //' "/proc/$$/stat" |
+        awk -v hz="$(getconf CLK_TCK)" '{ printf "%d s", ($12 + $13 + $14 + $15) / hz }'
+}
+
 # Prints each failed test in a log with its assertion, or else the compiler's errors, or else the
 # end of the log.
 failures_in() {
@@ -69,12 +75,12 @@ summarize() {
     local status=$?
     for pid in "${job_pids[@]}"; do kill -- -"$pid" 2>/dev/null || true; done
     if [ "$status" != 0 ] || [ -e "$logs/failures" ]; then
-        echo "--- failed after $(elapsed); the logs are in $logs"
+        echo "--- failed after $(elapsed); total CPU: $(cpu_time); the logs are in $logs"
         cat "$logs/failures" 2>/dev/null || true
         exit 1
     fi
     rm -r "$logs"
-    echo "--- passed in $(elapsed)"
+    echo "--- passed in $(elapsed); total CPU: $(cpu_time)"
 }
 trap summarize EXIT
 trap 'exit 1' INT TERM HUP
