@@ -7,7 +7,7 @@ membersAreRemoved: false
 image:
   # The repository that you pushed the image to. See packaging/README.md for how to build it.
   repository: quicraft
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. Quote a tag such as "1.10", which YAML would read as 1.1.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -35,7 +35,7 @@ etcd:
 
 # Scheduled backups and point-in-time recovery; see README.md.
 backup:
-  # Enables backups to an s3:// URL, or to /backups.
+  # Enables backups to an s3:// URL, or to /backups. A subdirectory of /backups must already exist.
   target: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and any other AWS_* variables.
   existingSecret: ""

@@ -77,7 +77,8 @@ spec:
       {{- end }}
       containers:
         - name: quicraft
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- /* A number in a values file is a float, which only toJson prints without an exponent. */}}
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll `"` }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           {{- if .Values.restore.source }}
           args:
