@@ -184,7 +184,7 @@ impl Progress {
     }
 
     /// Backs off exponentially after a failed snapshot transfer. A probe then determines whether
-    /// the follower still needs a snapshot.
+    /// the follower still needs a snapshot, because it may have fetched one from another node.
     pub(super) fn back_off_snapshots(&mut self, heartbeat_ticks: u32) {
         let factor = 1 << self.failed_snapshots.min(SNAPSHOT_DOUBLINGS_MAX);
         let pause = heartbeat_ticks.saturating_mul(factor).min(SNAPSHOT_BACKOFF_TICKS_MAX);
@@ -193,7 +193,7 @@ impl Progress {
     }
 
     /// Advances the timers. Returns whether the messages in flight have timed out.
-    pub(super) fn on_tick(&mut self, timeout_ticks: u32) -> bool {
+    pub(super) fn on_tick(&mut self, timeout_ticks: u32, log_base: Index) -> bool {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.pace.on_tick();
         if let Some(probe) = &mut self.probe {
@@ -202,7 +202,7 @@ impl Progress {
         if self.snapshot_backoff_ticks > 0 {
             self.snapshot_backoff_ticks -= 1;
             if self.snapshot_backoff_ticks == 0 && self.state == State::Snapshot {
-                self.become_probe(Index(0));
+                self.become_probe(log_base.next());
             }
         }
         let waits = matches!(self.state, State::Probe { sent: true }) || !self.in_flight.is_empty();

@@ -199,7 +199,7 @@ impl Raft {
         }
         let mut lost = Vec::new();
         for (&id, peer) in &mut leader.peers {
-            if peer.on_tick(timeout) {
+            if peer.on_tick(timeout, self.log.base()) {
                 peer.on_lost();
                 lost.push(id);
             }
