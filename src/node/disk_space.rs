@@ -191,10 +191,12 @@ impl Node {
             return share;
         }
         let step = self.snapshots.reclaim.reserved_bytes(self.store.reclaim_step_bytes());
-        let spare = self.spare_bytes();
-        // A copy cannot be undone, so only the smallest step relies on the WAL not growing.
-        let certain = spare.saturating_sub(self.disk_usage.wal.1.segment);
-        (step + share).min(certain).max(VALUE_FILE_BYTES).min(spare)
+        // A copy cannot be undone, so all but the smallest step leave space for the arenas that
+        // the compaction or later writes change, and for another WAL segment.
+        let free = self.disk_usage.wal.1;
+        let rewritten = self.store.unwritten_value_bytes() + self.store.mutable_bytes();
+        let certain = free.for_snapshot.saturating_sub(with_parity(rewritten) + free.segment);
+        (step + share).min(certain).max(VALUE_FILE_BYTES).min(self.spare_bytes())
     }
 
     /// How much applying entries may add to the store now; `None` if it must wait.
