@@ -35,13 +35,17 @@ fn saved(options: Options, copies: Copies) -> Fixture {
 }
 
 fn save(fixture: &mut Fixture, copies: Copies) -> PathBuf {
+    save_and_retain(fixture, copies, 1)
+}
+
+fn save_and_retain(fixture: &mut Fixture, copies: Copies, snapshots: usize) -> PathBuf {
     let store = &mut fixture.client.store;
     let mut checkpoint = store.checkpoint();
     checkpoint.copies = copies;
     let meta = store.describe(CLUSTER).meta;
     let info = checkpoint.write(&fixture.dir, &meta, &Pace::default(), &mut || ()).unwrap();
     store.on_checkpoint();
-    fixture.dir.retain(1).unwrap();
+    fixture.dir.retain(snapshots).unwrap();
     info.path
 }
 
@@ -144,6 +148,18 @@ fn evicted_values_have_two_copies_without_an_older_snapshot() {
         inject(&fixture, 1, fault);
         assert_eq!(restart(&mut fixture, UNCACHED), 0, "{fault:?}");
     }
+}
+
+#[test]
+fn a_file_that_only_the_older_snapshot_uses_has_one_copy() {
+    let mut fixture = saved(UNCACHED, Copies::Two);
+    let replaced = extent_hashes(&fixture.client.store).remove(0);
+    (0..VALUES_PER_FILE as u64).rev().for_each(|key| fixture.put(key));
+    compact(&mut fixture.client.store, Revision(u64::MAX));
+    save_and_retain(&mut fixture, Copies::Two, 2);
+    let copies = |hash: &str| fixture.names().iter().filter(|it| it.starts_with(hash)).count();
+    assert_eq!(copies(&replaced), 1);
+    assert!(extent_hashes(&fixture.client.store).iter().all(|hash| copies(hash) == 2));
 }
 
 #[test]

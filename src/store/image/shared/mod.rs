@@ -202,7 +202,8 @@ impl Dir {
                 Err(_) => None,
             };
             let Some(FileList { set, files: named, .. }) = named else { continue };
-            let has_second_copies = self.has_second_copies(&path);
+            let is_superseded = is_needed && age > 0;
+            let has_second_copies = !is_superseded && self.has_second_copies(&path);
             for file_id in named {
                 // If the file is missing, keep its copy in the other file set as the fallback.
                 let name = file_id.name(set);

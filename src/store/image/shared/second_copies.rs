@@ -3,7 +3,7 @@
 //! Alternating file sets would create that copy only with the next snapshot, and from the first
 //! copy, which may be corrupt by then. A snapshot with the `COPY` section therefore has its extents
 //! in both sets, so they depend neither on the WAL nor on the older snapshot. Second copies are
-//! omitted or removed if the disk has no space for them.
+//! kept only for the newest snapshot, and only while the disk has space for them.
 
 use std::path::Path;
 
