@@ -28,7 +28,6 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::SetOnce;
 
-use crate::harness::WAIT_TIMEOUT;
 use crate::lab::Lab;
 use crate::plan::generator::generate;
 use crate::plan::known_faults::KnownFault;
@@ -36,6 +35,8 @@ use crate::plan::script::Script;
 
 const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
 const SCRIPTS: &str = "tests/system/scripts";
+/// The longest wait for a condition. A member may have to fetch a snapshot that fills its disk.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Without --seed, --replay or --duration, runs the saved scripts and a fixed set of seeds.
 #[derive(Parser)]
@@ -211,7 +212,7 @@ async fn eventually<T>(expected: &str, mut attempt: impl AsyncFnMut() -> Result<
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        ensure!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting until {expected}: {error}");
+        ensure!(started.elapsed() < TIMEOUT, "timed out waiting until {expected}: {error}");
         tokio::time::sleep(Duration::from_millis(20) + started.elapsed() / 10).await;
     }
 }

@@ -142,9 +142,13 @@ impl Run {
 
     pub(super) async fn compact(&self) -> Result {
         self.at(self.endpoint(), "compacts the history", async |connection| {
-            let revision = self.clients.probe(connection).await?;
-            let request = CompactionRequest { revision, physical: false };
-            connection.call::<CompactionResponse>("KV/Compact", request).await.map(drop)
+            // A put would fail on full disks.
+            self.clients.read(connection, HOT).await?;
+            let request = CompactionRequest { revision: self.clients.latest(), physical: false };
+            match connection.call::<CompactionResponse>("KV/Compact", request).await {
+                Err(error) if error.to_string().contains("has been compacted") => Ok(()),
+                result => result.map(drop),
+            }
         })
         .await
     }
