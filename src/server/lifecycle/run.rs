@@ -115,9 +115,8 @@ pub async fn run(
         }
         Opening::Repair(repair) => {
             overview.activity().enter(Phase::Repairing);
-            repair::run(repair, settings, links, &service, shutdown, join)
-                .await
-                .or_else(|error| maybe_discard(error, &service.snapshots.dir))
+            let ended = repair::run(repair, settings, links, &service, shutdown, join).await;
+            ended.or_else(|error| maybe_discard(error, &service.snapshots.dir))
         }
     };
     drop(background);
