@@ -8,13 +8,11 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Operand, Step, Txn};
 use crate::server::{Service, WorkClass};
 
-/// Runs the encoding of a JSON response, which cannot wait, with `block_in_place` if it is long and
-/// a permit is free.
-pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
-    static ENCODERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(4);
-    match is_long.then(|| ENCODERS.try_acquire()) {
-        Some(Ok(_permit)) => tokio::task::block_in_place(work),
-        Some(Err(_)) | None => work(),
+/// Runs a conversion to JSON, which cannot wait, in the pool if it is long and a thread is free.
+pub(super) fn run_json<T>(service: &Service, is_long: bool, work: impl FnOnce() -> T) -> T {
+    match is_long.then(|| service.limits.slow_work.try_acquire(WorkClass::Json)).flatten() {
+        Some(permit) => permit.run_in_place(work),
+        None => work(),
     }
 }
 

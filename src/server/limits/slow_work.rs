@@ -30,6 +30,8 @@ pub enum WorkClass {
     Password,
     /// Sends an etcd snapshot, and mostly waits for the client.
     Transfer,
+    /// Converts a long message to JSON.
+    Json,
 }
 
 /// A handle to the node's pool.
@@ -45,9 +47,9 @@ pub struct WorkPermit {
 }
 
 impl WorkClass {
-    const ALL: [WorkClass; 7] = {
+    const ALL: [WorkClass; 8] = {
         use WorkClass::*;
-        [LongRead, ValueScan, FullScan, Measurement, FileRead, Password, Transfer]
+        [LongRead, ValueScan, FullScan, Measurement, FileRead, Password, Transfer, Json]
     };
 
     fn threads(self, memory: MemoryBudget, cpus: usize) -> usize {
@@ -62,6 +64,7 @@ impl WorkClass {
             WorkClass::FileRead => 4 * readers,
             WorkClass::Password => cpus,
             WorkClass::Transfer => 64,
+            WorkClass::Json => 4,
         }
     }
 }

@@ -13,7 +13,7 @@
 //! - Browser requests are rejected: any web page could otherwise use a port on its visitor's host.
 
 use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -36,6 +36,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::long_reads;
 use crate::api::etcd::wire::open_requests::IsStream;
+use crate::server::Service;
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../messages/descriptors.bin");
@@ -64,12 +65,14 @@ pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<
     // The request timeout starts now, however slow the upload was.
     call.reset_deadline();
     call.is_json = true;
+    let service = Arc::clone(&call.shared.service);
     let response = routes::respond(Box::new(CallRequest { call, request }), index).await;
     if let Some(status) = Status::from_header_map(response.headers()) {
         return error_response(&status);
     }
     let is_stream = method.is_stream();
     let mut lines = Lines {
+        service,
         body: response.into_body(),
         message: descriptor.output(),
         is_stream,
@@ -193,6 +196,7 @@ fn join_lines(mut value: Value, message: &MessageDescriptor) -> Value {
 /// Converts a gRPC response body to JSON. Each body frame holds one message, a chunk of a unary
 /// message, or the trailers.
 struct Lines {
+    service: Arc<Service>,
     body: Body,
     message: MessageDescriptor,
     /// Whether each message becomes a line of the form `{"result": ...}`.
@@ -217,7 +221,8 @@ impl Lines {
             let (_flag, length) = (data.get_u8(), data.get_u32());
             Transcoder::start(self.message.clone(), length as usize, &mut text)
         });
-        long_reads::run(data.len() >= LONG_BYTES, || transcoder.push(&data, &mut text))?;
+        let is_long = data.len() >= LONG_BYTES;
+        long_reads::run_json(&self.service, is_long, || transcoder.push(&data, &mut text))?;
         if self.partial.take_if(|it| it.is_complete()).is_some() && self.is_stream {
             text.push_str("}\n");
         }
