@@ -125,20 +125,23 @@ impl Watcher {
         Ok(batch)
     }
 
-    /// Returns to the start of `revision`, so that the next read repeats the last batch. That batch
-    /// must be the first fragment of a revision, and its first change must belong to `revision`.
-    pub fn rewind(&mut self, revision: Revision) {
+    /// Moves to the start of `revision`, to repeat the last batch or to skip the rest of its last
+    /// revision. That batch must be the first fragment of a revision.
+    pub fn seek(&mut self, revision: Revision) {
         self.cursor = WatchCursor { revision, consumed: 0 };
         self.is_mid_revision = false;
     }
 
     /// The number and approximate encoded size of the changes to report for these revisions.
     pub fn measure(&self, reader: &Reader, revisions: RangeInclusive<Revision>) -> (usize, usize) {
-        let keys = self.keys.range();
-        let reported = reader.changes_within(revisions).filter(|change| {
-            keys.contains(change.key()) && self.kinds.has(change.value().is_some())
-        });
+        let reported = reader.changes_within(revisions).filter(self.filter());
         reported.fold((0, 0), |(count, bytes), change| (count + 1, bytes + self.bytes(&change)))
+    }
+
+    /// Returns a function that decides whether this watch reports a change.
+    pub fn filter(&self) -> impl Fn(&Change<'_>) -> bool + Send + Sync + use<> {
+        let (keys, kinds) = (self.keys.clone(), self.kinds);
+        move |change| keys.range().contains(change.key()) && kinds.has(change.value().is_some())
     }
 
     /// The start of the watched range.

@@ -2,6 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::DynamicMessage;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 use crate::harness::web;
 use crate::rpc::Connection;
@@ -78,19 +80,58 @@ async fn a_json_response_beyond_the_working_memory_is_streamed() {
 }
 
 #[tokio::test]
-async fn a_revision_that_does_not_fit_in_one_message_cancels_only_watches_without_fragments() {
-    let (_server, mut client) = populate().await;
-    client.call("KV/DeleteRange", ALL).await.unwrap();
-    let mut watch = async |options: &str| {
+async fn a_revision_beyond_the_working_memory_is_streamed_as_one_watch_response() {
+    let (server, mut client) = populate().await;
+    client.call("KV/Put", r#"key: "k" value: "before""#).await.unwrap();
+    let txn = r#"success { request_put { key: "k" value: "during" } }
+        success { request_put { key: "unwatched" } }
+        success { request_delete_range { key: "k0" range_end: "l" } }"#;
+    client.call("KV/Txn", txn).await.unwrap();
+    client.call("KV/Put", r#"key: "k" value: "after""#).await.unwrap();
+    let watch = async |options: &str| {
+        let from = ROWS + 2;
         let request =
-            format!("create_request {{ start_revision: {} prev_kv: true {options} }}", ROWS + 2);
-        let mut stream = client.open_stream("Watch/Watch", &request).await.unwrap();
+            format!("create_request {{ start_revision: {from} prev_kv: true {options} }}");
+        let mut stream = client.share().open_stream("Watch/Watch", &request).await.unwrap();
         stream.next().await.unwrap().expect("the watch is created");
-        stream.next().await.unwrap().unwrap()
+        stream
     };
-    let canceled = watch(ALL).await;
-    let compacted = canceled.get_field_by_name("compact_revision").unwrap();
-    assert_eq!((rows(&canceled), compacted.as_i64()), (0, Some(ROWS as i64 + 3)));
-    assert!((1..ROWS).contains(&rows(&watch(&format!("{ALL} fragment: true")).await)));
-    assert_eq!(rows(&watch(r#"key: "k" range_end: "k0050""#).await), 50);
+    let events = |response: Option<DynamicMessage>| {
+        response.unwrap().get_field_by_name("events").unwrap().as_list().unwrap().to_vec()
+    };
+    let mut fragments = watch(&format!("{ALL} fragment: true")).await;
+    let mut expected = Vec::new();
+    while expected.len() < ROWS + 3 {
+        expected.extend(events(fragments.next().await.unwrap()));
+    }
+    let mut buffered = watch(r#"key: "k" range_end: "k0050""#).await;
+    assert!(events(buffered.next().await.unwrap()) == expected[..52]);
+    let mut streamed = watch(ALL).await;
+    let unread = server.unread_bytes().await;
+    assert!(unread < 1 << 20, "{unread} bytes are buffered");
+    assert!(events(streamed.next().await.unwrap()) == expected[..ROWS + 2]);
+    assert_eq!(events(streamed.next().await.unwrap()), expected[ROWS + 2..]);
+}
+
+#[tokio::test]
+async fn a_streamed_revision_is_one_json_line_even_if_it_is_compacted_meanwhile() {
+    let (server, mut client) = populate().await;
+    let body = r#"{"create_request": {"key": "aw==", "range_end": "bA==", "prev_kv": true}}"#;
+    let mut socket = BufReader::new(TcpStream::connect(server.address).await.unwrap());
+    let head = format!("POST /v3/watch HTTP/1.0\r\nhost: h\r\ncontent-length: {}", body.len());
+    socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    let mut lines = socket.lines();
+    while !lines.next_line().await.unwrap().unwrap().contains("created") {}
+    client.call("KV/DeleteRange", ALL).await.unwrap();
+    lines.get_mut().fill_buf().await.unwrap();
+    client.call("KV/Put", r#"key: "k""#).await.unwrap();
+    client.call("KV/Compact", &format!("revision: {}", ROWS + 3)).await.unwrap();
+    let value = BASE64_STANDARD.encode("v".repeat(VALUE_BYTES));
+    for expected in [(ROWS, ROWS), (1, 0)] {
+        let line = lines.next_line().await.unwrap().unwrap();
+        let response: serde_json::Value = serde_json::from_str(&line).unwrap();
+        let events = response["result"]["events"].as_array().unwrap();
+        let intact = events.iter().filter(|event| event["prev_kv"]["value"] == value);
+        assert_eq!((events.len(), intact.count()), expected);
+    }
 }

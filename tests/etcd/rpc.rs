@@ -189,12 +189,17 @@ impl ResponseStream {
 
     /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Box<dyn Error>> {
+        let Some(message) = self.next_encoded().await? else { return Ok(None) };
+        Ok(Some(DynamicMessage::decode(self.method.output(), &message[..])?))
+    }
+
+    pub(crate) async fn next_encoded(&mut self) -> Result<Option<Vec<u8>>, Box<dyn Error>> {
         loop {
             if let [0, a, b, c, d, rest @ ..] = &self.buffer[..]
                 && let length = u32::from_be_bytes([*a, *b, *c, *d]) as usize
                 && rest.len() >= length
             {
-                let message = DynamicMessage::decode(self.method.output(), &rest[..length])?;
+                let message = rest[..length].to_vec();
                 self.buffer.drain(..5 + length);
                 return Ok(Some(message));
             }

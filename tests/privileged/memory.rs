@@ -337,8 +337,9 @@ impl Torture {
         } else {
             assert!(code == "0" && bytes > before.store_bytes / 8, "{code}: {bytes}");
         }
-        if events.next().await.unwrap().is_none() {
-            // A long deletion can cause an election, and a node without a leader closes watches.
+        // Decoding millions of events would take gigabytes.
+        if events.next_encoded().await.unwrap().is_none() {
+            // A node closes the watch if it needs the memory, or the deletion causes an election.
             let error = events.error();
             assert!(error.starts_with(&format!("error {UNAVAILABLE}:")), "{error}");
         }

@@ -9,7 +9,7 @@
 //!   bytes are base64.
 //! - A streaming response has one line per message. Its headers are delayed until the first
 //!   message, so that an earlier error can set the HTTP status.
-//! - A large unary response is converted in chunks. If it fails, the HTTP response is aborted.
+//! - A large message is converted in chunks. If it fails, the HTTP response is aborted.
 //! - Browser requests are rejected: any web page could otherwise use a port on its visitor's host.
 
 use std::pin::Pin;
@@ -193,7 +193,7 @@ fn join_lines(mut value: Value, message: &MessageDescriptor) -> Value {
     value
 }
 
-/// Converts a gRPC response body to JSON. Each body frame holds one message, a chunk of a unary
+/// Converts a gRPC response body to JSON. Each body frame holds one message, a chunk of a large
 /// message, or the trailers.
 struct Lines {
     service: Arc<Service>,
@@ -214,7 +214,7 @@ impl Lines {
     fn convert(&mut self, mut data: Bytes) -> Result<Bytes> {
         // Base64 needs 1/3 more, and growing the buffer would copy it.
         let mut text = String::with_capacity(data.len() / 2 * 3);
-        if self.is_stream {
+        if self.is_stream && self.partial.is_none() {
             text.push_str("{\"result\":");
         }
         let transcoder = self.partial.get_or_insert_with(|| {

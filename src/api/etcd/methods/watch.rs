@@ -12,15 +12,17 @@
 //! - The fragments of a revision are consecutive: the Go client drops responses between them.
 //! - A client that stops reading blocks only its own stream, and no events are read for it.
 //! - Unless the client allows fragments, a large revision is one message, which is built in
-//!   reserved working memory. If the node has too little, the watch is canceled as if it were
-//!   compacted, so that the client lists the keys again.
+//!   reserved working memory. If the node has too little, the message is streamed from the store.
+//!   If it is then interrupted, the stream is closed, and the client resumes its watches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tonic::Status;
@@ -32,7 +34,11 @@ use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcd::messages::mvccpb::event::EventType;
 use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
+use crate::api::etcd::wire::chunked::STALL_TIMEOUT;
 use crate::api::etcd::wire::framing::Batch;
+use crate::api::etcd::wire::open_requests::CHUNK_BYTES;
+use crate::api::etcd::wire::rows::RowEvent;
+use crate::node::ReadView;
 use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
@@ -234,12 +240,19 @@ impl Stream {
             return Ok(false);
         }
         let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()))?;
-        drop(view);
         match next {
-            ReadResult::Large { revision, events, bytes } => {
-                self.reserve(id, revision, events, bytes).await
+            ReadResult::Large { revisions, events, bytes } => {
+                if let Some(bytes) = working_bytes(&self.call, events, bytes) {
+                    drop(view);
+                    return self.reserve(id, *revisions.end(), events, bytes).await;
+                }
+                self.call.shared.calls.events.add_shared(events as u64);
+                self.call.count_response(watch.watching.watcher.first_key(), bytes);
+                // Boxed, so that this rare case does not enlarge the future of every stream.
+                Box::pin(self.send_from_store(id, view, revisions)).await.map(|()| false)
             }
             ReadResult::Events { events, fragment, more } => {
+                drop(view);
                 let _reservation = watch.large.take_if(|_| !fragment);
                 let until = watch.until;
                 if more && !fragment {
@@ -263,14 +276,14 @@ impl Stream {
                 Ok(fragment)
             }
             ReadResult::Compacted(oldest) => {
-                self.cancel_below(id, oldest, String::new()).await;
+                drop(view);
+                self.cancel_below(id, oldest).await;
                 Ok(false)
             }
         }
     }
 
-    /// Reserves the memory to send a large revision as one message, or cancels the watch. Returns
-    /// whether the revision can be read.
+    /// Reserves the memory to build a large message. Returns whether its revision can be read.
     async fn reserve(
         &mut self,
         id: i64,
@@ -278,27 +291,12 @@ impl Stream {
         events: usize,
         bytes: usize,
     ) -> Result<bool> {
-        let bytes_max = self.call.service().limits.working.bytes_max();
-        // A larger message would use up the memory for unread responses.
-        let is_too_large =
-            bytes.max(large_responses::json_bytes(&self.call, bytes, events) / 2) > bytes_max / 2;
-        let bytes = events * EVENT_BYTES
-            + 2 * bytes
-            + large_responses::json_bytes(&self.call, bytes, 2 * events);
         loop {
             // Wait for the client first, so that no working memory is held while it is not reading.
             self.responses.wait_for_capacity().await;
             let mut reservation = Reservation::default();
             let working = &self.call.service().limits.working;
-            if is_too_large || working.reserve(&mut reservation, bytes).await.is_err() {
-                let reason = format!(
-                    "the {events} events up to revision {revision} need more than {} MiB of memory \
-                     as one message: list the keys again, or watch with fragment set",
-                    bytes_max >> 20
-                );
-                self.cancel_below(id, revision.next(), reason).await;
-                return Ok(false);
-            }
+            working.reserve(&mut reservation, bytes).await.map_err(errors::of_exceeded_pool)?;
             if !self.call.budget.events.is_full() {
                 let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
                 watch.buffered.reserve_exact(events);
@@ -308,14 +306,56 @@ impl Stream {
         }
     }
 
+    /// Sends a watch's events of these revisions as one message, which is encoded in chunks.
+    async fn send_from_store(
+        &mut self,
+        id: i64,
+        view: ReadView,
+        revisions: RangeInclusive<Revision>,
+    ) -> Result<()> {
+        let (first, last) = revisions.into_inner();
+        let head = self.response(last, id).encode_to_vec();
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
+        watch.watching.watcher.seek(last.next());
+        (watch.until, watch.has_sent) = (last, true);
+        self.ready.push_back(id);
+        let (is_reported, has_previous) = (watch.watching.watcher.filter(), watch.has_previous);
+        let service = Arc::clone(&self.call.shared.service);
+        let unread = Arc::clone(&self.call.budget.events);
+        let load = Arc::clone(&self.call.caller.load);
+        let message = large_responses::run(0, move |output| async move {
+            // Both passes use this iterator, so a compaction cannot remove values between them.
+            let changes = view.reader.changes_until(first, last);
+            let changes = changes.ok_or(errors::RESPONSE_INTERRUPTED)?;
+            let (mut length, mut read_bytes) = (head.len(), 0);
+            for change in changes.clone().filter(&is_reported) {
+                let event = RowEvent::of(&change, has_previous);
+                length += event.bytes();
+                read_bytes = event.read_bytes().max(read_bytes);
+            }
+            load.add(Load::response(length));
+            let _memory_charge = unread.track(2 * CHUNK_BYTES + read_bytes);
+            let mut chunks = output.start(length, service, STALL_TIMEOUT).await?;
+            chunks.write(&head).await?;
+            for change in changes {
+                if is_reported(&change) {
+                    RowEvent::of(&change, has_previous).stream(&mut chunks).await?;
+                }
+            }
+            chunks.flush().await.map(|()| Bytes::new())
+        });
+        // Do not yield with the view: this handler is not polled while the client is not reading.
+        self.responses.send_framed(unconstrained(message).await?).await;
+        Ok(())
+    }
+
     /// Cancels a watch because the revisions before `oldest` cannot be reported.
-    async fn cancel_below(&mut self, id: i64, oldest: Revision, cancel_reason: String) {
+    async fn cancel_below(&mut self, id: i64, oldest: Revision) {
         self.watches.remove(&id);
         self.call.service().metrics.watches_compacted.add_shared(1);
         let response = self.response(Revision(0), id);
         let compact_revision = oldest.0 as i64;
-        let ended =
-            pb::WatchResponse { canceled: true, compact_revision, cancel_reason, ..response };
+        let ended = pb::WatchResponse { canceled: true, compact_revision, ..response };
         self.responses.send(ended).await;
     }
 
@@ -369,9 +409,9 @@ enum ReadResult {
         /// Whether more changes can be read now. If not, the watch waits to be notified.
         more: bool,
     },
-    /// Nothing was read, because the next message includes this large revision. It has this many
-    /// events of this total size.
-    Large { revision: Revision, events: usize, bytes: usize },
+    /// Nothing was read, because the last revision of the next message is large. The message has
+    /// this many events of this total size.
+    Large { revisions: RangeInclusive<Revision>, events: usize, bytes: usize },
     /// The watch needs a compacted revision. Holds the oldest available revision.
     Compacted(Revision),
 }
@@ -435,9 +475,9 @@ impl SingleWatch {
             && !self.allows_fragments
             && self.large.is_none()
         {
-            self.watching.watcher.rewind(first);
+            self.watching.watcher.seek(first);
             let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
-            return Ok(ReadResult::Large { revision: batch.until, events, bytes });
+            return Ok(ReadResult::Large { revisions: first..=batch.until, events, bytes });
         }
         self.buffered.reserve(batch.changes.len());
         for change in &batch.changes {
@@ -451,6 +491,13 @@ impl SingleWatch {
         let events = (should_send && !is_deferred).then(|| std::mem::take(&mut self.buffered));
         Ok(ReadResult::Events { events, fragment: is_partial, more: batch.more })
     }
+}
+
+/// The working memory to build a message of this many events and bytes, if the node has as much.
+fn working_bytes(call: &Call, events: usize, bytes: usize) -> Option<usize> {
+    let json_bytes = large_responses::json_bytes(call, bytes, 2 * events);
+    let bytes = events * EVENT_BYTES + 2 * bytes + json_bytes;
+    (bytes <= call.service().limits.working.bytes_max()).then_some(bytes)
 }
 
 /// Whether a request creates a watch that starts after the revision in its response.

@@ -1,4 +1,4 @@
-//! Sends the message of a unary response in chunks, so that it is never in memory as a whole.
+//! Sends a response message in chunks, so that it is never in memory as a whole.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
@@ -15,8 +15,8 @@ use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
 use tokio::task::coop::consume_budget;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::HEADER_BYTES;
 use crate::api::etcd::errors::{self, Result};
@@ -47,7 +47,8 @@ pub(crate) fn stream<A: Message + 'static>(
     responses: Outlet<A>,
     work: impl Future<Output = Result<()>> + Send + 'static,
 ) -> Response<Body> {
-    response(StreamBody { work: Box::pin(work), responses, ended: None, is_finished: false })
+    let work = Box::pin(work);
+    response(StreamBody { work, responses, chunks: None, ended: None, is_finished: false })
 }
 
 fn response<B>(body: B) -> Response<Body>
@@ -95,6 +96,8 @@ struct UnaryBody {
 struct StreamBody<A> {
     work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
     responses: Outlet<A>,
+    /// The rest of a message that is sent in chunks, followed by its status.
+    chunks: Option<Body>,
     /// The result of the streaming handler, once it has completed.
     ended: Option<Result<()>>,
     is_finished: bool,
@@ -131,6 +134,17 @@ impl<A: Message> HttpBody for StreamBody<A> {
         if self.is_finished {
             return Poll::Ready(None);
         }
+        if let Some(chunks) = &mut self.chunks
+            && let Some(frame) = ready!(Pin::new(chunks).poll_frame(context)).transpose()?
+        {
+            let status = frame.trailers_ref().and_then(Status::from_header_map);
+            // No message can follow an incomplete one.
+            self.is_finished = status.is_some_and(|status| status.code() != Code::Ok);
+            if frame.is_data() || self.is_finished {
+                return Poll::Ready(Some(Ok(frame)));
+            }
+        }
+        self.chunks = None;
         let mut next = self.responses.lock().take();
         if next.is_none() && self.ended.is_none() {
             if let Poll::Ready(ended) = self.work.as_mut().poll(context) {
@@ -138,8 +152,12 @@ impl<A: Message> HttpBody for StreamBody<A> {
             }
             next = self.responses.lock().take();
         }
-        let ended = match next.map(|(response, _memory_charge)| frame(&response)) {
-            Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
+        let ended = match next.map(Outgoing::framed) {
+            Some(Ok(UnaryResponse::Whole(it))) => return Poll::Ready(Some(Ok(Frame::data(it)))),
+            Some(Ok(UnaryResponse::Chunked(chunks))) => {
+                self.chunks = Some(chunks);
+                return self.poll_frame(context);
+            }
             Some(Err(status)) => Err(status),
             None => match self.ended.take() {
                 Some(ended) => ended,
@@ -198,8 +216,22 @@ pub(crate) struct Responses<A> {
     counters: Option<(Arc<ClientLoad>, Arc<Counter>)>,
 }
 
-/// The slot from which the HTTP body takes the next streamed message and its memory reservation.
-pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
+/// The slot from which the HTTP body takes the next streamed message.
+pub(crate) type Outlet<A> = Arc<Mutex<Option<Outgoing<A>>>>;
+
+pub(crate) enum Outgoing<A> {
+    Message { message: A, _memory_charge: Option<MeterGuard> },
+    Framed(UnaryResponse),
+}
+
+impl<A: Message> Outgoing<A> {
+    fn framed(self) -> Result<UnaryResponse> {
+        match self {
+            Outgoing::Message { message, .. } => frame(&message).map(UnaryResponse::Whole),
+            Outgoing::Framed(message) => Ok(message),
+        }
+    }
+}
 
 /// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
 pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
@@ -224,7 +256,16 @@ impl<A: Message> Responses<A> {
         }
         let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
         self.wait_until_consumed().await;
-        *self.next.lock() = Some((message, memory_charge));
+        *self.next.lock() = Some(Outgoing::Message { message, _memory_charge: memory_charge });
+    }
+
+    /// Like [`Responses::send`], for a message whose size and memory the caller accounts for.
+    pub(crate) async fn send_framed(&self, message: UnaryResponse) {
+        if let Some((_, sent)) = &self.counters {
+            sent.add_shared(1);
+        }
+        self.wait_until_consumed().await;
+        *self.next.lock() = Some(Outgoing::Framed(message));
     }
 
     /// Waits until the client has read enough from the connection's streams for a large message to
@@ -266,6 +307,22 @@ mod tests {
         };
         let body = stream(responses, work).into_body().collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "10");
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_message_is_the_last_one_of_its_stream() {
+        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let work = async move {
+            for ended in [Ok(()), Err(errors::RESPONSE_INTERRUPTED.into()), Ok(())] {
+                let frames = [Ok(Frame::data(Bytes::from_static(b"x"))), trailers(ended)];
+                let chunks = http_body_util::StreamBody::new(futures_util::stream::iter(frames));
+                sending.send_framed(UnaryResponse::Chunked(Body::new(chunks))).await;
+            }
+            Ok(())
+        };
+        let body = stream(responses, work).into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "14");
+        assert_eq!(body.to_bytes(), "xx");
     }
 
     #[tokio::test]

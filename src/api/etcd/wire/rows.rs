@@ -12,9 +12,11 @@ use super::open_requests::CHUNK_BYTES;
 use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
-use crate::api::etcd::messages::mvccpb::KeyValue;
+use crate::api::etcd::messages::mvccpb::event::EventType;
+use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
+use crate::proto::command::Revision;
 use crate::proto::txn::Select;
-use crate::store::{RangeView, ReadAhead, Row};
+use crate::store::{Change, RangeView, ReadAhead, Row, Value, ValueBytes, Versioned};
 
 /// A protobuf message with lists of `KeyValue` rows. Concatenated messages merge, so its groups of
 /// fields are added separately.
@@ -129,20 +131,88 @@ impl<'a> RowMessage<'a> {
             out.write(&self.fields[start..*offset]).await?;
             for read in ReadAhead::rows(|| list.iter()) {
                 let (row, value) = read?;
-                put_head(*tag, &row, out.buffer());
-                if value.len() <= CHUNK_BYTES && out.would_wait(value.len()) {
-                    // A slow client must not keep the memory of a whole evicted extent.
-                    out.write(&value.into_cow()).await?;
-                } else {
-                    out.write(&value).await?;
-                }
-                put_tail(&row, out.buffer());
+                stream_row(*tag, &row, value, out).await?;
             }
             start = *offset;
         }
         out.write(&self.fields[start..]).await?;
         out.flush().await
     }
+}
+
+/// An item of `WatchResponse.events`.
+pub(crate) struct RowEvent<'a> {
+    kind: EventType,
+    row: Row<'a>,
+    previous: Option<Row<'a>>,
+}
+
+impl<'a> RowEvent<'a> {
+    pub(crate) fn of(change: &Change<'a>, has_previous: bool) -> RowEvent<'a> {
+        let key = change.key();
+        let row = |found: Versioned<'a>| {
+            let Versioned { value, revision, create_revision, version, lease } = found;
+            Row { key, value, revision, create_revision, version, lease }
+        };
+        let previous = if has_previous { change.prev_value().map(row) } else { None };
+        if let Some(found) = change.value() {
+            return RowEvent { kind: EventType::Put, row: row(found), previous };
+        }
+        let (value, revision) = (Value::default(), change.revision());
+        let row = Row { key, value, revision, create_revision: Revision(0), version: 0, lease: 0 };
+        RowEvent { kind: EventType::Delete, row, previous }
+    }
+
+    /// The encoded length, as a field of the response.
+    pub(crate) fn bytes(&self) -> usize {
+        field_len(WATCH_EVENTS, self.content_len())
+    }
+
+    /// As [`RowMessage::read_bytes`].
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.row.value.read_bytes().max(self.previous.map_or(0, |row| row.value.read_bytes()))
+    }
+
+    /// Appends the event to a response.
+    ///
+    /// # Errors
+    /// If the client has disconnected or is too slow, or a value is unreadable.
+    pub(crate) async fn stream(&self, out: &mut ChunkSender) -> Result<()> {
+        put_prefix(WATCH_EVENTS, self.content_len(), out.buffer());
+        self.without_rows().encode_raw(out.buffer());
+        stream_row(EVENT_ROW, &self.row, self.row.value.read()?, out).await?;
+        if let Some(row) = &self.previous {
+            stream_row(EVENT_PREVIOUS, row, row.value.read()?, out).await?;
+        }
+        Ok(())
+    }
+
+    fn without_rows(&self) -> Event {
+        Event { r#type: self.kind.into(), kv: None, prev_kv: None }
+    }
+
+    fn content_len(&self) -> usize {
+        let previous = self.previous.map_or(0, |row| field_len(EVENT_PREVIOUS, row_len(&row)));
+        self.without_rows().encoded_len() + field_len(EVENT_ROW, row_len(&self.row)) + previous
+    }
+}
+
+/// Like [`put_row`], but sends each chunk that the row fills.
+async fn stream_row(
+    tag: u32,
+    row: &Row<'_>,
+    value: ValueBytes<'_>,
+    out: &mut ChunkSender,
+) -> Result<()> {
+    put_head(tag, row, out.buffer());
+    if value.len() <= CHUNK_BYTES && out.would_wait(value.len()) {
+        // A slow client must not keep the memory of a whole evicted extent.
+        out.write(&value.into_cow()).await?;
+    } else {
+        out.write(&value).await?;
+    }
+    put_tail(row, out.buffer());
+    Ok(())
 }
 
 /// Encodes the framed [`RangeResponse`] for a single key.
@@ -220,6 +290,10 @@ pub(crate) const RANGE_ROWS: u32 = 2;
 /// Protobuf field numbers: `KeyValue.key` and `KeyValue.value`.
 const KEY: u32 = 1;
 const VALUE: u32 = 5;
+/// Protobuf field numbers: `WatchResponse.events`, `Event.kv` and `Event.prev_kv`.
+const WATCH_EVENTS: u32 = 11;
+const EVENT_ROW: u32 = 2;
+const EVENT_PREVIOUS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -229,7 +303,6 @@ mod tests {
     use super::*;
     use crate::api::etcd::keys;
     use crate::api::etcd::wire::responses;
-    use crate::proto::command::Revision;
 
     type Texts = (Vec<u8>, Vec<u8>);
 
@@ -243,7 +316,7 @@ mod tests {
             let row = |(key, value): &'_ Texts| -> Row<'static> {
                 Row {
                     key: key.clone().leak(),
-                    value: crate::store::Value::plain(value.clone().leak()),
+                    value: Value::plain(value.clone().leak()),
                     revision: Revision(numbers[0]),
                     create_revision: Revision(numbers[1]),
                     version: numbers[2],
