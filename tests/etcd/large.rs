@@ -98,6 +98,38 @@ async fn range_streams_match_etcd_3_7() {
 }
 
 #[tokio::test]
+async fn compressed_values_are_sorted_with_filters_and_limits() {
+    let server = Server::start_node().await;
+    server.add_dictionary().await;
+    let mut client = Connection::open(server.address).await;
+    let value = |key: usize| format!("{}{}", "v".repeat(2000), [2, 0, 1, 0][key]);
+    for key in 0..4 {
+        client.call("KV/Put", &format!("key: \"~{key}\" value: \"{}\"", value(key))).await.unwrap();
+    }
+    for (options, keys, more) in [
+        ("", &[1, 3, 2, 0][..], false),
+        ("sort_order: DESCEND", &[0, 2, 1, 3], false),
+        ("sort_order: ASCEND limit: 4", &[1, 3, 2, 0], false),
+        ("sort_order: DESCEND limit: 3", &[0, 2, 1], true),
+        ("min_mod_revision: 1", &[1, 3, 2, 0], false),
+        ("max_mod_revision: 1", &[], false),
+    ] {
+        let request = format!(r#"key: "~0" range_end: "~9" sort_target: VALUE {options}"#);
+        let mut stream = client.open_stream("KV/Range", &request).await.unwrap();
+        let response = stream.next().await.unwrap().unwrap();
+        let field = |name| response.get_field_by_name(name).unwrap();
+        assert_eq!((field("count").as_i64(), field("more").as_bool()), (Some(4), Some(more)));
+        let rows = field("kvs");
+        assert_eq!(rows.as_list().unwrap().len(), keys.len(), "{options}");
+        for (row, &key) in rows.as_list().unwrap().iter().zip(keys) {
+            let field = |name| row.as_message().unwrap().get_field_by_name(name).unwrap();
+            assert_eq!(field("key").as_bytes().unwrap(), &format!("~{key}"), "{options}");
+            assert_eq!(field("value").as_bytes().unwrap(), &value(key), "{options}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_stream_of_keys_can_be_sorted_by_their_values() {
     let (_server, mut client) = populate(Server::start_node().await, 0, 0).await;
     for row in ["key: 'k1' value: 'z'", "key: 'k2' value: 'a'"] {

@@ -56,6 +56,12 @@ impl Server {
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes
     }
 
+    /// Makes the node compress the values that are written from now on.
+    pub(crate) async fn add_dictionary(&self) {
+        let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
+        cluster.add_dictionary().await;
+    }
+
     /// Returns the number of open watches, including those of clients that wait for a lock.
     pub(crate) async fn watches(&self) -> u64 {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };

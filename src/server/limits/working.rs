@@ -44,6 +44,14 @@ impl WorkingMemory {
         self.bytes_max
     }
 
+    /// Reserves memory that only makes a request faster, if half of the pool then remains free.
+    pub fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
+        let permits = u32::try_from(bytes.div_ceil(KIB)).ok()?;
+        let permit = Arc::clone(&self.permits).try_acquire_many_owned(permits).ok()?;
+        let is_spare = self.permits.available_permits() * KIB >= self.bytes_max / 2;
+        is_spare.then_some(Reservation { permit: Some(permit), borrowed: None, bytes })
+    }
+
     /// Waits until `reservation` covers `bytes` in total.
     ///
     /// # Errors
@@ -102,6 +110,15 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[test]
+    fn only_half_of_the_pool_is_spare() {
+        let lender = ClientMemory::new(crate::server::MemoryBudget::AMPLE, 0);
+        let pool = WorkingMemory::new(1 << 20, &lender);
+        assert!(pool.try_reserve_spare(513 << 10).is_none());
+        let _half = pool.try_reserve_spare(512 << 10).unwrap();
+        assert!(pool.try_reserve_spare(1).is_none());
+    }
 
     #[tokio::test]
     async fn a_reservation_waits_for_others_and_one_above_the_pool_must_borrow() {

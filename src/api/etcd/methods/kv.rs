@@ -1,5 +1,8 @@
 //! `KV/Range`, `Put`, `DeleteRange` and `Compact`.
 
+use std::borrow::Cow;
+use std::sync::OnceLock;
+
 use prost::Message;
 use tonic::Status;
 
@@ -17,7 +20,7 @@ use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Filter, NewLease, NewValue, Select, Sort, Step, Txn};
 use crate::server::Reservation;
-use crate::store::{RangeView, Row, Rows, StepView};
+use crate::store::{RangeView, ReadAhead, Row, Rows, StepView, Value};
 
 /// Returns a framed `RangeResponse` with the keys at the requested revision. Its header has the
 /// latest revision.
@@ -49,14 +52,71 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
         let mut reservation = Reservation::default();
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
         let is_by_value = request.sort_target == SortTarget::Value as i32;
-        let build = || range_response(&request, header, rows, query);
+        let plain = OnceLock::new();
+        let build = || match PlainValues::read(&call, &rows, &query)? {
+            Some(values) => plain.get_or_init(|| values).response(header, &rows, &query),
+            None => range_response(&request, header, rows, query),
+        };
         let message =
             long_reads::run_limited(call.service(), is_long, is_by_value, call.deadline, build)
                 .await??;
         call.count_response(&request.key, message.bytes());
+        let sort_bytes = sort_bytes + plain.get().map_or(0, |it| it.reservation.bytes());
         output.send(&call, &message, reservation, sort_bytes).await
     }))
     .await
+}
+
+/// The values of a range that is sorted by value. They are kept for the response, so that each is
+/// decompressed or read from its file only once.
+struct PlainValues<'a> {
+    /// In the order of [`RangeView::matching`].
+    values: Vec<Cow<'a, [u8]>>,
+    reservation: Reservation,
+}
+
+impl<'a> PlainValues<'a> {
+    /// Returns `None` unless the query sorts and returns all values, reading them is expensive, and
+    /// the node has spare memory for them.
+    fn read(call: &Call, rows: &RangeView<'a, 'a>, query: &Select<'_>) -> Result<Option<Self>> {
+        if query.sort != Sort::Value || query.mode != ScanMode::Rows || rows.count() > query.limit {
+            return Ok(None);
+        }
+        let (mut count, mut bytes, mut read_bytes) = (0, 0, 0);
+        for row in rows.matching(query) {
+            count += 1;
+            bytes += size_of::<Cow<'_, [u8]>>() + row.value.len();
+            read_bytes += row.value.read_bytes();
+        }
+        let reserve = || call.service().limits.working.try_reserve_spare(bytes);
+        let Some(reservation) = (read_bytes > bytes / 2).then(reserve).flatten() else {
+            return Ok(None);
+        };
+        let mut values = Vec::with_capacity(count);
+        for read in ReadAhead::rows(|| rows.matching(query)) {
+            values.push(read?.1.into_cow());
+        }
+        Ok(Some(PlainValues { values, reservation }))
+    }
+
+    /// Builds the `RangeResponse` for the rows and the query with which the values were read.
+    fn response(
+        &self,
+        header: pb::ResponseHeader,
+        rows: &RangeView<'a, 'a>,
+        query: &Select<'_>,
+    ) -> Result<RowMessage<'_>> {
+        let mut sorted = Vec::with_capacity(self.values.len());
+        for (row, value) in rows.matching(query).zip(&self.values) {
+            sorted.push(Row { value: Value::plain(value), ..row });
+        }
+        Row::sort(&mut sorted, Sort::Value, query.reverse)?;
+        let mut message =
+            RowMessage::of(&pb::RangeResponse { header: Some(header), ..Default::default() });
+        message.add_rows(RANGE_ROWS, RowList::Collected(sorted));
+        message.add_fields(&pb::RangeResponse { count: rows.count() as i64, ..Default::default() });
+        Ok(message)
+    }
 }
 
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<UnaryResponse> {
@@ -336,7 +396,7 @@ mod tests {
 
     fn row(key: &'static [u8], value: &'static [u8]) -> Row<'static> {
         let at = Revision(2);
-        let value = crate::store::Value::plain(value);
+        let value = Value::plain(value);
         Row { key, value, revision: at, create_revision: at, version: 1, lease: 0 }
     }
 
