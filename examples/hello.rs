@@ -1,6 +1,6 @@
 //! Connects to a local cluster and runs each basic operation once.
 //!
-//! Start `cargo run --release -- cluster`, then run `cargo run --example hello`.
+//! Start `cargo run -- cluster`, then run `cargo run --example hello`.
 
 use quicraft::client::{Client, Error, Options, ScanRequest};
 

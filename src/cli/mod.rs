@@ -272,7 +272,10 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
             flags
                 .with_client(is_local, async |client, output| command.run(client, output).await)?;
         }
-        ClientCommand::Bench(args) => admin::bench::run(&args, &flags)?,
+        ClientCommand::Bench(args) => {
+            host::build::warn_if_unoptimized();
+            admin::bench::run(&args, &flags)?;
+        }
         ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags, etcd::check::run)?,
         ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,

@@ -15,7 +15,7 @@ use std::time::Instant;
 use super::poll::Poll;
 use super::{IS_OPTIMIZED, QUICRAFT, WAIT_TIMEOUT, clear_env};
 
-pub const START: &str = "cargo run --release -- cluster";
+pub const START: &str = "cargo run -- cluster";
 
 /// Returns the lines of every fenced code block tagged with `language`.
 pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {

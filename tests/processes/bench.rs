@@ -70,7 +70,8 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = child.wait_with_output().unwrap();
         let message = String::from_utf8_lossy(&output.stderr);
-        assert_eq!((output.status.code(), &*message), (Some(130), "error: interrupted\n"));
+        let lines: Vec<_> = message.lines().filter(|it| !it.contains("unoptimized")).collect();
+        assert_eq!((output.status.code(), lines), (Some(130), vec!["error: interrupted"]));
         assert_eq!(key_count(&cluster), 0);
     }
 }

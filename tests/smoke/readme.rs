@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use quicraft::proto::level::Levels;
 use rustix::process::Signal;
 
+use crate::harness::IS_OPTIMIZED;
 use crate::harness::documents::{
     START, blocks, run_sample, run_transcript, run_until, without_numbers,
 };
@@ -24,6 +25,23 @@ fn pages() -> Vec<(PathBuf, String)> {
     pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
     pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
     pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
+}
+
+#[track_caller]
+fn assert_warns_once_if_unoptimized(output: &str) {
+    let warnings = output.matches("this build is unoptimized").count();
+    assert_eq!(warnings, usize::from(!IS_OPTIMIZED), "{output}");
+}
+
+#[tokio::test]
+async fn an_unoptimized_node_and_benchmark_warn_once() {
+    let cluster = crate::harness::Cluster::start(1).await;
+    // The warning comes first, so it does not matter whether any operation completes.
+    let bench = "bench put --clients 1 --conns 1 --keys 10 --warmup 10ms --duration 100ms";
+    let output = cluster.cli(&bench.split(' ').collect::<Vec<_>>());
+    assert_warns_once_if_unoptimized(&String::from_utf8_lossy(&output.stderr));
+    run_until(&cluster.path(""), "cat n1.log", |log| log.contains("ready"));
+    assert_warns_once_if_unoptimized(&cluster.log(0));
 }
 
 #[test]
@@ -55,6 +73,7 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     for event in ["n1 ready", "n1 down (killed by signal 9)", "n1 restarted"] {
         assert!(events.contains(event), "{event} is not in {events}");
     }
+    assert_warns_once_if_unoptimized(&events);
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 
     // A restart resumes the same cluster with the same data.

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::restore::{self, RestoreFlags};
-use super::{first_start, forced, log, stop};
+use super::{build, first_start, forced, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
@@ -249,6 +249,10 @@ pub(crate) fn launch(
     let shutdown = stop::shutdown(how.is_supervised, is_running).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!("{note}"));
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    // `quicraft cluster` warns once for all of its nodes.
+    if let Some(warning) = build::unoptimized_warning().filter(|_| !how.is_supervised) {
+        warn!("{warning}");
+    }
     // Joining and the checks before it connect to other nodes with the certificate.
     server::renew_if_invalid(&config.settings)?;
     let ended = runtime.block_on(startup::run(&config.settings, how, prepare, shutdown));

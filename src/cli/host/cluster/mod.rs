@@ -112,6 +112,7 @@ fn supervise(args: &ClusterArgs) -> Result {
     // Binding the control socket keeps other supervisors out of the directory.
     let control = control::Control::open(&args.data)?;
     let plan = files::prepare(args, new)?;
+    super::build::warn_if_unoptimized();
     supervisor::run(plan, control)
 }
 
