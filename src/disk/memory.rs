@@ -1,4 +1,4 @@
-//! An in-memory disk for tests, which can lose or tear unsynced writes, fail an fsync and fill up.
+//! An in-memory disk. For tests, it can lose or tear unsynced writes, fail an fsync and fill up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -8,18 +8,16 @@ use prost::Message;
 
 use super::builder::{Builder, Change};
 use super::error::Error;
-use super::records::{
-    ALARMS, KEYS, KeyValue, LABEL, LEASES, Lease, META, OLDEST, QUICRAFT, REVOCATIONS, RevisionKey,
-};
+use super::metadata::EmbeddedMetadata;
+use super::records::{ALARMS, KEYS, KeyValue, LEASES, Lease, MEMBERS, META, OLDEST, RevisionKey};
 use super::users::Accounts;
 use crate::bolt::{Database, Row, is_database};
 use crate::disk::{Disk, File};
-use crate::proto;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::INDEX_MAX;
 use crate::store::snapshot::Label;
-use crate::store::{ClusterMetadata, Import, Options, Scratch, Store};
+use crate::store::{Import, Options, Scratch, Store};
 
 /// A summary of the content of an etcd snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +31,10 @@ pub struct ImportSummary {
     pub has_auth: bool,
     /// When and where the file was saved, if it is a backup of a Quicraft cluster.
     pub label: Option<Label>,
+    /// The name of the Quicraft cluster that the data comes from, even if etcd has run on it since.
+    pub cluster: Option<String>,
+    /// What the file lacks of that cluster's metadata.
+    pub warning: Option<&'static str>,
     /// The number of alarms. They are not imported.
     pub alarms: u64,
 }
@@ -67,15 +69,20 @@ pub fn load(
         file.read_at(offset, buffer).map_err(io::Error::other)
     })?;
     let mut import = Import::new(options(bytes, &digest))?;
-    let mut users = Accounts::read(&database)?.into_metadata();
-    let label = backup_details(&database, &mut users)?;
+    let embedded = EmbeddedMetadata::read(&database, &mut import)?;
+    let (label, warning) = (embedded.label.clone(), embedded.warning());
+    let users = embedded.with_accounts(Accounts::read(&database)?);
+    // The label's time is outdated once etcd has recorded members in the database.
+    let is_unchanged = count(&database, MEMBERS)? == 0;
     let found = ImportSummary {
         bytes,
         leases: leases(&database, &mut import)?,
         users: users.users.len() as u64,
         roles: users.roles.len() as u64,
         has_auth: users.is_enabled,
-        label,
+        cluster: label.as_ref().map(|label| label.cluster.clone()),
+        label: label.filter(|_| is_unchanged),
+        warning,
         alarms: count(&database, ALARMS)?,
     };
     import.users(users);
@@ -124,28 +131,6 @@ pub(super) fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64
         import.lease(id, ttl_s, left_ms).map_err(|cause| Error::lease(Some(row.offset), id, cause))
     })?;
     Ok(count)
-}
-
-/// Reads what a Quicraft cluster adds to its backups: the label, and its revocations into `users`.
-fn backup_details(
-    database: &Database<'_>,
-    users: &mut ClusterMetadata,
-) -> Result<Option<Label>, Error> {
-    // etcd preserves the bucket, which is outdated once etcd has recorded members in the database.
-    if count(database, "members")? > 0 {
-        return Ok(None);
-    }
-    let mut label = None;
-    database.rows(QUICRAFT.as_bytes(), |row| {
-        if row.key == LABEL {
-            label = Label::decode(row.value);
-        } else if row.key == REVOCATIONS {
-            users.enrollment.revocations = proto::decode(row.value, "revocations")
-                .map_err(|_| Error::corrupt(row, "the revocations cannot be decoded"))?;
-        }
-        Ok::<_, Error>(())
-    })?;
-    Ok(label)
 }
 
 /// Reads etcd's compaction revision, which is the oldest readable revision.

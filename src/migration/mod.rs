@@ -27,7 +27,7 @@
 //! | `authUsers`, `authRoles` | name | message `User` or `Role` |
 //! | `alarm` | member and kind | |
 //! | `cluster`, `members`, `members_removed` | | |
-//! | `quicraft` | `label`, `revocations` | only in a backup of a Quicraft cluster, and ignored by etcd: the [`Label`], and the certificate revocations in postcard |
+//! | `quicraft` | `label`, `metadata`, `revocations` | only in a backup of a Quicraft cluster, and ignored by etcd: the [`Label`], a Quicraft snapshot without keys, and for earlier releases the certificate revocations in postcard |
 //!
 //! [`Label`]: crate::store::snapshot::Label
 //! [`Store`]: crate::store::Store
@@ -39,6 +39,7 @@ mod error;
 mod legacy;
 mod load;
 mod member;
+mod metadata;
 mod raft_records;
 mod records;
 mod replay;

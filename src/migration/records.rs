@@ -148,6 +148,7 @@ pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// The bucket that only Quicraft writes. It sorts after all of etcd's.
 pub(super) const QUICRAFT: &str = "quicraft";
 pub(super) const LABEL: &[u8] = b"label";
+pub(super) const METADATA: &[u8] = b"metadata";
 pub(super) const REVOCATIONS: &[u8] = b"revocations";
 /// The two keys in `meta`, sorted, that hold the compaction revision. etcd sets one when it
 /// schedules a compaction and the other when the compaction finishes.

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
+use super::error::Error;
+use super::metadata;
 use super::records::{
-    AUTH, BUCKETS, KEYS, KeyValue, LABEL, LEASES, Lease, META, OLDEST, QUICRAFT, REVOCATIONS,
-    ROLES, RevisionKey, Role, RolePermission, USERS, User, UserOptions,
+    AUTH, BUCKETS, KEYS, KeyValue, LABEL, LEASES, Lease, META, METADATA, OLDEST, QUICRAFT,
+    REVOCATIONS, ROLES, RevisionKey, Role, RolePermission, USERS, User, UserOptions,
 };
 use crate::bolt::{Layout, Writer};
 use crate::proto;
@@ -46,31 +48,23 @@ impl Snapshot {
         leases: Vec<LeaseInfo>,
         users: Arc<ClusterMetadata>,
     ) -> Snapshot {
-        Snapshot::with_label(reader, at, leases, users, None)
+        Snapshot::with_rows(reader, at, leases, users, Rows::new())
     }
 
-    /// Like [`Snapshot::new`]. A file with a label is a backup, which also has the revocations.
-    pub fn with_label(
-        reader: Reader,
-        at: Revision,
-        leases: Vec<LeaseInfo>,
-        users: Arc<ClusterMetadata>,
-        label: Option<Label>,
-    ) -> Snapshot {
-        Snapshot::with_version(reader, at, leases, users, label, None)
-    }
-
-    /// Like [`Snapshot::with_label`], with a storage version. Since 3.6, etcd refuses to open a
-    /// file whose version is higher than its own.
-    pub fn with_version(
+    /// Like [`Snapshot::new`], with the rest of the cluster's metadata. Since 3.6, etcd refuses to
+    /// open a file whose storage `version` is higher than its own.
+    ///
+    /// # Errors
+    /// If there is no memory to encode the metadata.
+    pub fn backup(
         reader: Reader,
         at: Revision,
         leases: Vec<LeaseInfo>,
         users: Arc<ClusterMetadata>,
         label: Option<Label>,
         version: Option<&str>,
-    ) -> Snapshot {
-        let mut rows = Rows::new();
+    ) -> Result<Snapshot, Error> {
+        let mut rows = Rows::from([((QUICRAFT, METADATA.to_vec()), metadata::encode(&users)?)]);
         rows.extend(version.map(|version| ((META, b"storageVersion".to_vec()), version.into())));
         if let Some(label) = label {
             let mut revocations = Vec::new();
@@ -78,7 +72,7 @@ impl Snapshot {
             rows.insert((QUICRAFT, LABEL.to_vec()), label.encode());
             rows.insert((QUICRAFT, REVOCATIONS.to_vec()), revocations);
         }
-        Snapshot::with_rows(reader, at, leases, users, rows)
+        Ok(Snapshot::with_rows(reader, at, leases, users, rows))
     }
 
     /// Like [`Snapshot::new`], with additional rows.

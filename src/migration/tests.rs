@@ -277,7 +277,8 @@ fn users_roles_and_authentication_survive_a_round_trip() {
     let label = Some(Label { taken_ms: 7, cluster: "demo-00c0ffee".to_owned() });
     let users = Arc::clone(store.users());
     let mut bytes = Vec::new();
-    let snapshot = Snapshot::with_label(store.reader(), Revision(1), vec![], users, label.clone());
+    let snapshot =
+        Snapshot::backup(store.reader(), Revision(1), vec![], users, label.clone(), None).unwrap();
     snapshot.write(&mut bytes).unwrap();
     assert_eq!(snapshot.bytes(), bytes.len() as u64);
     let (restored, found) = loaded(&bytes).unwrap();

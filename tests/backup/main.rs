@@ -3,9 +3,13 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+#[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]
+#[path = "../harness/etcd_dir.rs"]
+mod etcd_dir;
 mod fixture;
 mod formats;
 mod merging;
+mod metadata;
 mod model;
 mod recovery;
 mod retention;

@@ -19,7 +19,9 @@ use self::wal::Tail;
 use super::database::EtcdDatabase;
 use super::error::Error;
 use super::raft_records::{CONF_CHANGE, HardState, Metadata};
-use super::records::{AUTH, CONSISTENT_INDEX, KEYS, LEASES, META, OLDEST, ROLES, USERS};
+use super::records::{
+    AUTH, CONSISTENT_INDEX, KEYS, LEASES, META, METADATA, OLDEST, QUICRAFT, ROLES, USERS,
+};
 use super::replay::{Imported, LoadOptions, Replay};
 use crate::disk::{Disk, parent};
 use crate::raft::{INDEX_MAX, Index};
@@ -216,9 +218,14 @@ impl EtcdFiles {
     pub fn content_digest(&self) -> Result<[u8; 16], Error> {
         let database = self.backend.database.bolt()?;
         let mut hash = Context::new(&SHA256);
-        for bucket in [KEYS, LEASES, AUTH, USERS, ROLES, META] {
+        for bucket in [KEYS, LEASES, AUTH, USERS, ROLES, META, QUICRAFT] {
             database.rows(bucket.as_bytes(), |row| {
-                if bucket != META || OLDEST.iter().any(|key| row.key == key.as_bytes()) {
+                let is_content = match bucket {
+                    META => OLDEST.iter().any(|key| row.key == key.as_bytes()),
+                    QUICRAFT => row.key == METADATA,
+                    _ => true,
+                };
+                if is_content {
                     for field in [bucket.as_bytes(), row.key, row.value] {
                         hash.update(&(field.len() as u64).to_le_bytes());
                         hash.update(field);

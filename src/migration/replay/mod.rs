@@ -22,6 +22,7 @@ use super::builder::Builder;
 use super::database::EtcdDatabase;
 use super::error::Error;
 use super::load;
+use super::metadata::EmbeddedMetadata;
 use super::raft_records::Entry;
 use super::records::{ALARMS, Alarm};
 use super::requests::{AlarmRequest, Grant, Header, Operation, RaftRequest, Request, Transaction};
@@ -60,6 +61,7 @@ pub struct Imported {
 pub(super) struct Replay {
     builder: Builder,
     accounts: Accounts,
+    embedded: EmbeddedMetadata,
     /// The kind and the member of each alarm.
     alarms: BTreeSet<(i32, u64)>,
     /// The compaction revision; -1 before the first compaction.
@@ -83,6 +85,7 @@ impl Replay {
         let import = Import::new(Options { cache_bytes, ..store })?;
         let mut builder =
             Builder { bytes_max, value_bytes_max, ..Builder::unlimited(import, &options.scratch) };
+        let embedded = EmbeddedMetadata::read(&database, &mut builder.import)?;
         load::leases(&database, &mut builder.import)?;
         load::keys(&database, &mut builder)?;
         let oldest = load::compacted(&database)?;
@@ -97,6 +100,7 @@ impl Replay {
         Ok(Replay {
             builder,
             accounts: Accounts::read(&database)?,
+            embedded,
             alarms,
             compacted: oldest.map_or(-1, |oldest| oldest.0.cast_signed()),
             minor_version,
@@ -196,9 +200,10 @@ impl Replay {
     pub(super) fn finish(self, index: Index) -> Imported {
         let [has_corrupt_alarm, has_space_alarm] = [CORRUPT, NOSPACE].map(|it| self.has_alarm(it));
         let Builder { mut import, large_values, .. } = self.builder;
-        import.users(self.accounts.into_metadata());
+        let mut warnings = Vec::from_iter(self.embedded.warning().map(str::to_owned));
+        import.users(self.embedded.with_accounts(self.accounts));
         let store = import.finish_after(Revision(self.compacted.max(0).cast_unsigned()), index);
-        let warnings = Vec::from_iter(large_values.first().map(|key| {
+        warnings.extend(large_values.first().map(|key| {
             format!(
                 "--max-request-bytes is too low to rewrite {}, such as {}",
                 counted(large_values.len() as u64, "key"),

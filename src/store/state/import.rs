@@ -103,6 +103,12 @@ impl Import {
         self.space.bytes() - self.space.extent_bytes.saturating_sub(self.options.cache_bytes)
     }
 
+    /// Starts the store at [`level::PARITY`], which supports values in files and all metadata.
+    pub fn raise_level(&mut self) {
+        self.level = level::PARITY;
+        self.space.use_extents(true);
+    }
+
     /// Prepares for a value of this size, moving earlier long values to `scratch`.
     ///
     /// An import with more than 1 MiB of values starts at [`level::PARITY`], so that a node can
@@ -114,8 +120,7 @@ impl Import {
     pub fn reserve(&mut self, value_bytes: usize, scratch: &Scratch) -> Result<(), Error> {
         self.value_bytes += value_bytes as u64;
         if self.value_bytes > FIRST_LEVEL_BYTES_MAX {
-            self.level = level::PARITY;
-            self.space.use_extents(true);
+            self.raise_level();
         }
         let cached_bytes = self.space.extent_bytes - self.space.evicted_bytes;
         let fits = cached_bytes + value_bytes as u64 <= EXTENT_BYTES as u64;

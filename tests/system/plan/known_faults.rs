@@ -1,15 +1,13 @@
 //! Steps that trigger faults which are not fixed yet. Seeds omit them unless `--enable` names the
 //! fault. The fix of a fault deletes its entry.
 
-use super::script::{BackupTool, Step, keywords};
+use super::script::{Step, keywords};
 use super::state::State;
 
 keywords! {
     KnownFault {
         /// A member that still runs etcd after the takeover sends its watches nothing.
         PartialTakeover = "partial-takeover",
-        /// A backup in etcd's format lacks the confinements.
-        EtcdctlConfinement = "etcdctl-confinement",
         /// With etcd's flags, a second restore reuses revisions.
         RepeatedRestore = "repeated-restore",
     }
@@ -25,9 +23,6 @@ impl KnownFault {
         match self {
             KnownFault::PartialTakeover => {
                 after.is_taken_over() && after.running.intersects(after.on_etcd)
-            }
-            KnownFault::EtcdctlConfinement => {
-                restored.is_some_and(|it| it.tool == BackupTool::Etcdctl && it.access.is_confined)
             }
             KnownFault::RepeatedRestore => {
                 before.has_etcd_flags() && restored.is_some_and(|it| it.epoch != before.epoch)

@@ -268,9 +268,9 @@ async fn send_snapshot(
     let (view, leases, users) = state_to_save(&call).await?;
     let label = Some(call.service().backup_label());
     let version = if call.shared.has_etcd_flags { CLUSTER_VERSION } else { PORTABLE_VERSION };
-    let read =
-        move || Snapshot::with_version(view.reader, view.at, leases, users, label, Some(version));
+    let read = move || Snapshot::backup(view.reader, view.at, leases, users, label, Some(version));
     let snapshot = pool.run(WorkClass::FullScan, read).await.ok_or(errors::STOPPED)?;
+    let snapshot = snapshot.map_err(|error| Status::unavailable(error.to_string()))?;
     errors::audit(attempt, None);
     let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);

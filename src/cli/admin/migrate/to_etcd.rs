@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::cli::console::{Failure, Output, Result, counted};
+use crate::cli::console::{Failure, Output, Result, counted, eprint_line};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::disk::{Disk, ReadDisk};
 use crate::migration::{self, EtcdCluster, EtcdMember, MemberWriter};
@@ -61,6 +61,12 @@ fn convert(node_dir: &Path, staging: &Path) -> Result<Summary, String> {
     }
     let vote = node.hard_state.voted_for.map(|id| ids.member(id.0));
     writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?;
+    if node.store.users().confinements.has_clients() {
+        eprint_line(
+            "warning: the confinements of `quicraft client grant` end with this conversion. etcd \
+             restricts a client to its prefixes only while authentication is enabled",
+        );
+    }
     let members = cluster.voters.len() + cluster.learners.len();
     Ok(Summary { revision: node.store.revision().0, keys: node.store.keys(), members })
 }

@@ -39,7 +39,9 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
         keys: lease.keys.len() as u64,
     });
     let users = Arc::clone(store.users());
-    let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
+    let (reader, label) = (store.reader(), backup.about.label);
+    let snapshot = Snapshot::backup(reader, store.revision(), leases.collect(), users, label, None)
+        .map_err(Failure::refused)?;
     let staged = target.staging_file()?;
     let written = snapshot.write(PacedWriter::new(staged.try_clone()?));
     written.map_err(|error| match error.downcast::<Unreadable>() {
@@ -68,7 +70,7 @@ pub(super) fn summary(
     format: Format,
 ) -> String {
     let Description { keys, live_bytes, revision, oldest, .. } = about;
-    let ImportSummary { bytes, leases, users, roles, has_auth, label, alarms } = found;
+    let ImportSummary { bytes, leases, users, roles, has_auth, label, alarms, .. } = found;
     match format {
         Format::Text => format!(
             "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 
-use crate::cli::console::{Failure, HistoryPoint, Result, source};
+use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, source};
 use crate::config::REVISION;
 use crate::datadir;
 use crate::disk::{Disk, ReadDisk, parent};
@@ -95,9 +95,10 @@ impl Backup {
         source::check_uncompressed(path, &file)?;
         if let Some((store, found)) = read_etcd(path, &file, flags.skip_hash_check, scratch)? {
             let mut backup = Backup::of_store(store, [0; 16]);
-            if let Some(label) = &found.label {
-                backup.about.cluster = pki::cluster_id(&label.cluster);
-                backup.about.label = Some(label.clone());
+            backup.about.cluster = found.cluster.as_deref().map_or([0; 16], pki::cluster_id);
+            backup.about.label.clone_from(&found.label);
+            if let Some(warning) = found.warning {
+                eprint_line(format_args!("warning: {}: {warning}", path.display()));
             }
             return Ok(Backup { etcd: Some(found), ..backup });
         }

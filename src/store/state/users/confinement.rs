@@ -43,6 +43,11 @@ impl Confinements {
         ((self.len() + self.emptied.len()) * RECORD_BYTES) as u64
     }
 
+    /// Whether any client is confined even while authentication is disabled.
+    pub fn has_clients(&self) -> bool {
+        !self.confined.is_empty()
+    }
+
     /// Whether the client is confined even while authentication is disabled.
     pub fn contains(&self, client: &str) -> bool {
         self.confined.contains_key(client)
@@ -64,7 +69,7 @@ impl ClusterMetadata {
 
     /// Whether any client may be restricted to key ranges.
     pub fn has_restrictions(&self) -> bool {
-        self.is_enabled || !self.confinements.confined.is_empty()
+        self.is_enabled || self.confinements.has_clients()
     }
 
     /// The user to whose ranges the certificates of `client` are confined. The user need not exist.
@@ -110,15 +115,30 @@ impl ClusterMetadata {
             }
             _ => Vec::new(),
         };
-        affected.retain(|user| user.len() <= CLIENT_NAME_BYTES_MAX && self.has_ranges(user));
+        affected.retain(|user| self.has_ranges(user));
         let outcome = self.apply(op);
-        for user in affected {
+        self.record_emptied(affected);
+        outcome
+    }
+
+    /// Adopts the users and roles that etcd has, with the same records as if this cluster had
+    /// changed them.
+    pub(crate) fn adopt_accounts(&mut self, etcd: ClusterMetadata) {
+        let bound = self.users.keys().filter(|user| self.is_enabled && self.has_ranges(user));
+        let bound = bound.cloned().collect();
+        (self.is_enabled, self.revision) = (etcd.is_enabled, etcd.revision);
+        (self.users, self.roles) = (etcd.users, etcd.roles);
+        self.record_emptied(bound);
+    }
+
+    /// Records which of these users, all of whom had ranges, have none left.
+    fn record_emptied(&mut self, users: Vec<String>) {
+        for user in users.into_iter().filter(|user| user.len() <= CLIENT_NAME_BYTES_MAX) {
             // A full table must not prevent a revocation.
             if !self.has_ranges(&user) && self.confinements.emptied.len() < USERS_MAX {
                 Arc::make_mut(&mut self.confinements).emptied.insert(user);
             }
         }
-        outcome
     }
 
     /// Changes a client's ranges, either completely or not at all.
