@@ -8,9 +8,10 @@ use super::error::Error;
 use super::manifest::{Backup, MANIFEST_BYTES_MAX};
 use super::names::{BackupName, MANIFEST_SUFFIX, SNAPSHOT_SUFFIX, Timeline, nonce};
 use super::options::Phase;
+use super::pack::Input;
 use super::target::{Object, Target};
 use crate::raft::Index;
-use crate::store::snapshot::{self, Header};
+use crate::store::snapshot::{self, Header, SnapshotMeta};
 
 /// The backups of a timeline.
 #[derive(Debug, Default)]
@@ -26,7 +27,54 @@ pub struct Listing {
     pub(super) newest_index: Index,
 }
 
+impl Listing {
+    /// The newest backup's index, if that backup shows that writes are missing from an archive that
+    /// ends at `last`, because it has more new revisions than there are archived entries. Indexes
+    /// alone do not show it: an idle cluster does not archive the entries before a backup, and a
+    /// timeline without a parent has no schedule.
+    pub fn missing_through(&self, last: Index) -> Option<Index> {
+        let newest = self.backups.last().filter(|newest| newest.parent.is_some())?;
+        let base = self.backups.iter().rfind(|it| it.index <= last).or(self.backups.first())?;
+        let revisions = newest.revision.0.saturating_sub(base.revision.0);
+        (revisions > last.0.saturating_sub(base.index.0)).then_some(newest.index)
+    }
+}
+
 impl Target {
+    /// Like [`Target::upload_backup`], for a cluster that may have no schedule. Such a cluster has
+    /// the same timeline ID as any earlier one with its name, so the backup goes to the first
+    /// timeline from `timeline` onward that does not belong to another cluster.
+    ///
+    /// # Errors
+    /// As [`Target::prepare`] and [`Target::upload_backup`].
+    pub fn upload_single_backup(
+        &self,
+        mut timeline: Timeline,
+        time_ms: u64,
+        parent: Option<u64>,
+        source: &mut dyn Read,
+    ) -> Result<Backup, Error> {
+        self.prepare(&timeline)?;
+        let (header, prefix) = read_header(source).map_err(Error::Source)?;
+        while parent.is_none() && self.is_foreign(&timeline, &header.meta)? {
+            timeline.id = timeline.id.wrapping_add(1);
+            self.prepare(&timeline)?;
+        }
+        self.upload_backup(&timeline, time_ms, parent, &mut prefix.as_slice().chain(source))
+    }
+
+    /// Whether a timeline's newest backup belongs to another cluster than a new snapshot.
+    fn is_foreign(&self, timeline: &Timeline, new: &SnapshotMeta) -> Result<bool, Error> {
+        let Some(newest) = self.backup_names(timeline)?.pop() else { return Ok(false) };
+        let key = format!("{}/{newest}{SNAPSHOT_SUFFIX}", timeline.backups_dir());
+        let header = match self.backend.open(&key) {
+            Err(error) if error.affects_one_object() => None,
+            opened => read_header(&mut Input::new(opened?, self.url(&key))).ok(),
+        };
+        // Even an unreadable backup must not take precedence over the new one.
+        Ok(header.map_or(newest.index > new.index, |(old, _)| !new.may_follow(&old.meta)))
+    }
+
     /// Uploads the snapshot in `source` as a backup, verifies it by reading it back, and then
     /// writes its manifest. Everything in the snapshot must have been committed by `time_ms`.
     ///

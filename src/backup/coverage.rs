@@ -1,11 +1,13 @@
 //! Determines which log entries the archive contains, mainly from the names of its objects.
 
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use super::error::Error;
+use super::manifest::Backup;
 use super::names::{CORRUPT_SUFFIX, SegmentName, Timeline};
 use super::target::Target;
-use crate::raft::Index;
+use crate::proto::command::decode_stamped_entry;
+use crate::raft::{EntryKind, Index};
 
 type Entries = RangeInclusive<Index>;
 
@@ -26,6 +28,51 @@ impl Target {
     /// If the target cannot be listed.
     pub fn archived_ranges(&self, timeline: &Timeline, from: Index) -> Result<Vec<Entries>, Error> {
         self.ranges_without(timeline, from, &[])
+    }
+
+    /// The periods, in Unix milliseconds, that can be restored if the timeline's `backups` and
+    /// `archived` entries are intact. Reads only the last objects of each period.
+    ///
+    /// # Errors
+    /// If the target cannot be read.
+    pub fn restorable_times(
+        &self,
+        backups: &[Backup],
+        archived: &[Entries],
+    ) -> Result<Vec<RangeInclusive<u64>>, Error> {
+        let reach = |backup: &Backup| {
+            let range = archived.iter().find(|range| range.contains(&backup.index.next()));
+            range.map_or(backup.index, |range| *range.end())
+        };
+        let end = backups.last().map(reach).max(archived.last().map(|range| *range.end()));
+        let period = |run: &[Backup]| {
+            let newest = &run[run.len() - 1];
+            let written_ms = self.last_write_ms(newest, reach(newest))?.unwrap_or(0);
+            // A gap may contain further writes from the same millisecond.
+            let last_ms = written_ms.saturating_sub(u64::from(Some(reach(newest)) < end));
+            Ok(run[0].time_ms..=run.iter().map(|it| it.time_ms).fold(last_ms, u64::max))
+        };
+        backups.chunk_by(|one, next| reach(one) == reach(next)).map(period).collect()
+    }
+
+    /// The time of the last write in the few segments that follow `backup` and end with `last`.
+    fn last_write_ms(&self, backup: &Backup, mut last: Index) -> Result<Option<u64>, Error> {
+        let mut time_ms = None;
+        for _ in 0..TAIL_SEGMENTS_MAX {
+            if time_ms.is_some() || last <= backup.index {
+                break;
+            }
+            let from = std::mem::replace(&mut last, Index(0));
+            self.read_run(&backup.timeline, from, &mut |segment, _| {
+                let entries = segment.batches.iter().flat_map(|batch| batch.borrowed());
+                let commands = entries.filter(|(entry, _)| entry.kind == EntryKind::Command);
+                let stamps = commands.filter_map(|(_, body)| decode_stamped_entry(body).ok()?.2);
+                time_ms = stamps.filter_map(|stamp| stamp.time_ms).max();
+                last = Index(segment.first_index().0 - 1);
+                Ok(ControlFlow::Break(()))
+            })?;
+        }
+        Ok(time_ms)
     }
 
     /// The parts of `entries` that are not archived, or only in objects that `scrub` has rejected.
@@ -122,6 +169,8 @@ fn append(ranges: &mut Vec<Entries>, range: Entries) {
     ranges.push(first..=last);
 }
 
+/// The most segments that are searched for the time of the last write.
+const TAIL_SEGMENTS_MAX: usize = 8;
 /// The average limits of one step, which bound the cost of requests and transfers.
 const SCRUB_STEP_BYTES: u64 = 256 << 10;
 const SCRUB_STEP_OBJECTS: u64 = 16;

@@ -51,7 +51,7 @@ pub(super) struct PackReader {
 
 impl PackReader {
     pub(super) fn new(object: Box<dyn ObjectReader>, name: SegmentName, url: String) -> PackReader {
-        let decoder = GzDecoder::new(Input { object, offset: 0, url: url.clone() });
+        let decoder = GzDecoder::new(Input::new(object, url.clone()));
         PackReader { decoder, next: name.first, last: name.last, url }
     }
 
@@ -83,10 +83,16 @@ impl PackReader {
 }
 
 /// Reads an object sequentially. Its errors wrap an [`Error`], unlike those of the decoder.
-struct Input {
+pub(super) struct Input {
     object: Box<dyn ObjectReader>,
     offset: u64,
     url: String,
+}
+
+impl Input {
+    pub(super) fn new(object: Box<dyn ObjectReader>, url: String) -> Input {
+        Input { object, offset: 0, url }
+    }
 }
 
 impl Read for Input {

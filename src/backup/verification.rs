@@ -42,8 +42,9 @@ impl Target {
         through: Option<Index>,
     ) -> Result<Verification, Error> {
         let newest = self.backup_names(timeline)?.last().map(|name| name.index);
-        let listing = self.backups(timeline)?;
-        let mut result = Verification { problems: listing.corrupt, ..Verification::default() };
+        let mut listing = self.backups(timeline)?;
+        let problems = std::mem::take(&mut listing.corrupt);
+        let mut result = Verification { problems, ..Verification::default() };
         let mut intact = Vec::new();
         for backup in &listing.backups {
             match self.verify_backup(backup) {
@@ -77,6 +78,7 @@ impl Target {
             let last = Index(end.next.0 - 1);
             let base = intact.iter().find(|index| (first..=end.next).contains(&index.next()));
             result.restorable.extend(base.map(|base| *base..=last));
+            let through = through.max(listing.missing_through(last));
             let lost_end = through.filter(|through| *through > last).map(Index::next);
             let Some(resume) = end.resume.or(lost_end) else { break };
             let gap = Error::Gap { url: url.clone(), first: end.next, last: Index(resume.0 - 1) };

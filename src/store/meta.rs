@@ -26,8 +26,21 @@ pub struct SnapshotMeta {
 impl SnapshotMeta {
     /// The highest member ID that the cluster had assigned; 0 if it is unknown.
     pub fn last_member_id(&self) -> u64 {
-        let membership = proto::decode(&self.membership, "membership").ok();
-        membership.filter(Membership::is_sane).map_or(0, |membership| membership.last_id)
+        self.decoded_membership().map_or(0, |membership| membership.last_id)
+    }
+
+    /// Whether this can be a later snapshot of the same cluster. A cluster never reuses a member
+    /// ID, and binds each one to a single data directory, which has a random ID.
+    pub fn may_follow(&self, earlier: &SnapshotMeta) -> bool {
+        self.decoded_membership().zip(earlier.decoded_membership()).is_none_or(|(new, old)| {
+            let mut bindings = new.data.iter();
+            new.last_id >= old.last_id
+                && bindings.all(|(id, data)| old.data.get(id).is_none_or(|known| known == data))
+        })
+    }
+
+    fn decoded_membership(&self) -> Option<Membership> {
+        proto::decode(&self.membership, "membership").ok().filter(Membership::is_sane)
     }
 }
 

@@ -406,3 +406,37 @@ fn a_backup_that_exceeds_the_memory_limit_is_refused_before_it_is_read() {
     let refused = target.recover(Latest, &RecoveryOptions { load_bytes_max: 8, ..RECOVERY });
     assert_contains(refused.map(drop).unwrap_err(), "raise store_max");
 }
+
+#[test]
+fn lost_writes_between_two_backups_are_a_gap_but_idle_time_is_not() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.parent = Some(0);
+    cluster.put_archived(2, &target);
+    cluster.apply(&Command::Clock { now_ms: cluster.now_ms });
+    cluster.back_up(&target).unwrap();
+    let gaps = || target.verify(&cluster.timeline, None).unwrap().closed_gaps;
+    assert!(gaps().is_empty());
+    storage.delete(&storage.find(".seg")[0]);
+    assert_contains(&gaps()[0], "4 to 6");
+}
+
+#[test]
+fn the_listed_times_are_exactly_those_that_can_be_restored() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    for _ in 0..3 {
+        (0..3).for_each(|_| cluster.put_archived(2, &target));
+        cluster.back_up(&target).unwrap();
+    }
+    cluster.put_archived(2, &target);
+    storage.delete(&storage.find(".seg")[4]);
+    let backups = target.backups(&cluster.timeline).unwrap().backups;
+    let archived = target.archived_ranges(&cluster.timeline, Index(0)).unwrap();
+    let periods = target.restorable_times(&backups, &archived).unwrap();
+    assert_eq!(periods.len(), 2);
+    for time_ms in (START_MS..=cluster.now_ms).step_by(10).flat_map(|at| [at - 1, at]) {
+        let is_listed = periods.iter().any(|period| period.contains(&time_ms));
+        assert_eq!(target.recover(Time(time_ms), &RECOVERY).is_ok(), is_listed, "{time_ms}");
+    }
+}

@@ -239,6 +239,24 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
 }
 
 #[tokio::test]
+async fn single_backups_of_a_wiped_cluster_and_its_replacement_are_not_mixed() {
+    let [mut member] = DropIn::cluster();
+    fs::create_dir(member.data().with_file_name("target")).unwrap();
+    for clusters in 1..=2 {
+        member.start(QUICRAFT);
+        for _ in 0..2 {
+            member.put("key", "value").await;
+            run(&member, "", "backup now --to target");
+        }
+        let list: Json = run(&member, "", "backup list target -o json").parse().unwrap();
+        assert_eq!(list["timelines"].as_array().unwrap().len(), clusters, "{list}");
+        member.stop(Signal::TERM).await;
+        fs::remove_dir_all(member.data()).unwrap();
+    }
+    assert_fails(&member, "", "snapshot restore target --data-dir data", "several clusters");
+}
+
+#[tokio::test]
 async fn the_backup_status_explains_an_unusable_configured_target() {
     let [mut member] = DropIn::cluster();
     let target = member.data().with_file_name("missing").display().to_string();

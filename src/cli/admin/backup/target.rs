@@ -100,6 +100,8 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let listing = target.backups(timeline).map_err(failure)?;
         let ranges = target.archived_ranges(timeline, Index(0)).map_err(failure)?;
         let lacks_withdrawals = listing.lacks_withdrawals(&ranges);
+        let times = target.restorable_times(&listing.backups, &ranges).map_err(failure)?;
+        let missing = listing.missing_through(ranges.last().map_or(Index(0), |it| *it.end()));
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
         let row = |backup: &Backup| {
@@ -111,8 +113,17 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let name = timeline.to_string();
         lines.extend([format!("{name}:"), table(&COLUMNS, 1, &rows, terminal_width())]);
         let first = listing.backups.first().map(|oldest| oldest.index.next().0);
-        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last.0);
-        lines.extend(archive_lines(&ranges, first, through));
+        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
+        lines.extend(archive_lines(&ranges, first, through.max(missing).map(|last| last.0)));
+        lines.extend(times.iter().map(|period| {
+            format!(
+                "restorable: {} to {}",
+                format_time(*period.start()),
+                format_time(*period.end())
+            )
+        }));
+        let times: Vec<Json> =
+            times.iter().map(|it| json!({"first_ms": it.start(), "last_ms": it.end()})).collect();
         lines.extend(lacks_withdrawals.then(|| withdrawals_line(&name)));
         let backups: Vec<Json> =
             listing.backups.iter().map(|it| backup_json(&target, it)).collect();
@@ -120,7 +131,7 @@ pub(super) fn list(args: &TargetArgs) -> Result {
             ranges.iter().map(|[first, last]| json!({"first": first, "last": last})).collect();
         objects.push(json!({
             "name": name, "backups": backups, "archived": archived,
-            "missing_withdrawals": lacks_withdrawals,
+            "restorable_times": times, "missing_withdrawals": lacks_withdrawals,
         }));
     }
     Output::stdout(args.flags.output).line(|| lines.join("\n"), || json!({"timelines": objects}))
@@ -239,8 +250,7 @@ async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
     let (sender, mut source) = ChunkReader::new();
     let (target, timeline) = (target.clone(), Timeline { cluster, id: lineage.timeline });
     let upload = task::spawn_blocking(move || {
-        target.prepare(&timeline)?;
-        target.upload_backup(&timeline, taken_ms, lineage.parent, &mut source)
+        target.upload_single_backup(timeline, taken_ms, lineage.parent, &mut source)
     });
     let download = async move {
         while let Some(chunk) = stream.next().await? {
