@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::harness::drop_in::DropIn;
 use crate::harness::programs::{ChildGuard, example_command, first_line};
-use crate::harness::{QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
 
 async fn start<const N: usize>() -> [DropIn; N] {
     let mut members = DropIn::cluster();
@@ -274,4 +274,34 @@ async fn members_are_listed_with_the_ids_that_etcdctl_shows() {
         assert!(run(&member, "", line).contains(&format!("{id:x}")), "{line}");
     }
     assert_fails(&member, "", "cert list", "uses your own CA");
+}
+
+#[tokio::test]
+async fn a_member_reports_the_variables_that_it_ignores() {
+    let [mut member] = DropIn::cluster();
+    let names = ["QUICRAFT_BACKUP_TRAGET", "QUICRAFT_STORE_MAX", "QUICRAFT_ENDPOINTS"];
+    member.env.extend(names.map(|name| (name, "1".to_owned())));
+    member.start(QUICRAFT);
+    member.logs("QUICRAFT_BACKUP_TRAGET: did you mean QUICRAFT_BACKUP_TARGET?").await;
+    member.logs("QUICRAFT_STORE_MAX: it does not apply").await;
+    assert!(!member.log().contains("QUICRAFT_ENDPOINTS"));
+}
+
+#[tokio::test]
+async fn a_certificate_directory_overrides_no_endpoint_silently() {
+    let etcd = web::free_address();
+    let cluster = Cluster::builder().settings(&format!("etcd_listen = \"{etcd}\"")).start().await;
+    let native = cluster.endpoint(0);
+    fs::write(cluster.path("certs/client.toml"), format!("endpoints = [\"{native}\"]")).unwrap();
+    let warns = |flags: &[&str]| {
+        let mut command = Command::new(QUICRAFT);
+        clear_env(&mut command);
+        command.current_dir(cluster.path("")).env("ETCDCTL_ENDPOINTS", etcd.to_string());
+        let output = command.args(["put", "k", "v", "--timeout=30s"]).args(flags).output().unwrap();
+        assert!(output.status.success(), "{flags:?}: {output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("ignoring ETCDCTL_ENDPOINTS")
+    };
+    assert!(warns(&[]));
+    assert!(!warns(&["--endpoints", &format!("https://{etcd}")]));
+    assert!(!warns(&["--endpoints", &format!("https://{native}")]));
 }

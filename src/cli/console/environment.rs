@@ -18,6 +18,15 @@ pub(crate) fn check_variables(
 ) -> Result<Vec<String>, String> {
     let mut known = BTreeSet::new();
     collect(command, &mut known);
+    check_names(&known, "quicraft node --help", variables)
+}
+
+/// Like [`check_variables`], for the `known` variables, which the command `help` lists.
+pub(crate) fn check_names(
+    known: &BTreeSet<String>,
+    help: &str,
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<Vec<String>, String> {
     let mut warnings = Vec::new();
     for (name, value) in variables {
         let name = name.to_string_lossy();
@@ -38,7 +47,7 @@ pub(crate) fn check_variables(
                     format!("did you mean {nearest}?")
                 }
                 Some(_) | None => {
-                    "`quicraft node --help` lists the variables that a node reads".to_owned()
+                    format!("`{help}` lists the variables that a node reads")
                 }
             };
             warnings.push(format!(

@@ -64,7 +64,7 @@ impl EtcdFlags {
     }
 
     pub(super) fn without_user(self) -> EtcdFlags {
-        EtcdFlags { user: None, ..self }
+        EtcdFlags { user: None, password: None, ..self }
     }
 
     pub(super) fn credentials(self) -> Result<EtcdCredentials> {

@@ -2,9 +2,12 @@
 //!
 //! Endpoints come from the first of: `--endpoints`, `QUICRAFT_ENDPOINTS`, `<certs>/client.toml`
 //! (written by `quicraft cluster`), and the default local address. A command uses the etcd port if
-//! its flags ask for that, or if Quicraft is not configured but `etcdctl` is.
+//! its flags ask for that, or if Quicraft is not configured but `etcdctl` is. Otherwise an
+//! `https://` URL can refer to either port, so both are tried.
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Once;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command};
@@ -81,10 +84,43 @@ impl ClientFlags {
     fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
             stderr::show_warnings();
-            let builder = self.builder()?;
-            let builder = if pinned { builder.pinned() } else { builder };
-            self.open(builder).await
+            let open = async |builder: Result<Builder>| {
+                self.open(if pinned { builder?.pinned() } else { builder? }).await
+            };
+            let mut selected = pin!(open(self.builder()));
+            if self.uses_etcd_port() || !self.has_scheme("https://") {
+                return selected.await;
+            }
+            let mut etcd = pin!(async {
+                tokio::time::sleep(ETCD_PORT_DELAY).await;
+                open(self.fallback_credentials().map(|it| self.etcd_builder(it))).await
+            });
+            let (native, etcd) = tokio::select! {
+                native = &mut selected => match native {
+                    Ok(client) => return Ok(client),
+                    failed => (failed, etcd.await),
+                },
+                etcd = &mut etcd => match etcd {
+                    Ok(client) => return Ok(client),
+                    failed => (selected.await, failed),
+                },
+            };
+            if let (Err(_), Err(error)) = (&native, &etcd) {
+                tracing::warn!("cannot connect to the URL as an etcd port: {error}");
+            }
+            etcd.or(native)
         })
+    }
+
+    /// The credentials in the variables of `etcdctl`, or else those in the certificate directory.
+    fn fallback_credentials(&self) -> Result<EtcdCredentials> {
+        let variables = self.etcd.with_variables();
+        if variables.clone().without_user().are_set() {
+            return variables.credentials();
+        }
+        let name = self.name()?;
+        let [cert, key] = ["crt", "key"].map(|it| self.certs.join(format!("{name}.{it}")));
+        Ok(variables.credentials()?.ca(self.certs.join(CA_CERT_FILE)).certificate(cert, key))
     }
 
     /// Connects with a certificate that the client neither reloads nor renews.
@@ -109,11 +145,15 @@ impl ClientFlags {
         if !self.uses_etcd_port() {
             return self.options().map(Builder::from);
         }
+        Ok(self.etcd_builder(self.etcd.with_variables().credentials()?))
+    }
+
+    fn etcd_builder(&self, credentials: EtcdCredentials) -> Builder {
         let given = self.explicit_endpoints().collect::<Vec<_>>().join(",");
         let list = Some(given).filter(|it| !it.is_empty()).or_else(|| variable("ENDPOINTS"));
         let endpoints = list.as_deref().unwrap_or("127.0.0.1:2379").split(',').map(str::trim);
         let builder = Client::builder().endpoints(endpoints.filter(|it| !it.is_empty()));
-        Ok(builder.timeout(self.timeout).etcd_port(self.etcd.with_variables().credentials()?))
+        builder.timeout(self.timeout).etcd_port(credentials)
     }
 
     /// The TLS options for the etcd port, if they are valid.
@@ -123,11 +163,15 @@ impl ClientFlags {
 
     /// Whether the flags and the environment select the etcd port.
     pub(crate) fn uses_etcd_port(&self) -> bool {
-        let has_scheme = |scheme| self.explicit_endpoints().any(|it| it.starts_with(scheme));
+        let has_scheme = |scheme| self.has_scheme(scheme);
         if self.etcd.are_set() || ["http://", "unix://", "unixs://"].into_iter().any(has_scheme) {
             return true;
         }
         (has_scheme("https://") || is_etcdctl_configured()) && !self.is_configured()
+    }
+
+    fn has_scheme(&self, scheme: &str) -> bool {
+        self.explicit_endpoints().any(|it| it.starts_with(scheme))
     }
 
     /// Whether there is a configuration for the native port. The default directory may instead
@@ -192,6 +236,16 @@ impl ClientFlags {
 
     fn endpoints(&self) -> Result<Vec<String>> {
         let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
+        if given.is_empty() && variable("ENDPOINTS").is_some() {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                stderr::eprint_line(format_args!(
+                    "warning: ignoring ETCDCTL_ENDPOINTS, because the certificate directory {} \
+                     selects the cluster: to use an etcd port, specify --endpoints URL",
+                    self.certs.display()
+                ));
+            });
+        }
         if given.is_empty() { Ok(client_file::read(&self.certs)?) } else { Ok(given) }
     }
 }
@@ -221,6 +275,8 @@ fn find_certs(exists: impl Fn(&Path) -> bool) -> &'static str {
     packaged.filter(|_| !exists(Path::new(DEFAULT_CERTS))).unwrap_or(DEFAULT_CERTS)
 }
 
+/// How long a command tries only the native port at an `https://` URL.
+const ETCD_PORT_DELAY: Duration = Duration::from_millis(250);
 const DEFAULT_CERTS: &str = "certs";
 /// The certificate directory of a packaged node, with join tokens and without them.
 const PACKAGED_CERTS: [&str; 2] = ["/var/lib/quicraft/certs", "/etc/quicraft/certs"];

@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::extras::Extras;
 use super::options::{Options, has_dual_stack};
 use super::values::{self, Values};
-use crate::cli::console::Result;
+use crate::cli::console::environment::check_names;
+use crate::cli::console::{Failure, Result};
 use crate::config::{Config, KEYS, show_size};
 use crate::datadir::EtcdDir;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
@@ -27,10 +28,21 @@ pub(super) fn translate(
     options: &Options,
     environment: &[(OsString, OsString)],
 ) -> Result<Translation> {
-    let mut translation = Translation::default();
-    for key in KEYS.iter().filter(|key| NATIVE_KEYS.contains(&key.name)) {
-        let variable = environment.iter().find(|(name, _)| *name == *key.variable());
-        translation.set_some(key.name, variable.map(|(_, value)| value.to_string_lossy()));
+    let known = KEYS.iter().map(|key| key.variable()).chain(CLIENT_VARIABLES.map(str::to_owned));
+    let help = "quicraft manual drop-in.md";
+    let warnings =
+        check_names(&known.collect(), help, environment.iter().cloned()).map_err(Failure::usage)?;
+    let mut translation = Translation { warnings, ..Translation::default() };
+    for (name, value) in environment {
+        let Some(key) = KEYS.iter().find(|key| *name == *key.variable()) else { continue };
+        if NATIVE_KEYS.contains(&key.name) {
+            translation.set(key.name, value.to_string_lossy());
+        } else if !CLIENT_VARIABLES.contains(&key.variable().as_str()) {
+            translation.warnings.push(format!(
+                "ignoring environment variable {}: it does not apply with etcd's flags",
+                key.variable()
+            ));
+        }
     }
     // Load the variables as such, so that an error refers to them.
     let variable = |name: &str| {
@@ -243,6 +255,8 @@ fn as_millis(time: Duration) -> i128 {
     i128::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(i128::MAX)
 }
 
+/// The variables of client commands, which may share a member's environment.
+const CLIENT_VARIABLES: [&str; 3] = ["QUICRAFT_CERTS", "QUICRAFT_CLIENT", "QUICRAFT_ENDPOINTS"];
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
 const NATIVE_KEYS: [&str; 12] = [
     "api_threads",
