@@ -80,7 +80,11 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     }
     let name = if present.len() < quorum_size { Name::MajorityDown } else { Name::VoterDown };
     let is_one = missing.len() == 1;
+    let may_run_etcd =
+        facts.has_etcd_flags() && missing.iter().all(|voter| is_unstarted(facts, quorum, voter));
     let are = match (silent == 0, is_one) {
+        (_, true) if may_run_etcd => "is down or still runs etcd",
+        (_, false) if may_run_etcd => "are down or still run etcd",
         (true, true) => "is down",
         (true, false) => "are down",
         (false, true) => "is unreachable",
@@ -90,8 +94,7 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         Some(_) => format!("{} is repairing its data", text::sanitize_fragment(&voter.member.name)),
         None => text::sanitize_fragment(&voter.member.name),
     };
-    let count = missing.len();
-    let all = quorum.voters.len();
+    let (count, all) = (missing.len(), quorum.voters.len());
     let list = missing.iter().map(state).collect::<Vec<_>>().join(", ");
     let text = match name {
         Name::MajorityDown => {
@@ -138,11 +141,14 @@ fn learners_down(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     Some(start(facts, first, reasons(facts, found, &out)))
 }
 
+/// Whether this is an initial member that has never contacted a leader.
+fn is_unstarted(facts: &ClusterState, quorum: &Quorum<'_>, view: &MemberView) -> bool {
+    let peer = quorum.leader.and_then(|leader| leader.peer(view.member.id));
+    peer.is_some_and(|peer| peer.is_unstarted) && !facts.is_foreign(view)
+}
+
 fn not_started(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
-    let leader = quorum.leader?;
-    let is_unstarted =
-        |seen: &&MemberView| leader.peer(seen.member.id).is_some_and(|peer| peer.is_unstarted);
-    let list = names(facts.members.iter().filter(is_unstarted).filter(|it| !facts.is_foreign(it)));
+    let list = names(facts.members.iter().filter(|view| is_unstarted(facts, quorum, view)));
     let text = format!(
         "initial members that have not started with Quicraft: {}. Start them. Before removing \
          one, check its data directory: it may still run etcd, or have the data of an earlier \

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::proto::address::url_address;
-use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
+use crate::proto::client::{CertificateStatus, MemberInfo, MemberKind, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report};
 
 /// The state of a cluster, as seen by one observer.
@@ -94,6 +94,27 @@ impl MemberView {
 }
 
 impl ClusterState {
+    /// Whether the members have withheld their reports and statistics from a confined observer.
+    pub fn is_withheld(&self) -> bool {
+        self.responding().any(|(_, report)| report.is_withheld)
+    }
+
+    /// The certificates that a member depends on. With etcd's flags, the certificates in its status
+    /// are internal ones.
+    pub fn certificates(&self, report: &Report) -> Vec<CertificateStatus> {
+        let own = report.status.certificates.iter().filter(|_| !self.has_etcd_flags());
+        let external = report.external_certificates.iter().map(|it| CertificateStatus {
+            name: it.subject.clone(),
+            not_after_s: it.expires_ms / 1000,
+            days_left: it
+                .expires_ms
+                .wrapping_sub(report.now_ms)
+                .cast_signed()
+                .div_euclid(86_400_000),
+        });
+        own.cloned().chain(external).collect()
+    }
+
     /// Carries over results from an earlier poll: a member that was known to be down, and has not
     /// responded since, is still considered down.
     pub fn remember(&mut self, before: &ClusterState) {

@@ -85,7 +85,9 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     let backups = BackupReports::of(facts);
     let of_backups = backups.as_ref().map(|it| it.findings(quorum.accepts_writes()));
     let of_backups = of_backups.unwrap_or_default();
-    if findings.iter().chain(&of_backups).all(|finding| finding.severity >= Severity::Notice) {
+    if !facts.is_withheld()
+        && findings.iter().chain(&of_backups).all(|finding| finding.severity >= Severity::Notice)
+    {
         findings.push(cluster::healthy(facts, &quorum));
     }
     findings.extend(of_backups);

@@ -111,6 +111,7 @@ impl AdminRequest {
                 | Certificates(
                     CertificateRequest::ListOwners
                         | CertificateRequest::ListClients
+                        | CertificateRequest::Access { change: None, .. }
                         | CertificateRequest::Authority(AuthorityStep::Status)
                 )
         )

@@ -86,6 +86,12 @@ async fn one_follower_is_enough_to_administer_all_members() {
     fs::create_dir(n1.data().with_file_name("backups")).unwrap();
     root("backup enable backups");
     root("snapshot save copy.snap");
+    until("all members to confirm a grant", async || {
+        let output = command(&n1, "root", "client grant app --prefix a/").output().unwrap();
+        let is_unconfirmed = String::from_utf8_lossy(&output.stderr).contains("not confirmed");
+        (output.status.success() && !is_unconfirmed).then_some(())
+    })
+    .await;
     until_output(&n1, "root", "status -o json", "3 of 3 nodes up").await;
     until_output(&n1, "root", "audit --client root", "log-level.set").await;
 
@@ -154,6 +160,27 @@ async fn a_caller_gets_nothing_beyond_its_etcd_permissions() {
     let paths = ["/api/v1/keys?prefix=MQ", "/api/v1/keys?prefix=Mg", "/api/v1/settings"];
     assert_eq!(paths.map(|path| fetch(page, &token, path)), [200, 403, 403]);
     assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn the_status_reports_only_what_is_known() {
+    let [mut n1] = start().await;
+    n1.enable_auth().await;
+    until_output(&n1, "root", "status --check -o json", r#""certificates":[]"#).await;
+    until("an inconclusive check", async || {
+        try_run(&n1, "ann", "status --check").err().filter(|it| it.contains("may not check"))
+    })
+    .await;
+    until_output(&n1, "ann", "status -o json", r#""writes":null"#).await;
+    until_output(&n1, "ann", "health", "").await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_never_started_may_still_run_etcd() {
+    let [mut n1, mut n2, _n3] = DropIn::cluster();
+    n1.start(QUICRAFT);
+    n2.start(QUICRAFT);
+    until_output(&n1, "", "status", "1 of 3 voters is down or still runs etcd (n3)").await;
 }
 
 #[tokio::test]

@@ -230,7 +230,7 @@ async fn collect(client: &Client) -> Result<ClusterState> {
     if facts.members.iter().all(|view| view.report.is_err()) {
         return Err(Failure::unavailable("no node responded"));
     }
-    if health::is_withheld(&facts) {
+    if facts.is_withheld() {
         return Err(Failure::refused(WITHHELD));
     }
     Ok(facts)

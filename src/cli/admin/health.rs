@@ -36,11 +36,6 @@ fn member_facts(probe: NodeReport) -> MemberView {
     MemberView { member, report, round_trip: None }
 }
 
-/// Whether the members have withheld their reports and statistics, because the client is confined.
-pub(crate) fn is_withheld(facts: &ClusterState) -> bool {
-    facts.members.iter().any(|view| view.report.as_ref().is_ok_and(|report| report.is_withheld))
-}
-
 /// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for
 /// any other problem.
 pub(crate) fn check(evaluation: &Evaluation) -> Result {

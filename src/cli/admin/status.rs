@@ -4,8 +4,8 @@
 //! that any node reported.
 //!
 //! The exit code reflects the last state shown: 3 if no node responded. With `--check`, it is also
-//! 3 if writes are blocked, and 4 for any other problem. `--check` waits for an election in
-//! progress before it reports that writes are blocked.
+//! 3 if writes are blocked, and 4 for any other problem or if findings are withheld. `--check`
+//! waits for an election in progress before it reports that writes are blocked.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime};
@@ -15,11 +15,14 @@ use serde_json::{Value as Json, json};
 
 use super::{health, member};
 use crate::cli::console::{
-    Column, Format, Output, Result, Signals, eprint_line, human_bytes, table, terminal_text,
-    terminal_width, wrap,
+    Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, table,
+    terminal_text, terminal_width, wrap,
 };
-use crate::client::{Client, MemberKind, RoleName, Status};
-use crate::health::{ClusterState, Evaluation, Finding, MemberView, Name, Severity, evaluate};
+use crate::client::{Client, MemberKind, RoleName};
+use crate::health::{
+    ClusterState, Evaluation, Finding, MemberView, Name, Severity, WriteAvailability, evaluate,
+};
+use crate::proto::report::Report;
 use crate::text;
 
 /// Arguments of `quicraft status`.
@@ -65,7 +68,7 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         });
         output
             .line(|| text(&facts, lines, terminal_width()), || json_nodes(&facts, &evaluation))?;
-        if health::is_withheld(&facts) && !output.is_json() {
+        if facts.is_withheld() && !output.is_json() {
             eprint_line(WITHHELD);
         }
         before = facts;
@@ -77,6 +80,9 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
             None => true,
         };
         if over {
+            if args.check && evaluation.code() == 0 && before.is_withheld() {
+                return Err(Failure::refused(UNKNOWN_HEALTH));
+            }
             return if fails { health::check(&evaluation) } else { Ok(()) };
         }
     }
@@ -100,6 +106,9 @@ async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterS
 
 const WITHHELD: &str = "statistics, and the findings about the store and the backups, are withheld \
     from a confined client and from an etcd user without the root role";
+const UNKNOWN_HEALTH: &str = "the cluster has a quorum, but this client may not check its store \
+    and its backups: use an unconfined client or an etcd user with the root role, or check only \
+    the availability with `quicraft health`";
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.
@@ -134,7 +143,7 @@ fn details(finding: &Finding) -> impl Iterator<Item = String> {
 
 /// Formats the status table, followed by the lines in `more`.
 fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
-    let is_withheld = health::is_withheld(facts);
+    let is_withheld = facts.is_withheld();
     let statistic = |text: String| if is_withheld { "-".to_owned() } else { text };
     let row = |node: &MemberView| {
         let name = terminal_text(node.member.name.as_bytes());
@@ -177,7 +186,7 @@ pub(crate) async fn json(client: &Client) -> Json {
 fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
     let nodes = facts.members.iter().map(|node| {
         let mut json = match &node.report {
-            Ok(report) => json_status(&report.status),
+            Ok(report) => json_status(facts, report),
             Err(silence) => json!({"error": silence.why}),
         };
         if node.report.is_ok() {
@@ -195,22 +204,24 @@ fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
         json["reachable"] = node.report.is_ok().into();
         json
     });
+    let is_known = !facts.is_withheld() || evaluation.writes != WriteAvailability::Succeed;
     json!({
         "takes_writes": evaluation.accepts_writes,
         // Null while writes are blocked, because the disk state is then unknown.
         "disks_have_room": evaluation.accepts_writes.then_some(evaluation.has_disk_space),
         "problem": evaluation.problem().map(|problem| &problem.text),
-        "writes": evaluation.writes,
+        "writes": is_known.then_some(evaluation.writes),
         "findings": evaluation.findings,
         "backup": evaluation.backup,
-        "withheld": health::is_withheld(facts),
+        "withheld": facts.is_withheld(),
         "nodes": nodes.collect::<Vec<_>>(),
     })
 }
 
 /// Converts a node's status to JSON, renaming and reformatting some fields for the documented
 /// output.
-fn json_status(status: &Status) -> Json {
+fn json_status(facts: &ClusterState, report: &Report) -> Json {
+    let status = &report.status;
     let mut json = json!(status);
     if let Some(fields) = json.as_object_mut() {
         fields.remove("node_id");
@@ -223,7 +234,7 @@ fn json_status(status: &Status) -> Json {
     json["role"] = role(status.role).into();
     // A string, because most JSON parsers cannot represent every 64-bit integer.
     json["state_hash"] = format!("{:016x}", status.state_hash).into();
-    let certificates = status.certificates.iter().map(|certificate| {
+    let certificates = facts.certificates(report).into_iter().map(|certificate| {
         json!({
             "name": certificate.name,
             "valid_until": rfc3339(certificate.not_after_s),

@@ -159,7 +159,8 @@ pub(super) fn node(
         return node;
     };
     let status = &report.status;
-    let soonest = status.certificates.iter().min_by_key(|certificate| certificate.days_left);
+    let soonest =
+        facts.certificates(report).into_iter().min_by_key(|certificate| certificate.days_left);
     let certificate = soonest.map(|soonest| Certificate {
         name: text::sanitize_fragment(&soonest.name),
         days_left: soonest.days_left,

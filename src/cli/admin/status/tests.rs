@@ -2,9 +2,8 @@
 //! `tests/processes/status.rs` runs the command against real nodes.
 
 use super::*;
-use crate::client::MemberInfo;
+use crate::client::{MemberInfo, Status};
 use crate::health::Unreachable;
-use crate::proto::report::Report;
 
 /// A two-voter cluster with a leader and an unreachable follower.
 fn facts() -> ClusterState {
