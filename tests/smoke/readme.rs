@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use quicraft::proto::level::Levels;
 use rustix::process::Signal;
 
-use crate::harness::IS_OPTIMIZED;
 use crate::harness::documents::{
-    START, blocks, run_sample, run_transcript, run_until, without_numbers,
+    START, blocks, run_sample, run_transcript, run_until, shell, without_numbers,
 };
 use crate::harness::supervisor::Supervisor;
+use crate::harness::{IS_OPTIMIZED, WAIT_TIMEOUT, free_ports};
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
@@ -48,7 +48,7 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
-    assert_eq!(transcripts.len(), 1, "the quick start");
+    assert_eq!(transcripts.len(), 2, "the local cluster, and one durable node");
 
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
@@ -60,7 +60,7 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
         let highest = serde_json::json!(Levels::OWN.highest);
         status["nodes"].as_array().unwrap().iter().all(|node| node["level"] == highest)
     });
-    transcripts.iter().for_each(|transcript| run_transcript(dir.path(), transcript));
+    run_transcript(dir.path(), &transcripts[0]);
     for (path, page) in &pages() {
         eprintln!("{}", path.display());
         blocks(page, "console")
@@ -76,10 +76,42 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     assert_warns_once_if_unoptimized(&events);
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 
+    run_durable_node(dir.path(), &blocks(README, "sh")[1], &transcripts[1]);
+
     // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::restart(dir.path());
     assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
+}
+
+/// Runs both blocks of "One durable node" in one shell, with free ports and a longer timeout.
+fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
+    let (client, peer) = free_ports(1)[0];
+    let config = include_str!("../../node.toml").replace(":7001", &format!(":{client}"));
+    fs::write(checkout.join("node.toml"), config.replace(":7101", &format!(":{peer}"))).unwrap();
+    let seconds = WAIT_TIMEOUT.as_secs();
+    // A failed command must not leave the node running.
+    let mut script = "set -e\ntrap '[ $? = 0 ] || kill -9 $!' EXIT\n".to_owned();
+    // The loops that wait for the node must end if it does not start.
+    script += &format!("n=0; sleep() {{ [ $((n += 1)) -le {seconds} ]; command sleep $1; }}\n");
+    script += &format!("export QUICRAFT_ENDPOINTS=127.0.0.1:{client}\n");
+    script += &format!("{{\n{}\n}} >&2\n", setup.join("\n"));
+    let mut expected = String::new();
+    for line in transcript {
+        let is_request = matches!(line.split(' ').nth(2), Some("put" | "get" | "scan"));
+        match line.strip_prefix("$ ") {
+            // `get` ends its output with a newline only on a terminal.
+            Some(command) if is_request => {
+                script += &format!("out=$({command} --timeout {seconds}s); echo \"$out\"\n");
+            }
+            Some(command) => script += &format!("{command}\n"),
+            None => expected += &format!("{line}\n"),
+        }
+    }
+    let output = shell(checkout, &script).output().unwrap();
+    let log = fs::read_to_string(checkout.join("data/single/node.log")).unwrap_or_default();
+    assert!(output.status.success(), "{output:?}\n{log}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{log}");
 }
 
 #[tokio::test]
