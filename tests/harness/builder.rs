@@ -230,7 +230,8 @@ impl Cluster {
     fn initialize(&self) {
         if self.bootstrap == Bootstrap::Configuration {
             for i in 0..self.len() {
-                assert!(self.node_command(i).arg("--init").status().unwrap().success());
+                let output = self.node_command(i).arg("--init").output().unwrap();
+                assert!(output.status.success(), "{output:?}");
             }
         }
     }

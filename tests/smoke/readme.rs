@@ -112,6 +112,12 @@ fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
     let log = fs::read_to_string(checkout.join("data/single/node.log")).unwrap_or_default();
     assert!(output.status.success(), "{output:?}\n{log}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{log}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("Initialized data/n1."), "{output:?}");
+
+    let misplaced = shell(checkout, "quicraft node --init").output().unwrap();
+    let error = String::from_utf8_lossy(&misplaced.stderr);
+    assert!(error.contains("data/n1 belongs to the local cluster"), "{error}");
+    assert_eq!(misplaced.status.code(), Some(4));
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::restore::{self, RestoreFlags};
-use super::{build, first_start, forced, log, stop};
+use super::{build, cluster, first_start, forced, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Settings};
-use crate::startup::{self, Intent, Launch, Prepare, SystemdNotifier, TokenJoin};
+use crate::startup::{self, Intent, Launch, Obstacle, Prepare, SystemdNotifier, TokenJoin};
 use crate::task::{self, LocalBoxed};
 use crate::{diagnostics, pki};
 
@@ -174,7 +174,7 @@ fn serve(args: NodeArgs) -> Result {
         return check(&config, &args.intent());
     }
     if args.init {
-        return Ok(runtime.block_on(startup::init(&config.settings))?);
+        return init(&runtime, &config.settings);
     }
     if args.force_new_cluster {
         let is_forced = forced::force_new_cluster(&runtime, &config.settings)?;
@@ -185,6 +185,29 @@ fn serve(args: NodeArgs) -> Result {
     let how = Launch { start, is_supervised, joins_late: args.init_or_join, standby: None };
     let prepare = |overview| prepare_data(&config.settings, &args, is_first, overview);
     Ok(launch(runtime, &config, how, Box::new(prepare))?)
+}
+
+/// Implements `--init`.
+fn init(runtime: &Runtime, settings: &Settings) -> Result {
+    let data = settings.data.display();
+    match runtime.block_on(startup::init(settings)) {
+        // The usual advice, `quicraft node`, would start this member without a quorum.
+        Err(startup::Error::Plan { obstacle: Obstacle::HasData, .. })
+            if cluster::owns_data(settings) =>
+        {
+            return Err(Failure::refused(format!(
+                "{data} belongs to the local cluster of `quicraft cluster`; nothing was changed. \
+                 To create a separate node, copy node.toml to an empty directory, and create its \
+                 certificates and data there"
+            )));
+        }
+        initialized => initialized?,
+    }
+    eprint_line(format_args!(
+        "Initialized {data}. To start {}, run the same command without --init.",
+        settings.name
+    ));
+    Ok(())
 }
 
 /// Creates the files of a node that starts for the first time, and returns whether it did.

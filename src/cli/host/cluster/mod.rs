@@ -27,6 +27,7 @@ use super::plan::{self, PlanArgs};
 use super::restore::RestoreFlags;
 use crate::cli::console::Result;
 use crate::config::count;
+use crate::server::Settings;
 
 /// Run a local cluster for development and testing
 ///
@@ -101,6 +102,15 @@ pub(crate) fn run(args: &ClusterArgs) -> Result {
         }
         None => supervise(args),
     }
+}
+
+/// Whether the data directory belongs to a local cluster with more members than `settings` lists.
+pub(super) fn owns_data(settings: &Settings) -> bool {
+    let local = settings.data.parent().and_then(|data| members::existing(data).ok()?);
+    local.is_some_and(|members| {
+        members.len() > settings.members.len()
+            && members.iter().any(|member| settings.data.ends_with(&member.name))
+    })
 }
 
 fn supervise(args: &ClusterArgs) -> Result {
