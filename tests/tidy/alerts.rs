@@ -9,28 +9,42 @@ use crate::files::files;
 
 const RULES: &str = "packaging/prometheus/quicraft.rules.yml";
 const FAMILIES: &str = "src/api/metrics/families.md";
+const PAGE: &str = "docs/metrics.md";
 const BOARD: &str = "packaging/grafana/quicraft.json";
 
-/// The names of all metrics in `docs/metrics.md`.
+/// The names of all metrics.
 fn documented() -> BTreeSet<String> {
-    let document = fs::read_to_string("docs/metrics.md").unwrap();
+    let document = fs::read_to_string(FAMILIES).unwrap();
     let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     rows.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// The library has its own table, so that editing the manual does not recompile it.
+/// The first table after `heading`, without its final newline.
+fn table<'a>(document: &'a str, heading: &str) -> &'a str {
+    let (_, section) = document.split_once(&format!("\n{heading}\n")).expect(heading);
+    section.split("\n\n").map(str::trim).find(|block| block.starts_with('|')).expect(heading)
+}
+
+/// The tables are defined in the library, so that editing the manual does not recompile it.
 #[test]
-fn the_manual_lists_the_metrics_that_the_library_defines() {
-    let [defined, documented] = [FAMILIES, "docs/metrics.md"].map(|path| -> Vec<String> {
-        let text = fs::read_to_string(path).unwrap();
-        let rows = text.lines().filter(|it| it.starts_with("| `") && it.split(" | ").count() > 3);
-        rows.map(|row| row.trim_end_matches(" |").to_owned()).collect()
-    });
-    assert!(defined.len() > 100, "{defined:?}");
-    let undefined = documented.iter().filter(|row| !defined.iter().any(|it| it.starts_with(*row)));
-    assert_no_violations(&format!("{FAMILIES} has this row"), undefined.cloned().collect());
-    let missing = defined.iter().filter(|row| !documented.iter().any(|it| row.starts_with(it)));
-    assert_no_violations("docs/metrics.md has this row", missing.cloned().collect());
+fn the_tables_of_metrics_in_the_manual_are_up_to_date() {
+    let families = fs::read_to_string(FAMILIES).unwrap();
+    let page = fs::read_to_string(PAGE).unwrap();
+    let mut generated = page.clone();
+    for heading in families.lines().filter(|line| line.starts_with("## ")) {
+        generated = generated.replacen(table(&page, heading), table(&families, heading), 1);
+    }
+    let mut rows = families.lines().filter(|line| line.starts_with('|'));
+    assert_eq!(rows.find(|row| !generated.contains(row)), None, "expected one table per heading");
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        fs::write(PAGE, generated).unwrap();
+    } else {
+        assert!(
+            page == generated,
+            "{PAGE} is generated from {FAMILIES}: run `UPDATE_GOLDENFILES=1 cargo test --test \
+             tidy metrics`"
+        );
+    }
 }
 
 /// The Quicraft metrics that a file mentions. Prefixes, which end with `_`, are skipped.
@@ -58,7 +72,7 @@ fn alerts_runbooks_and_the_dashboard_query_only_existing_metrics() {
             }
         }
     }
-    assert_no_violations("docs/metrics.md lists every metric that is queried", wrong);
+    assert_no_violations("every metric that is queried exists", wrong);
 }
 
 /// The sections of a runbook, in order.
