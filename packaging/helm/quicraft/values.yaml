@@ -35,8 +35,10 @@ etcd:
 
 # Scheduled backups and point-in-time recovery; see README.md.
 backup:
-  # Enables backups to an s3:// URL, or to /backups. A subdirectory of /backups must already exist.
+  # Enables backups to an s3:// URL, to /backups, or to a subdirectory of /backups.
   target: ""
+  # Whether the kubelet creates that subdirectory, which requires access to the volume as root.
+  createDirectory: true
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and any other AWS_* variables.
   existingSecret: ""
   # A ReadWriteMany PersistentVolumeClaim, which is mounted at /backups.

@@ -152,6 +152,11 @@ spec:
             - { name: certs, mountPath: /etc/quicraft/certs, readOnly: true }
             {{- if .Values.backup.existingClaim }}
             - { name: backups, mountPath: /backups }
+            {{- $target := clean .Values.backup.target }}
+            {{- if and .Values.backup.createDirectory (hasPrefix "/backups/" $target) }}
+            # The kubelet creates a missing subPath. Quicraft never creates a target directory.
+            - { name: backups, mountPath: {{ quote $target }}, subPath: {{ trimPrefix "/backups/" $target | quote }} }
+            {{- end }}
             {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
