@@ -18,6 +18,7 @@ mod etcd;
 mod host;
 mod keys;
 mod shell;
+mod tips;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -151,7 +152,10 @@ pub fn main() -> ExitCode {
     let words = flags_after_command(std::env::args_os().collect(), &definition);
     let matches = match definition.clone().try_get_matches_from(&words) {
         Ok(matches) => matches,
-        Err(error) => return console::usage_error::explain(error, &words, &definition),
+        Err(error) => {
+            let error = tips::add_to(error, words.get(1..).unwrap_or_default());
+            return console::usage_error::explain(error, &words, &definition);
+        }
     };
     let done = match Cli::from_arg_matches(&matches) {
         Ok(Cli { command }) => match command {

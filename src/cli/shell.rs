@@ -342,6 +342,7 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
         }
         Err(error) => {
             let tip = usage_error::scan_tip(&error, &words[0].to_string_lossy());
+            let tip = tip.or_else(|| super::tips::range_tip(&error, &words));
             let tip = tip.map(|tip| format!(": {tip}")).unwrap_or_default();
             Err(Failure::usage(one_line(&error) + &tip))
         }

@@ -33,6 +33,25 @@ fn error_line(output: &Output, code: i32) -> String {
 }
 
 #[test]
+fn the_syntax_of_other_tools_gets_one_tip() {
+    for (line, tip) in [
+        ("init", "`quicraft node --init`"),
+        ("serve", "`quicraft node`"),
+        ("server --config node.toml", "`quicraft node`"),
+        ("start", "`quicraft cluster`"),
+        ("cert generate", "`quicraft cert init`"),
+        ("scan a z", "--from KEY --to KEY"),
+        ("-o json ls a z", "--from KEY --to KEY"),
+        ("statu", "'status'"),
+    ] {
+        let output = Command::new(QUICRAFT).args(line.split(' ')).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{line}: {text}");
+        assert!(text.contains(tip) && text.matches("tip:").count() == 1, "{line}: {text}");
+    }
+}
+
+#[test]
 fn a_bad_configuration_is_rejected_with_its_line_number() {
     let cluster = Cluster::builder().prepare();
     for (text, needles) in [

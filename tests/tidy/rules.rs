@@ -245,7 +245,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "former_names.rs",
         ],
     ),
-    ("cli", &["console", "keys", "admin", "host", "etcd", "data.rs", "shell.rs"]),
+    ("cli", &["console", "keys", "admin", "host", "etcd", "data.rs", "tips.rs", "shell.rs"]),
 ];
 
 /// A Rust path, such as `Instant::now`, that only certain files in `src` may use.
