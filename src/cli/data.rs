@@ -14,7 +14,7 @@ use serde_json::json;
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
-use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
+use super::console::{Failure, Format, Output, Result, eprint_line, terminal_text};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
@@ -280,7 +280,7 @@ impl DataCommand {
             match self {
                 DataCommand::Put(args) => put::run(args, client, output).await,
                 DataCommand::Append(AppendArgs { key, value }) => {
-                    let value = read_value(&value, !output.in_shell)?;
+                    let value = put::read_argument(&value, !output.in_shell)?;
                     output.revision(client.append(key.into_vec(), value).await?)
                 }
                 DataCommand::Get(args) => get(args, client, output).await,

@@ -170,6 +170,8 @@ async fn invalid_keys_and_values_are_rejected_with_the_limit() {
         (&["get", "nothing here"][..], 1, ""),
         (&["put", "k", &"v".repeat(1025)][..], 4, "1024"),
         (&["put", "k", "@no such file"][..], 2, "no such file"),
+        (&["put", "k", "@bob"][..], 2, "write @@"),
+        (&["append", "k", "@bob"][..], 2, "write @@"),
     ] {
         let output = cluster.cli(args);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
