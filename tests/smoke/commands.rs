@@ -167,6 +167,23 @@ async fn the_name_flag_selects_the_certificate_whose_role_is_enforced() {
 }
 
 #[tokio::test]
+async fn undelete_with_a_key_restores_only_that_key() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    let mut at = 0;
+    for key in ["k", "k1", "k1\0", "k10", "k2"] {
+        at = client.put(key, "old").await.unwrap();
+    }
+    assert_eq!(run(&cluster, "del --prefix k --yes").2, 0);
+    for invalid in ["undelete", "undelete k1 --prefix k", "undelete k1 --to l"] {
+        assert_eq!(run(&cluster, &format!("{invalid} --at {at} --yes")).2, 2, "{invalid}");
+    }
+    let (text, error, _) = run(&cluster, &format!("undelete k1 --at {at} --yes"));
+    assert_eq!(text, format!("1 key restored from revision {at}\n"), "{error}");
+    assert_eq!(run(&cluster, "scan").0, "k1\told\n");
+}
+
+#[tokio::test]
 async fn endpoints_are_accepted_in_common_formats() {
     let cluster = Cluster::start(1).await;
     let endpoint = cluster.endpoint(0);

@@ -21,15 +21,19 @@ use crate::cli::console::{
     Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes, keys,
     terminal_text,
 };
-use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key};
+use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key, range};
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::text::shell_quote;
 
 /// Arguments of `quicraft undelete`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndeleteArgs {
+    /// Key to restore
+    #[arg(allow_negative_numbers = true, conflicts_with_all = ["prefix", "from", "to"])]
+    #[arg(required_unless_present_any = ["prefix", "from", "to"])]
+    key: Option<OsString>,
     /// Restore deleted keys that start with PREFIX
-    #[arg(long, value_name = "PREFIX", required_unless_present_any = ["from", "to"])]
+    #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
     /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
@@ -52,13 +56,19 @@ pub(crate) struct UndeleteArgs {
 
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
-    let UndeleteArgs { prefix, from, to, overwrite, yes, leased, .. } = args;
-    let scope = prefix.as_ref().map_or_else(
-        || "in the range".to_owned(),
-        |it| format!("with prefix '{}'", terminal_text(it.as_encoded_bytes())),
-    );
+    let UndeleteArgs { key, prefix, from, to, overwrite, yes, leased, .. } = args;
+    let scope = match (&key, &prefix) {
+        (Some(key), _) => format!("named '{}'", terminal_text(key.as_encoded_bytes())),
+        (_, Some(prefix)) => format!("with prefix '{}'", terminal_text(prefix.as_encoded_bytes())),
+        _ => "in the range".to_owned(),
+    };
     let mut plan = Plan { overwrite, leased, ..Plan::default() };
-    plan.collect(client, &named_keys(None, prefix, from, to), revision).await?;
+    let selected = match key.map(OsString::into_encoded_bytes) {
+        // A scan needs an end, which `Keys::bounds` does not return for a single key.
+        Some(key) => range(key.clone(), [key, vec![0]].concat()),
+        None => named_keys(None, prefix, from, to),
+    };
+    plan.collect(client, &selected, revision).await?;
     let mut progress = Progress { written: 0, skipped: plan.changed.keys };
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
     if plan.wanted.keys > 0 && (yes || confirm::prompt(&action).await?) {
