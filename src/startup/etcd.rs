@@ -10,6 +10,7 @@ use super::directory::{decide, preview};
 use super::error::{Error, Result};
 use super::force::{self, Forced};
 use super::local_member::known_membership;
+use super::ownership::ownership_advice;
 use super::plan::{Action, Intent, Obstacle};
 use super::takeover::Takeover;
 use super::{bootstrap, existing_cluster, join};
@@ -37,6 +38,13 @@ pub struct EtcdStart {
 impl EtcdStart {
     /// Locks the directory, completes interrupted operations, and plans the start.
     pub fn plan(data: &Path, wal: Option<&Path>, joins: bool, forces: bool) -> Result<EtcdStart> {
+        Self::open(data, wal, joins, forces).map_err(|error| match ownership_advice(&error, data) {
+            Some(advice) => Error::Failed(format!("{error}; {advice}")),
+            None => error,
+        })
+    }
+
+    fn open(data: &Path, wal: Option<&Path>, joins: bool, forces: bool) -> Result<EtcdStart> {
         let dir = EtcdDir::new(data);
         dir.create()?;
         let lock = datadir::lock(data)?;

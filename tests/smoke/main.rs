@@ -10,5 +10,6 @@ mod bad_input;
 mod commands;
 mod counts;
 mod failover;
+mod ownership;
 mod readme;
 mod restart;

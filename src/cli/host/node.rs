@@ -281,6 +281,11 @@ pub(crate) fn launch(
     let ended = runtime.block_on(startup::run(&config.settings, how, prepare, shutdown));
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
+    if let Err(error) = &ended
+        && let Some(advice) = startup::ownership_advice(error, &config.settings.data)
+    {
+        tracing::error!("{advice}");
+    }
     ended
 }
 

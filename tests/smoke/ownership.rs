@@ -1,0 +1,46 @@
+//! A service account starts a node whose files root has created.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use crate::harness::documents::run;
+use crate::harness::{Bootstrap, Cluster, Process, QUICRAFT, clear_env};
+
+const USER: u32 = 65534;
+
+#[tokio::test]
+#[ignore = "privileged: needs root to run a node as another user"]
+async fn files_of_root_are_reported_with_a_chown_command_that_works() {
+    for mode in [Bootstrap::Configuration, Bootstrap::EtcdFlags] {
+        let mut cluster = Cluster::builder().mode(mode).start().await;
+        let dir = cluster.path("");
+        // The build directory may be inaccessible to other users.
+        let binary = cluster.path("binary");
+        assert!(run(&dir, &format!("install -m 755 '{QUICRAFT}' binary")).0);
+        let as_root = cluster.node_command(0);
+        let as_user = || {
+            let words = [as_root.get_program()].into_iter().chain(as_root.get_args());
+            let mut command = Command::new("env");
+            clear_env(&mut command);
+            command.args(words.map(|it| if it == QUICRAFT { binary.as_os_str() } else { it }));
+            command.current_dir(&dir).uid(USER).gid(USER).stdout(Stdio::null());
+            command
+        };
+        // A restore leaves the whole directory to root, and a start only the new files.
+        for damage in ["chown -R 0 data/n1", "find data -path '*/wal/*' -exec chown 0 {} +"] {
+            cluster.kill9(0);
+            assert!(run(&dir, &format!("chown -R {USER} . && {damage}")).0);
+            let log = cluster.path("denied.log");
+            fs::write(&log, "").unwrap();
+            let mut node = Process::spawn(&mut as_user(), &log);
+            assert!(!node.exit().await.success());
+            let log = node.log();
+            assert!(log.contains("belongs to user ID 0"), "{damage}: {log}");
+            let chown = log.split('`').find_map(|it| it.strip_prefix("sudo ")).unwrap();
+            assert!(run(&dir, chown).0, "{chown}");
+            cluster.spawn_command(0, &mut as_user());
+            cluster.leader().await;
+        }
+    }
+}
