@@ -27,7 +27,7 @@ groups:
           runbook: docs/alerts/NoLeader.md
 
       - alert: MemberDown
-        expr: max by (job, peer) (quicraft_peer_connected) == 0
+        expr: max by (namespace, job, peer) (quicraft_peer_connected) == 0
         for: 5m
         labels:
           severity: warning
@@ -58,7 +58,7 @@ groups:
 
       - alert: SlowDisk
         expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(quicraft_wal_sync_duration_seconds_bucket[5m]))) > 0.1
+          histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(quicraft_wal_sync_duration_seconds_bucket[5m]))) > 0.1
           or quicraft_wal_sync_in_progress_seconds > 5
         for: 5m
         labels:
@@ -69,7 +69,7 @@ groups:
           runbook: docs/alerts/SlowDisk.md
 
       - alert: LeaderFlapping
-        expr: max by (job) (increase(quicraft_leader_changes_total[15m])) >= 4
+        expr: max by (namespace, job) (increase(quicraft_leader_changes_total[15m])) >= 4
         labels:
           severity: warning
         annotations:
@@ -82,7 +82,7 @@ groups:
         # writes.
         expr: |
           quicraft_peer_lag_entries > 10000
-          unless quicraft_peer_lag_entries < on (job, instance) group_left () 5 * rate(quicraft_commit_index[5m])
+          unless quicraft_peer_lag_entries < on (namespace, job, instance) group_left () 5 * rate(quicraft_commit_index[5m])
         for: 10m
         labels:
           severity: warning
@@ -147,7 +147,7 @@ groups:
 
       # The series exists only for a client that uses a certificate whose renewal is overdue.
       - alert: ClientCertificateExpiry
-        expr: min by (job, client) (quicraft_client_certificate_expiry_timestamp_seconds)
+        expr: min by (namespace, job, client) (quicraft_client_certificate_expiry_timestamp_seconds)
         for: 1m
         labels:
           severity: warning
@@ -157,7 +157,7 @@ groups:
           runbook: docs/alerts/ClientCertificateExpiry.md
 
       - alert: SlowRequests
-        expr: histogram_quantile(0.99, sum by (job, instance, op, le) (rate(quicraft_request_duration_seconds_bucket[5m]))) > 0.25
+        expr: histogram_quantile(0.99, sum by (namespace, job, instance, op, le) (rate(quicraft_request_duration_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels:
           severity: warning
@@ -176,7 +176,7 @@ groups:
           runbook: docs/alerts/WatchSlow.md
 
       - alert: VersionSkew
-        expr: count by (job) (count by (job, version) (quicraft_build_info)) > 1
+        expr: count by (namespace, job) (count by (namespace, job, version) (quicraft_build_info)) > 1
         for: 1h
         labels:
           severity: warning
@@ -186,11 +186,29 @@ groups:
           runbook: docs/alerts/VersionSkew.md
 
       - alert: BackupFailing
-        expr: max by (job) (quicraft_finding{name=~"archive_behind|backup_overdue|backups_suspended"}) == 1
+        expr: max by (namespace, job) (quicraft_finding{name=~"archive_behind|backup_overdue|backup_target_unusable|backups_suspended"}) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "the backups of {{ $labels.job }} are failing"
-          description: "Recent writes are not archived, or a full backup is overdue."
+          description: "Recent writes are not archived, a full backup is overdue, or a node cannot use the target."
           runbook: docs/alerts/BackupFailing.md
+
+      # This covers every finding that is not listed: the listed ones need no action, or have an
+      # alert of their own.
+      - alert: HealthFinding
+        expr: |
+          max by (namespace, job, name) (quicraft_finding{
+            name!~"healthy|backups|catching_up|turned_away|tcp_fallback",
+            name!~"archive_behind|backup_overdue|backup_target_unusable|backups_suspended",
+            name!~"certificate_expiring|certificate_expired|client_certificate_expiring",
+            name!~"majority_down|voter_down|no_leader|no_reserve|disk_hung|disk_nearly_full"
+          }) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} reports {{ $labels.name }}"
+          description: "Run `quicraft status` for the affected members and the next step."
+          runbook: docs/alerts/HealthFinding.md

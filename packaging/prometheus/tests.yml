@@ -265,3 +265,24 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="BackupFailing", job="quicraft"}', value: 1}
+
+  - name: findings alert, and a healthy namespace does not hide another one
+    interval: 1m
+    input_series:
+      - series: quicraft_finding{namespace="a", job="quicraft", name="backup_target_unusable"}
+        values: "1x15"
+      - series: quicraft_finding{namespace="a", job="quicraft", name="split_brain"}
+        values: "1x15"
+      - series: quicraft_peer_connected{namespace="a", job="quicraft", peer="n2"}
+        values: "0x15"
+      - series: quicraft_finding{namespace="b", job="quicraft", name="healthy"}
+        values: "1x15"
+      - series: quicraft_peer_connected{namespace="b", job="quicraft", peer="n2"}
+        values: "1x15"
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="BackupFailing", namespace="a"}', value: 1}
+          - {labels: '{alertname="HealthFinding", namespace="a"}', value: 1}
+          - {labels: '{alertname="MemberDown", namespace="a"}', value: 1}
