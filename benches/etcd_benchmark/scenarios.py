@@ -4,11 +4,13 @@ The client is slower than the members, so compare their CPU time and memory rath
 """
 
 import asyncio
+import collections
 import contextlib
 import functools
 import itertools
 import random
 import statistics
+import sys
 import time
 
 from . import client
@@ -27,18 +29,19 @@ def revision(response):
 
 async def each(function, items, concurrency=64):
     """Calls `function` for all items, and returns the number of calls that failed."""
-    items = iter(items)
+    items, errors = iter(items), collections.Counter()
 
     async def work():
-        failures = 0
         for item in items:
             try:
                 await function(item)
-            except OSError:
-                failures += 1
-        return failures
+            except OSError as error:
+                errors[repr(error)] += 1
 
-    return sum(await asyncio.gather(*(work() for _ in range(concurrency))))
+    await asyncio.gather(*(work() for _ in range(concurrency)))
+    for error, count in errors.most_common(3):
+        print(f"{count} × {error}", file=sys.stderr)
+    return errors.total()
 
 
 async def call_all(connection, method, requests, concurrency=64):
@@ -183,18 +186,23 @@ async def logins(cluster):
     await root.call("Auth/AuthEnable", {})
     cluster.restart()
 
-    async def log_in():
-        connection = await cluster.connect(url)
+    async def connect(_):
+        connections.append(await cluster.connect(url))
+
+    async def log_in(connection):
         response = await connection.call("Auth/Authenticate", {1: b"app", 2: b"app"})
         connection.token = response[2].decode()
         return connection
 
-    async def resume(_):
-        streams.append(await watch(await log_in(), [{1: b"app/key", 3: seen + 1}]))
+    async def resume(connection):
+        streams.append(await watch(await log_in(connection), [{1: b"app/key", 3: seen + 1}]))
 
-    writer, start = await log_in(), time.monotonic()
+    # This process is too slow for all handshakes at once: they would time out on the member.
+    connections = []
+    failures = await each(connect, range(count))
+    writer, start = await log_in(await cluster.connect(url)), time.monotonic()
     async with under_writes(writer) as puts:
-        failures = await each(resume, range(count), count)
+        failures += await each(resume, connections, count)
     took = time.monotonic() - start
     await writer.call("KV/Put", {1: b"app/key"})
     failures += await each(lambda stream: expect(stream, EVENTS), streams)
