@@ -14,7 +14,7 @@ pub(super) struct Progress {
     pub(super) state: State,
     /// The last index and size of each unacknowledged message.
     in_flight: VecDeque<(Index, u64)>,
-    in_flight_bytes: u64,
+    pub(super) in_flight_bytes: u64,
     /// The highest commit index that the follower was sent together with or after its entries.
     pub(super) sent_commit: Index,
     /// Whether the follower wants commit notices, which is assumed until it declines them. `None`
@@ -25,7 +25,7 @@ pub(super) struct Progress {
     /// When the follower's promise not to vote (for lease reads) expires, by the leader's clock.
     pub(super) promised_until_ms: u64,
     /// Ticks without progress while messages are in flight.
-    stalled_ticks: u32,
+    pub(super) stalled_ticks: u32,
     /// Ticks since the last message of any kind from the follower.
     pub(super) silent_ticks: u32,
     /// The pending liveness probe that decides whether a joining node may replace this follower.
@@ -98,6 +98,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn last_in_flight(&self) -> Option<Index> {
+        self.in_flight.back().map(|&(last, _)| last)
+    }
+
     pub(super) fn on_sent(&mut self, last: Index, bytes: u64) {
         self.in_flight.push_back((last, bytes));
         self.in_flight_bytes += bytes;
@@ -145,7 +149,7 @@ impl Progress {
             self.in_flight.clear();
             self.in_flight_bytes = 0;
         }
-        let accepted = self.in_flight.back().map_or(self.match_index, |&(last, _)| last);
+        let accepted = self.last_in_flight().unwrap_or(self.match_index);
         self.next_index = self.match_index.max(accepted).next();
         self.state = State::Replicate;
     }

@@ -103,7 +103,9 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         let is_stale = match peer.state {
-            State::Probe { .. } => prev != peer.next_index.previous(),
+            State::Probe { .. } => {
+                prev != peer.next_index.previous() && Some(prev) != peer.last_in_flight()
+            }
             State::Replicate => prev <= peer.match_index,
             State::Snapshot | State::Lost { .. } => true,
         };
@@ -197,11 +199,10 @@ impl Raft {
         if let Some(check) = &mut leader.quorum_check {
             check.age_ticks += 1;
         }
-        let mut lost = Vec::new();
+        let mut stalled = Vec::new();
         for (&id, peer) in &mut leader.peers {
             if peer.on_tick(timeout, self.log.base()) {
-                peer.on_lost();
-                lost.push(id);
+                stalled.push(id);
             }
         }
         leader.commits.advance(1);
@@ -209,8 +210,8 @@ impl Raft {
         if leader.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.send_heartbeats();
         }
-        for id in lost {
-            self.replicate_to(id);
+        for id in stalled {
+            self.on_stalled(id);
         }
         self.maybe_promote();
         if self.election_elapsed >= timeout {
@@ -218,6 +219,28 @@ impl Raft {
         }
         if let Some(faster) = self.compare_disks() {
             self.on_transfer(Some(faster));
+        }
+    }
+
+    /// Handles entries that a follower has not acknowledged in time. Large ones may still be in
+    /// transit on a slow link, where each duplicate would delay the next acknowledgment further.
+    /// They are therefore resent only if the follower rejects an empty message that follows them.
+    fn on_stalled(&mut self, to: NodeId) {
+        let is_paused = self.is_paused(to);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&to) else { return };
+        if !is_paused
+            && peer.in_flight_bytes > self.config.append_bytes_max / RESEND_DIVISOR
+            && let Some(prev_log_index) = peer.last_in_flight()
+            && let Some(prev_log_term) = self.log.term_at(prev_log_index)
+        {
+            peer.stalled_ticks = 0;
+            let (commit_index, entries) = (self.hard.commit_index, Vec::new());
+            let body = Body::AppendEntries { prev_log_index, prev_log_term, commit_index, entries };
+            self.send(to, body);
+        } else {
+            peer.on_lost();
+            self.replicate_to(to);
         }
     }
 
@@ -383,3 +406,6 @@ impl Raft {
         }
     }
 }
+
+/// After a timeout, up to 1/16 of the largest message is resent at once, which saves a round trip.
+const RESEND_DIVISOR: u64 = 16;
