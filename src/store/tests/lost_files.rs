@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::history::{compact, rows};
+use super::history::{compact, compacted, rows};
 use super::shared_files::{CLUSTER, Fixture, dir_on};
 use super::{Client, OPTIONS, newest};
 use crate::disk::{Disk, MemDisk};
@@ -10,7 +10,7 @@ use crate::proto::command::Revision;
 use crate::raft::Index;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::snapshot::Copies;
-use crate::store::{Options, Outgoing, Pace, SnapshotRepair, Store};
+use crate::store::{Adoption, Options, Outgoing, Pace, SnapshotRepair, Store};
 
 const UNCACHED: Options = Options { cache_bytes: 0, ..OPTIONS };
 const VALUES_PER_FILE: usize = EXTENT_BYTES / 900;
@@ -156,6 +156,10 @@ fn a_file_that_only_the_older_snapshot_uses_has_one_copy() {
     let replaced = extent_hashes(&fixture.client.store).remove(0);
     (0..VALUES_PER_FILE as u64).rev().for_each(|key| fixture.put(key));
     compact(&mut fixture.client.store, Revision(u64::MAX));
+    let store = &mut fixture.client.store;
+    let mut shard = compacted(store.next_reclaiming_compaction(store.compactions()).unwrap());
+    shard.force = true;
+    assert!(matches!(store.adopt(shard), Adoption::Adopted));
     save_and_retain(&mut fixture, Copies::Two, 2);
     let copies = |hash: &str| fixture.names().iter().filter(|it| it.starts_with(hash)).count();
     assert_eq!(copies(&replaced), 1);
