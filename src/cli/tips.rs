@@ -20,15 +20,15 @@ fn command_tip(error: &clap::Error, words: &[OsString]) -> Option<&'static str> 
     }
     match (words.first()?.to_str()?, words.get(1).and_then(|word| word.to_str())) {
         ("init" | "bootstrap", _) => Some(
-            "to bootstrap a cluster, use `quicraft node --new`, or `quicraft node --init` with \
-             your own node.toml and certificates",
+            "to bootstrap a cluster, use `quicraft node --init` with a node.toml and \
+             certificates, or see `quicraft manual machines.md`",
         ),
         ("serve" | "server" | "start" | "run", _) => {
-            Some("use `quicraft node` to run one node, or `quicraft cluster` for a local cluster")
+            Some("use `quicraft node` to run a node, or see `quicraft manual start.md`")
         }
         ("cert" | "certs", Some("generate" | "gen" | "create" | "new")) => Some(
             "create a CA with `quicraft cert init`, then issue certificates with `quicraft cert \
-             node NAME` and `quicraft cert client`",
+             node NAME --host HOST` and `quicraft cert client`",
         ),
         _ => None,
     }

@@ -38,7 +38,7 @@ fn the_syntax_of_other_tools_gets_one_tip() {
         ("init", "`quicraft node --init`"),
         ("serve", "`quicraft node`"),
         ("server --config node.toml", "`quicraft node`"),
-        ("start", "`quicraft cluster`"),
+        ("start", "`quicraft manual start.md`"),
         ("cert generate", "`quicraft cert init`"),
         ("scan a z", "--from KEY --to KEY"),
         ("-o json ls a z", "--from KEY --to KEY"),

@@ -107,8 +107,8 @@ async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterS
 const WITHHELD: &str = "statistics, and the findings about the store and the backups, are withheld \
     from a confined client and from an etcd user without the root role";
 const UNKNOWN_HEALTH: &str = "the cluster has a quorum, but this client may not check its store \
-    and its backups: use an unconfined client or an etcd user with the root role, or check only \
-    the availability with `quicraft health`";
+    and its backups: use an unconfined client or an etcd user with the root role. See \
+    `quicraft manual monitor.md`";
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.

@@ -196,7 +196,7 @@ fn init(runtime: &Runtime, settings: &Settings) -> Result {
             if cluster::owns_data(settings) =>
         {
             return Err(Failure::refused(format!(
-                "{data} belongs to the local cluster of `quicraft cluster`; nothing was changed. \
+                "{data} belongs to the local cluster of the quick start; nothing was changed. \
                  To create a separate node, copy node.toml to an empty directory, and create its \
                  certificates and data there"
             )));

@@ -63,7 +63,7 @@ fn convert(node_dir: &Path, staging: &Path) -> Result<Summary, String> {
     writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?;
     if node.store.users().confinements.has_clients() {
         eprint_line(
-            "warning: the confinements of `quicraft client grant` end with this conversion. etcd \
+            "warning: the confinements of clients end with this conversion. etcd \
              restricts a client to its prefixes only while authentication is enabled",
         );
     }
