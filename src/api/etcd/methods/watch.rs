@@ -246,6 +246,12 @@ impl Stream {
                     drop(view);
                     return self.reserve(id, *revisions.end(), events, bytes).await;
                 }
+                if bytes + events * EVENT_BYTES > u32::MAX as usize {
+                    // No gRPC message can hold these events, so the client must list the keys.
+                    drop(view);
+                    self.cancel_below(id, revisions.end().next()).await;
+                    return Ok(false);
+                }
                 self.call.shared.calls.events.add_shared(events as u64);
                 self.call.count_response(watch.watching.watcher.first_key(), bytes);
                 // Boxed, so that this rare case does not enlarge the future of every stream.
