@@ -63,6 +63,13 @@ impl EtcdFlags {
         }
     }
 
+    /// Whether a connection with these flags may compete with one to the native port: it verifies
+    /// the server, and does not prompt for a password.
+    pub(super) fn may_race(&self) -> bool {
+        let has_password = |user: &String| self.password.is_some() || user.contains(':');
+        !self.skips_verification && self.user.as_ref().is_none_or(has_password)
+    }
+
     pub(super) fn without_user(self) -> EtcdFlags {
         EtcdFlags { user: None, password: None, ..self }
     }

@@ -92,7 +92,8 @@ impl ClientFlags {
                 return selected.await;
             }
             let mut etcd = pin!(async {
-                tokio::time::sleep(ETCD_PORT_DELAY).await;
+                let may_race = self.etcd.with_variables().may_race();
+                tokio::time::sleep(if may_race { ETCD_PORT_DELAY } else { self.timeout }).await;
                 open(self.fallback_credentials().map(|it| self.etcd_builder(it))).await
             });
             let (native, etcd) = tokio::select! {
