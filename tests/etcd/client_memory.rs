@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use serde_json::json;
+
 use crate::harness::drop_in::DropIn;
 use crate::harness::{QUICRAFT, clear_env, until};
 use crate::rpc::{Connection, text};
@@ -45,4 +47,17 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
         String::from_utf8_lossy(&output).contains("client memory is full").then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_syntax_of_a_json_transaction_does_not_count_toward_the_request_size() {
+    let mut member = DropIn::new("n1");
+    member.flags.extend(["--max-txn-ops=8192", "--max-request-bytes=262144"].map(String::from));
+    member.start(QUICRAFT);
+    let compare =
+        json!({"key": "YQ==", "result": "NOT_EQUAL", "target": "CREATE", "create_revision": "1"});
+    let get = json!({"request_range": {"key": "YQ==", "count_only": true, "serializable": true}});
+    let txn = json!({"compare": vec![compare; 8192], "failure": vec![get; 8192]});
+    assert!(txn.to_string().len() > 1 << 20);
+    assert_eq!(member.call("kv/txn", txn).await["succeeded"], true);
 }

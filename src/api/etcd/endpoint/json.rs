@@ -115,7 +115,8 @@ async fn encode(
 ) -> Result<Request<Body>> {
     let (parts, body) = request.into_parts();
     // Base64 encodes three bytes as four characters.
-    let bytes_max = call.shared.request_bytes_max() / 3 * 4;
+    let bytes_max = call.shared.request_bytes_max() / 3 * 4
+        + call.service().limits.txn_operations_max * OPERATION_SYNTAX_BYTES;
     let body = Limited::new(body, bytes_max).collect().await;
     // An error that is not a `Status` can only come from the size limit.
     let body = body.map_err(|error| {
@@ -312,6 +313,8 @@ fn http_status(code: Code) -> StatusCode {
     StatusCode::from_u16(number).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// The field names and punctuation of one comparison and one operation in each branch.
+const OPERATION_SYNTAX_BYTES: usize = 256;
 /// The opening brackets and commas that a request may have for each of its list items.
 const SEPARATORS_PER_ITEM: usize = 8;
 /// A message of this size takes about a millisecond to convert to JSON.
