@@ -59,6 +59,12 @@ async fn a_member_writes_and_is_monitored_with_more_connections_than_descriptors
             until(path, async || web::get(address, path).filter(|it| it.code == 200)).await;
         }
     }
+    until("the read of `etcdctl endpoint health`", async || {
+        let mut probe = Connection::open(member.client).await;
+        let response = probe.call("KV/Range", "key: \"health\"").await.ok();
+        response.filter(|it| it.starts_with("RangeResponse"))
+    })
+    .await;
     member.call("maintenance/status", serde_json::json!({})).await;
     assert!(!member.log().contains("Too many open files"), "{}", member.log());
     member.logs("Raise ulimit -n").await;

@@ -30,7 +30,8 @@ pub(in crate::api) struct Quota {
     /// The limit for the windows of request bodies that exceed the initial window.
     pub(in crate::api) uploads: Arc<Meter>,
     /// Recognizes a probe (monitoring or a backup), which is served even if the limits are reached.
-    pub(in crate::api) is_probe: fn(&Request<()>) -> bool,
+    /// The flag is set if the connection has no other stream.
+    pub(in crate::api) is_probe: fn(&Request<()>, bool) -> bool,
     /// Called for each request. Returns false if the connection may serve only probes.
     pub(in crate::api) admit: Arc<dyn Fn() -> bool + Send + Sync>,
 }

@@ -25,7 +25,7 @@ pub(in crate::api) fn read_frames(input: &[u8]) -> usize {
         guaranteed_bytes: streams.bytes_max(),
         streams,
         uploads,
-        is_probe: |_| false,
+        is_probe: |_, _| false,
         admit: Arc::new(|| true),
     };
     let streams = Streams::new(quota);

@@ -363,7 +363,7 @@ async fn run(seed: u64) -> [usize; 2] {
         guaranteed_bytes: streams.bytes_max(),
         streams,
         uploads,
-        is_probe: |_| false,
+        is_probe: |_, _| false,
         admit: Arc::new(|| true),
     };
     let server = Arc::new(Server {

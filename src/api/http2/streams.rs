@@ -119,7 +119,8 @@ impl State {
         if has_capacity && self.account.try_charge_stream(bytes) {
             return Some(Admission { bytes, is_probe: false });
         }
-        let is_probe = bytes <= 2 * STREAM_BYTES && (self.account.quota.is_probe)(request);
+        let is_probe = bytes <= 2 * STREAM_BYTES
+            && (self.account.quota.is_probe)(request, self.open.is_empty());
         if !is_probe || self.probes >= PROBES_MAX {
             return None;
         }

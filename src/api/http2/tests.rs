@@ -55,7 +55,7 @@ async fn echo(request: Request<Incoming>) -> EchoResponse {
 }
 
 fn quota(streams: usize, uploads: usize) -> Quota {
-    let is_probe = |request: &Request<()>| request.uri().query() == Some("probe");
+    let is_probe = |request: &Request<()>, _| request.uri().query() == Some("probe");
     Quota {
         guaranteed_bytes: streams,
         streams: Meter::new(streams),

@@ -206,7 +206,10 @@ fn quota(service: &Service, caller: &Caller, permit: &Arc<TcpPermit>) -> Quota {
         streams: Arc::clone(&caller.account.streams),
         guaranteed_bytes: service.limits.accounts.etcd.guaranteed_bytes(),
         uploads: Arc::clone(&caller.account.partial_frames),
-        is_probe,
+        // `etcdctl endpoint health` reads a key, which the headers do not name.
+        is_probe: |request, is_alone| {
+            is_probe(request) || is_alone && request.uri().path() == "/etcdserverpb.KV/Range"
+        },
         admit: Arc::new(move || permit.upgrade().is_some_and(|permit| permit.admit())),
     }
 }
