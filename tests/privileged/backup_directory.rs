@@ -33,7 +33,9 @@ pub(crate) async fn full_or_unmounted() {
     assert!(error.contains("free some space, or retain fewer backups"), "{error}");
     let objects = fs::read_dir(mount_point.join(format!("{timeline}/backups"))).unwrap();
     assert_eq!(objects.count(), 2, "the failed upload left nothing behind");
-    fs::remove_file(filler).unwrap();
+    // Removing the file would free nothing while another test's child process, between fork and
+    // exec, still has an inherited descriptor for it.
+    fs::write(filler, "").unwrap();
     back_up().unwrap();
     let verified = target.verify(&timeline, None).unwrap();
     assert_eq!((verified.backups, verified.problems.len()), (2, 0));

@@ -372,7 +372,10 @@ impl Deployment {
     }
 
     pub(crate) fn free(&self, i: usize) {
-        let _ = fs::remove_file(self.node_dir(i).join("data/filler"));
+        let path = self.node_dir(i).join("data/filler");
+        // Truncation frees the space even if a starting child process has inherited a descriptor.
+        let _ = File::options().write(true).truncate(true).open(&path);
+        let _ = fs::remove_file(path);
     }
 }
 
