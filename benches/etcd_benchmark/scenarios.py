@@ -231,9 +231,8 @@ async def apiservers(cluster):
     return figures | cluster.usage()
 
 
-async def large_values(cluster):
-    """Lists JSON documents of two sizes, in key order and sorted by value."""
-    connection, figures = await cluster.connect(cluster.url_of("leader")), {}
+def documents():
+    """Returns a function that generates a JSON document of a given size."""
     rng = random.Random(1)
     words = [rng.randbytes(5).hex().encode() for _ in range(200)]
     line = b'{"name":"%s","image":"registry.example/%s","port":%d,"protocol":"TCP"},'
@@ -242,6 +241,13 @@ async def large_values(cluster):
         lines = (line % (*rng.sample(words, 2), rng.randrange(9999)) for _ in range(size // 80))
         return b"".join(lines)[:size]
 
+    return document
+
+
+async def large_values(cluster):
+    """Lists JSON documents of two sizes, in key order and sorted by value."""
+    connection, figures = await cluster.connect(cluster.url_of("leader")), {}
+    document = documents()
     # Values are compressed once a dictionary has been trained.
     await call_all(connection, "KV/Put", ({1: b"%d" % i, 2: document(4096)} for i in range(2500)))
     await asyncio.sleep(5)
@@ -289,3 +295,47 @@ async def hot_key(cluster):
         keys, name = prefix(b"quiet/" + b"0" * digits), f"{10 ** (8 - digits):,}-key ranges"
         figures[f"CPU, {name}, ms"] = await cpu_ms(cluster, lambda: resume(keys), 1)
     return figures
+
+
+async def footprint(cluster, is_random=False):
+    """Keeps 1 GB of 16 kB values, of which two thirds are history, under updates."""
+    connection, rng = await cluster.connect(cluster.url_of("leader")), random.Random(1)
+    keys, disk_bytes, document = cluster.scaled(20_000), [], documents()
+    templates = [document(15_800) for _ in range(keys // 30 + 1)]
+
+    def put(key):
+        if is_random:
+            return {1: b"%08d" % key, 2: rng.randbytes(16_000)}
+        return {1: b"%08d" % key, 2: rng.randbytes(100).hex().encode() + templates[key // 30]}
+
+    async def sample():
+        while True:
+            disk_bytes.append(cluster.disk_bytes())
+            await asyncio.sleep(0.5)
+
+    sampling = asyncio.create_task(sample())
+    await call_all(connection, "KV/Put", map(put, range(keys)), 16)
+    for _ in range(20):
+        await call_all(connection, "KV/Put", map(put, rng.choices(range(keys), k=keys // 5)), 16)
+        if (oldest := revision(await connection.call("KV/Put", put(0))) - 2 * keys) > 0:
+            await connection.call("KV/Compact", {1: oldest})
+    sampling.cancel()
+    figures = cluster.usage() | {"peak disk space, MB": max(disk_bytes) / 1e6}
+    figures["bytes written per byte of value"] = cluster.written_bytes() / (5 * keys * 16_000)
+    cluster.restart()
+    return figures | {"CPU of a restart, s": cluster.cpu_seconds()[0]}
+
+
+async def failover(cluster):
+    """Kills the leader, and measures the time until a put succeeds at a follower."""
+    connection, puts = await cluster.connect(cluster.url_of("follower")), []
+    await asyncio.sleep(2)
+    cluster.kill_leader()
+    start = time.monotonic()
+    # A put that was forwarded to the dead leader may wait for seconds, so others follow it.
+    while not any(it.done() and not it.exception() for it in puts):
+        if time.monotonic() - start > 60:
+            raise TimeoutError("no new leader was elected")
+        puts.append(asyncio.create_task(connection.call("KV/Put", {1: b"key"})))
+        await asyncio.sleep(0.005)
+    return {"write pause, ms": (time.monotonic() - start) * 1e3}
