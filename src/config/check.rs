@@ -80,17 +80,25 @@ fn check_etcd_tls(config: &Config) -> Result<(), Error> {
         ("etcd_allowed_hosts", !external.allowed_hosts.is_empty()),
     ] {
         refuse(is_set && *tls != EtcdTls::Mutual, config.origin(key), || {
+            let key = config.settings.mode().setting(key);
             format!("{key} applies to client certificates, so it requires etcd_tls = \"mutual\"")
         })?;
     }
     refuse(policy.min > policy.max, config.origin("etcd_tls_max"), || {
         "etcd_tls_max is lower than etcd_tls_min".to_owned()
     })?;
-    refuse(!policy.accepts(policy.max), config.origin("etcd_ciphers"), || NO_CIPHER.to_owned())
+    refuse(!policy.accepts(policy.max), config.origin("etcd_ciphers"), || {
+        no_cipher(&config.settings)
+    })
 }
 
-const NO_CIPHER: &str = "no client can connect with TLS 1.2, because etcd_ciphers lists no \
-    supported cipher suite; add one that uses ECDHE with AES-GCM or ChaCha20";
+fn no_cipher(settings: &Settings) -> String {
+    format!(
+        "no client can connect with TLS 1.2, because {} lists no supported cipher suite; add one \
+         that uses ECDHE with AES-GCM or ChaCha20",
+        settings.mode().setting("etcd_ciphers")
+    )
+}
 
 /// The etcd listeners that other machines can reach.
 fn exposed(etcd: &EtcdPort) -> impl Iterator<Item = &EtcdUrl> {
@@ -116,17 +124,17 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     }
     let etcd = &settings.etcd;
     if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
-        warnings.push(
-            "clients need no certificate: anyone who can reach etcd_listen has full read, write \
-             and admin access"
-                .to_owned(),
-        );
+        warnings.push(format!(
+            "clients need no certificate: anyone who can reach {} has full read, write and admin \
+             access",
+            settings.mode().setting("etcd_listen")
+        ));
     } else if let Some(listener) = exposed(etcd).find(|it| !etcd.is_tls(it)) {
         warnings
             .push(format!("anyone who can reach {listener} has full read, write and admin access"));
     }
     if etcd.policy.min == TlsVersion::V1_2 && !etcd.policy.accepts(TlsVersion::V1_2) {
-        warnings.push(NO_CIPHER.to_owned());
+        warnings.push(no_cipher(settings));
     }
     // Listed member addresses are already validated. Without a list, the listen addresses are
     // advertised, and they may be wildcards.

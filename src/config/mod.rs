@@ -37,7 +37,10 @@ use tracing::level_filters::LevelFilter;
 use self::machine::Machine;
 use crate::pki::Role;
 use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
-use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings};
+use crate::proto::mode::Mode;
+use crate::server::{
+    EtcdMemberSettings, EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings,
+};
 use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::tls::{ExternalFiles, TlsPolicy};
 use crate::{diagnostics, disk};
@@ -102,10 +105,7 @@ impl Config {
                 config.set(key, &value, Origin::Variable(name))?;
             }
         }
-        for (name, value) in flags {
-            let origin = Origin::Flag(format!("--{}", name.replace('_', "-")));
-            config.set(Key::named(name, &origin)?, value, origin)?;
-        }
+        config.set_flags(flags)?;
         if let Some(path) = members_from {
             config.replace_members(path)?;
         }
@@ -205,6 +205,22 @@ impl Config {
         }
     }
 
+    /// Loads settings that were translated from etcd's flags, to which its messages refer. The
+    /// caller fills in `settings.etcd_member`.
+    pub(crate) fn for_etcd_flags(keys: &[(&'static str, String)]) -> Result<Self, Error> {
+        let mut config = Self::blank();
+        config.settings.etcd_member = Some(EtcdMemberSettings::default());
+        config.set_flags(keys)?;
+        config.finish(Machine::detect())
+    }
+
+    fn set_flags(&mut self, flags: &[(&'static str, String)]) -> Result<(), Error> {
+        flags.iter().try_for_each(|(name, value)| {
+            let origin = Origin::Flag(format!("--{}", name.replace('_', "-")));
+            self.set(Key::named(name, &origin)?, value, origin)
+        })
+    }
+
     /// Parses and sets the value of one key.
     fn set(&mut self, key: &'static Key, value: &str, origin: Origin) -> Result<(), Error> {
         if key.field.set(self, value).is_none() {
@@ -261,8 +277,13 @@ impl Config {
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES))
         };
         if let (None, Some(memory)) = (self.store_max, machine.memory) {
+            let limit = match settings.mode() {
+                Mode::Native => "store_max",
+                // This is not the quota, which also counts the values in files.
+                Mode::EtcdFlags => "the limit on keys and cached values",
+            };
             self.notes.push(format!(
-                "store_max is {} (auto, from available memory: {memory})",
+                "{limit} is {} (auto, from available memory: {memory})",
                 show_size(settings.store_bytes_max)
             ));
         }

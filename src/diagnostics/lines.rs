@@ -22,7 +22,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::{has_etcd_flags, with_flag_names};
+use super::has_etcd_fields;
 use crate::text;
 
 /// The field whose value is an audit record as JSON.
@@ -111,7 +111,7 @@ fn json(node: &str, event: &Event<'_>) -> Value {
     line.insert("target".to_owned(), super::released_target(event.metadata().target()).into());
     line.insert("node".to_owned(), node.into());
     let mut line = Value::Object(line);
-    if has_etcd_flags() {
+    if has_etcd_fields() {
         let source = event.metadata();
         let file = source.file().unwrap_or_default().rsplit("src/").next().unwrap_or_default();
         line["caller"] = format!("{file}:{}", source.line().unwrap_or(0)).into();
@@ -123,7 +123,6 @@ fn json(node: &str, event: &Event<'_>) -> Value {
 
 fn add_etcd_fields(line: &mut Value, level: Level) {
     line["level"] = level.as_str().to_ascii_lowercase().into();
-    line["message"] = with_flag_names(line["message"].as_str().unwrap_or_default()).into();
     line["msg"] = line["message"].clone();
 }
 
@@ -132,7 +131,7 @@ pub(super) fn error_without_timestamp(node: &str, message: &str, is_journal: boo
     let priority =
         if is_journal { format!("<{}>", priority(&Level::ERROR)) } else { String::new() };
     let mut line = serde_json::json!({ "level": "ERROR", "node": node, "message": message });
-    if has_etcd_flags() {
+    if has_etcd_fields() {
         add_etcd_fields(&mut line, Level::ERROR);
     }
     format!("{priority}{line}\n")
@@ -192,7 +191,6 @@ pub(super) fn fields_without_keys() -> impl for<'writer> FormatFields<'writer> +
 fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Result {
     let value = text::sanitize_line(&format!("{value:?}"));
     match field.name() {
-        "message" if has_etcd_flags() => writer.write_str(&with_flag_names(&value)),
         "message" => writer.write_str(&value),
         name => write!(writer, "{name}={value}"),
     }

@@ -11,7 +11,6 @@
 //! - A bundle contains no private keys, passwords or client data, and its log lines omit keys.
 
 mod end_reasons;
-mod flag_names;
 mod level;
 mod lines;
 mod outputs;
@@ -40,7 +39,6 @@ use self::stderr_writer::StderrWriter;
 use self::warnings::{WarningLayer, Warnings};
 
 pub use self::end_reasons::{fatal_line, log_exit, log_panic};
-pub use self::flag_names::with_flag_names;
 pub use self::lines::{LogFormat, fields, is_journal, is_journal_stream};
 pub use self::outputs::{LogOutput, Rotation};
 pub use self::report::BundleFile;
@@ -54,7 +52,7 @@ pub const AUDIT_TARGET: &str = "quicraft::audit";
 pub struct Diagnostics {
     level: Level,
     format: LogFormat,
-    has_etcd_flags: bool,
+    has_etcd_fields: bool,
     recent: RecentLines,
     warnings: Warnings,
     stderr: StderrWriter,
@@ -79,8 +77,7 @@ pub struct NodeInfo {
     pub config: String,
 }
 
-/// The logging of a node with etcd's flags. Its messages refer to these flags, and its JSON lines
-/// also have etcd's fields.
+/// The logging of a node with etcd's flags. Its JSON lines also have etcd's fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdLogging {
     /// Empty for standard error.
@@ -103,7 +100,7 @@ pub fn start(
     let stderr_only = [LogOutput::Stderr];
     let outputs =
         etcd.map(|it| &it.outputs[..]).filter(|it| !it.is_empty()).unwrap_or(&stderr_only);
-    let (is_stderr, has_etcd_flags) = (outputs == stderr_only, etcd.is_some());
+    let (is_stderr, has_etcd_fields) = (outputs == stderr_only, etcd.is_some());
     let (filter, level) = Level::new(level);
     let recent = RecentLines::default();
     let kept = recent.clone();
@@ -133,7 +130,7 @@ pub fn start(
         let _ = GLOBAL.set(Diagnostics {
             level,
             format,
-            has_etcd_flags,
+            has_etcd_fields,
             recent,
             warnings,
             stderr,
@@ -144,8 +141,8 @@ pub fn start(
     Ok(())
 }
 
-fn has_etcd_flags() -> bool {
-    global().is_some_and(|own| own.has_etcd_flags)
+fn has_etcd_fields() -> bool {
+    global().is_some_and(|own| own.has_etcd_fields)
 }
 
 /// This process's diagnostics; `None` if it does not run a node.

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use crate::proto::address::url_address;
 use crate::proto::client::{CertificateStatus, MemberInfo, MemberKind, RoleName, Status};
+use crate::proto::mode::Mode;
 use crate::proto::report::{Behind, Peer, Report};
 
 /// The state of a cluster, as seen by one observer.
@@ -166,21 +166,11 @@ impl ClusterState {
 
     /// Whether the members were started with etcd's flags, so that advice must use those flags.
     pub(super) fn has_etcd_flags(&self) -> bool {
-        self.members.iter().any(|view| url_address(&view.member.peer_address).is_some())
+        self.mode() == Mode::EtcdFlags
     }
 
-    /// The name under which the operator sets the store's size limit.
-    pub(super) fn store_setting(&self) -> &'static str {
-        if self.has_etcd_flags() { "--quota-backend-bytes" } else { "store_max" }
-    }
-
-    /// What the operator can raise if the store is full.
-    pub(super) fn store_limits(&self) -> &'static str {
-        if self.has_etcd_flags() {
-            "--quota-backend-bytes or the memory limit"
-        } else {
-            "store_max"
-        }
+    pub(super) fn mode(&self) -> Mode {
+        Mode::of(self.members.iter().map(|view| &view.member))
     }
 
     /// The members that responded, with their reports.

@@ -19,8 +19,9 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         let of_one = [
             hung_disk(&name, report, quorum),
             stalled(&name, report, quorum),
-            store(&name, report, facts.store_limits()).filter(|_| limiting != Some(seen.member.id)),
-            too_small(&name, report, facts.store_setting()),
+            store(&name, report, facts.mode().store_limits())
+                .filter(|_| limiting != Some(seen.member.id)),
+            too_small(&name, report, facts.mode().setting("store_max")),
             disk(&name, report),
             snapshots(&name, report),
             unreadable_values(&name, report),
@@ -89,7 +90,7 @@ fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
     let text = format!(
         "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise {} \
          on {name}, which has the smallest",
-        facts.store_limits()
+        facts.mode().store_limits()
     );
     let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
     Some(with_command(found, "quicraft du", "anywhere"))

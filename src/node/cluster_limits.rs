@@ -27,6 +27,7 @@ use super::disk_space::{DISK_BYTES_PER_BYTE, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::RESOURCES;
+use crate::proto::mode::Mode;
 use crate::proto::peer::Resources;
 use crate::raft::{Event, FollowerStatus, Index, NodeId, Restriction, RoleKind, Term};
 
@@ -257,10 +258,11 @@ impl Node {
     /// Why a restricted member cannot be promoted or lead, and what to do about it.
     pub(super) fn explain_restriction(&self, id: NodeId) -> String {
         let name = self.name_of(id);
+        let setting = Mode::from(self.raft.member_key()).setting("store_max");
         match (self.report_of(id), self.limits.too_small.get(&id)) {
             (Some(report), Some(needed)) => format!(
-                "{name} is too small to be a voter: it needs a store of {} MiB, and its store_max \
-                 is {} MiB. Raise its store_max or memory, or delete keys",
+                "{name} is too small to be a voter: it needs a store of {} MiB, and its {setting} \
+                 is {} MiB. Raise its {setting} or memory, or delete keys",
                 needed.div_ceil(1 << 20),
                 report.store_bytes_max >> 20
             ),

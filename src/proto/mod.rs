@@ -42,6 +42,7 @@ pub mod lease;
 pub mod level;
 pub mod limits;
 pub mod migration;
+pub mod mode;
 pub mod peer;
 pub mod queue;
 pub mod range;

@@ -13,7 +13,8 @@ use crate::proto::command::Level;
 pub enum Error {
     #[error(
         "cannot reserve {} MiB of address space for the store: {source}. Raise the address space \
-         limit (`ulimit -v`, `ulimit -d` or vm.overcommit_memory), or lower store_max", bytes >> 20
+         limit (`ulimit -v`, `ulimit -d` or vm.overcommit_memory), or lower store_max \
+         (--quota-backend-bytes)", bytes >> 20
     )]
     Reserve {
         /// The size of the failed reservation.

@@ -19,6 +19,7 @@ use crate::metrics::Calls;
 use crate::pki::{Identity, Role};
 use crate::proto::command::Revision;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_OPERATIONS_TOTAL_MAX, TXN_TOTAL_FACTOR};
+use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::{Caller, EtcdPort, Service, Settings};
 use crate::tls::ExternalKeyring;
@@ -73,8 +74,8 @@ impl Shared {
             tokens: Tokens::new(settings.etcd.token_ttl),
             jwt: None,
             settings: settings.etcd.clone(),
-            has_etcd_flags: settings.etcd_member.is_some(),
-            space_alarm: SpaceAlarm::new(settings.etcd_member.is_some()),
+            has_etcd_flags: settings.mode() == Mode::EtcdFlags,
+            space_alarm: SpaceAlarm::new(settings.mode() == Mode::EtcdFlags),
             passwords: Passwords::new(service.limits.slow_work.clone(), settings.etcd.bcrypt_cost),
             waiters: Waiters::new(settings.memory.pending_write_bytes()),
             progress: settings.etcd.progress,

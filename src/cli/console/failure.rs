@@ -10,9 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use super::stderr;
 use crate::client::Error;
-use crate::diagnostics::with_flag_names;
 use crate::proto::address::host_of;
 use crate::proto::client::Denial;
+use crate::proto::mode::Mode;
 use crate::text::counted;
 use crate::{config, node, pki, server, wal};
 
@@ -71,7 +71,7 @@ pub(crate) enum Failure {
     #[error("{}", client_text(.0))]
     Client(#[from] Error),
     /// A scan failed before its last row.
-    #[error("{}", rows_text(*.rows, .error))]
+    #[error("{}", rows_text(*.rows, .error, Mode::Native))]
     Rows {
         /// Number of rows printed before the failure.
         rows: u64,
@@ -195,10 +195,8 @@ impl Failure {
             Failure::At { location, cause, rest } => {
                 Failure::At { location, cause: Box::new(cause.for_etcd_flags()), rest }
             }
-            Failure::Rows { .. }
-            | Failure::Other { .. }
-            | Failure::Client(Error::Invalid { .. }) => {
-                Failure::new(self.code(), with_flag_names(&self.to_string()))
+            Failure::Rows { rows, error } => {
+                Failure::new(client_code(&error), rows_text(rows, &error, Mode::EtcdFlags))
             }
             other => other,
         }
@@ -437,13 +435,17 @@ const FROM_BACKUP: &str =
     "to read older values from a backup, see `quicraft manual restore.md#restore-individual-keys`";
 
 /// Returns the user-facing message for a scan that failed after returning `rows` rows.
-fn rows_text(rows: u64, error: &Error) -> String {
+fn rows_text(rows: u64, error: &Error, mode: Mode) -> String {
     let printed = counted(rows, "row");
+    let retention = match mode {
+        Mode::Native => "history_age or history_revisions",
+        Mode::EtcdFlags => mode.setting("history_age"),
+    };
     match error {
         _ if rows == 0 => client_text(error),
         Error::Compacted { oldest } => format!(
             "scan failed after {printed}: its revision has been compacted (oldest available: \
-             {oldest}); to keep more history, raise history_age or history_revisions"
+             {oldest}); to keep more history, raise {retention}"
         ),
         other => format!("scan failed after {printed}: {}", client_text(other)),
     }

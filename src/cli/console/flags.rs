@@ -25,7 +25,7 @@ use crate::client::{Builder, Client, Credentials, EtcdCredentials, Options};
 use crate::config::TIMEOUT;
 use crate::config::client_file;
 use crate::pki::{CA_CERT_FILE, Certificate};
-use crate::proto::address::url_address;
+use crate::proto::mode::Mode;
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
@@ -253,7 +253,7 @@ impl ClientFlags {
 
 /// Whether the members were started with etcd's flags.
 pub(crate) fn has_etcd_flags(client: &Client) -> bool {
-    client.members().iter().any(|member| url_address(&member.peer_address).is_some())
+    Mode::of(client.members().iter()) == Mode::EtcdFlags
 }
 
 /// The failure of a command that manages certificates or join tokens through the etcd port.

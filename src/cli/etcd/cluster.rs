@@ -12,11 +12,11 @@ use super::options::{InitialMember, Options, TlsOptions, has_dual_stack};
 use crate::cli::console::{Failure, Result};
 use crate::config::{self, Config};
 use crate::datadir::MemberFile;
-use crate::diagnostics::with_flag_names;
 use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::limits::MEMBERS_MAX;
+use crate::proto::mode::Mode;
 use crate::raft::Contact;
 use crate::server::{
     self, EtcdMemberSettings, EtcdUrl, ExternalFiles, Member, PeerFiles, Settings,
@@ -29,7 +29,7 @@ pub(super) fn config(
     start: &mut EtcdStart,
     keys: Vec<(&'static str, String)>,
 ) -> Result<Config> {
-    let mut config = Config::load(None, |_| None, &keys, None).map_err(in_terms_of_flags)?;
+    let mut config = Config::for_etcd_flags(&keys).map_err(in_terms_of_flags)?;
     let peer_files = peer_files(options)?;
     if !peer_files.as_ref().is_some_and(|files| files.verifies_peers) {
         config.warnings.push(
@@ -68,13 +68,13 @@ pub(super) fn config(
 
 /// Omits the origin of an error, which is a flag of `quicraft node` that the operator has not used.
 fn in_terms_of_flags(error: config::Error) -> Failure {
-    Failure::usage(with_flag_names(&match error {
+    Failure::usage(match error {
         config::Error::Rule { rule, .. } => rule,
         config::Error::BadValue { key, value, allowed, .. } => {
-            format!("{key}: {value:?} is invalid; expected {allowed}")
+            format!("{}: {value:?} is invalid; expected {allowed}", Mode::EtcdFlags.setting(&key))
         }
         error => error.to_string(),
-    }))
+    })
 }
 
 /// Makes `options` bootstrap the cluster that etcd's data describes. A single member keeps the name

@@ -13,6 +13,7 @@ use crate::cli::console::{Failure, Result};
 use crate::config::{Config, KEYS, show_size};
 use crate::datadir::EtcdDir;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
+use crate::proto::mode::Mode;
 use crate::server::EtcdUrl;
 
 /// Node settings in the form that [`Config::load`] takes.
@@ -96,7 +97,8 @@ impl Translation {
     ) {
         let value = wanted.clamp(*range.start(), *range.end());
         if value != wanted {
-            self.warnings.push(format!("{key} is {value}{unit}, the nearest to {wanted}{unit}"));
+            let flag = Mode::EtcdFlags.setting(key);
+            self.warnings.push(format!("{flag} is {value}{unit}, the nearest to {wanted}{unit}"));
         }
         self.set(key, format!("{value}{unit}"));
     }
@@ -234,7 +236,7 @@ impl Translation {
             ..0 => {}
             quota @ ..STORE_BYTES_MIN => {
                 if quota < QUOTA_BYTES_MIN {
-                    self.warnings.push(format!("raising store_max to {QUOTA_BYTES_MIN} bytes"));
+                    self.warnings.push(format!("raising the quota to {QUOTA_BYTES_MIN} bytes"));
                 }
                 self.set("store_max", STORE_BYTES_MIN);
             }

@@ -22,6 +22,7 @@ use crate::cli::console::{
     terminal_text,
 };
 use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key, range};
+use crate::proto::mode::Mode;
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::text::shell_quote;
 
@@ -201,9 +202,10 @@ impl Plan {
         if let Some(available) = leader.restorable_bytes.filter(|it| *it < needed) {
             return Err(Failure::refused(format!(
                 "nothing was restored, because the keys need {} and the store has space for {}: \
-                 raise store_max, delete other keys, or restore a smaller range",
+                 raise {}, delete other keys, or restore a smaller range",
                 human_bytes(needed.0),
-                human_bytes(available.0)
+                human_bytes(available.0),
+                Mode::of(client.members().iter()).store_limits()
             )));
         }
         // The threshold is 75%, but other clients write too. The values may be incompressible.

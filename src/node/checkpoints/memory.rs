@@ -82,7 +82,7 @@ impl Node {
         let keys_max = free.max(bytes / 16) / TOMBSTONE_BYTES;
         if needed > keys_max * TOMBSTONE_BYTES {
             let reason = format!(
-                "the store is above store_max, and the leader has too little memory to delete \
+                "the store is above its limit, and the leader has too little memory to delete \
                  {keys} keys at once: delete ranges of at most {keys_max} keys"
             );
             return Err(Refusal::Invalid { reason });

@@ -2,9 +2,10 @@
 
 use crate::auth::{Access, Verb};
 use crate::node::{RequestBody, Response};
-use crate::proto::address::{are_peer_urls, url_address};
+use crate::proto::address::are_peer_urls;
 use crate::proto::audit::AuditResult;
 use crate::proto::client::{Manage, Refusal};
+use crate::proto::mode::Mode;
 use crate::raft::NodeId;
 use crate::server::service::caller::invalid;
 use crate::server::{Action, Caller, Service, check_joining};
@@ -49,7 +50,7 @@ impl Service {
 
     /// Whether the members were started with etcd's flags, and so are identified by peer URLs.
     pub fn has_peer_urls(&self) -> bool {
-        self.members().iter().any(|member| url_address(&member.peer_address).is_some())
+        Mode::of(self.members().iter()) == Mode::EtcdFlags
     }
 
     /// Checks that the names and addresses in a change have the form that this cluster uses.

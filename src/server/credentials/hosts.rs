@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use crate::pki::{Authority, Credentials, IssueParams, has_signer, node_dns_name};
 use crate::proto::address::{check_address, host_of};
+use crate::proto::mode::Mode;
 use crate::raft::Contact;
 use crate::server::Settings;
 use crate::server::settings::setup::own_member;
@@ -17,7 +18,7 @@ use crate::server::settings::setup::own_member;
 pub(crate) fn follow(settings: &Settings, current: &Credentials, former: Option<&Contact>) -> bool {
     let Settings { certs, name, certificate_life, .. } = settings;
     let listed = &current.certificate().hosts;
-    if settings.etcd_member.is_some() {
+    if settings.mode() == Mode::EtcdFlags {
         return false;
     }
     if !has_signer(certs) {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::metrics::LOG_LINES_LOST;
 use crate::node::Node;
 use crate::proto::command::Revision;
+use crate::proto::mode::Mode;
 use crate::raft::Index;
 use crate::server::{Action, Auditor, Member, Settings};
 use crate::text::counted;
@@ -25,6 +26,7 @@ pub(crate) struct Notices {
     lost_lines: (u64, Instant),
     /// The configured name and members; `None` once they have been compared with the cluster.
     configured: Option<(String, Vec<Member>)>,
+    mode: Mode,
     store_bytes_max: u64,
     /// Whether the leader has paused replication because this node is too small.
     is_too_small: bool,
@@ -41,7 +43,8 @@ impl Notices {
             recovering: Some(last).filter(|last| *last > Index(1)),
             lost_lines: (0, started),
             configured: Some((settings.name.clone(), settings.members.clone()))
-                .filter(|_| settings.etcd_member.is_none()),
+                .filter(|_| settings.mode() == Mode::Native),
+            mode: settings.mode(),
             store_bytes_max: settings.store_bytes_max,
             is_too_small: false,
             early_compaction: None,
@@ -76,7 +79,8 @@ impl Notices {
             self.early_compaction = Some((below, Instant::now()));
             tracing::warn!(
                 "compacted the history before revision {below} early, because the store is nearly \
-                 full: raise store_max or delete keys"
+                 full: raise {} or delete keys",
+                self.mode.setting("store_max")
             );
             let target = format!("{below}, early because the store is nearly full");
             auditor.record_own(&Action::compaction(target), None);
@@ -88,10 +92,11 @@ impl Notices {
         let needed = node.store_bytes_needed();
         let was_too_small = std::mem::replace(&mut self.is_too_small, needed.is_some());
         if let Some(needed) = needed.filter(|_| !was_too_small) {
+            let setting = self.mode.setting("store_max");
             tracing::warn!(
                 "this node is too small for the cluster's data: it needs a store of {} MiB, and \
-                 store_max is {} MiB. It receives no data and is not promoted to voter until you \
-                 raise its store_max or memory, or delete keys",
+                 {setting} is {} MiB. It receives no data and is not promoted to voter until you \
+                 raise its {setting} or memory, or delete keys",
                 needed.div_ceil(1 << 20),
                 self.store_bytes_max >> 20
             );

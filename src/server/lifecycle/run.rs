@@ -17,6 +17,7 @@ use super::replacement;
 use crate::disk::OsDisk;
 use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, Opened, Opening, Promise};
+use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
@@ -219,7 +220,7 @@ fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, admission
         Err(Error::LostEntries { .. }) => "",
         Err(Error::Superseded { .. } | Error::Removed { .. }) if admission.starts_empty() => "",
         // A member with peer URLs has no native port, and is identified by its peer address.
-        Err(Error::Outgrown { by, .. }) if settings.etcd_member.is_some() => by,
+        Err(Error::Outgrown { by, .. }) if settings.mode() == Mode::EtcdFlags => by,
         Err(Error::Outgrown { at, .. }) => at,
         Ok(()) | Err(_) => return,
     };

@@ -199,9 +199,7 @@ impl Receiver {
         let cluster = self.cluster_id;
         let options = self.store;
         if !has_memory(bytes, service) {
-            tracing::info!(
-                "the snapshot does not fit within store_max alongside the current store"
-            );
+            tracing::info!("the snapshot does not fit in memory alongside the current store");
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));
         }

@@ -21,10 +21,11 @@ use crate::server::{EtcdUrl, Settings};
 /// The URLs that this node advertises.
 pub(crate) fn advertised(settings: &Settings) -> Vec<String> {
     let mut urls = settings.etcd_urls();
+    let setting = settings.mode().setting("etcd_advertise");
     // A wildcard address is advertised only if the operator has asked for it.
     urls.retain(|url| match check_contact([&url.address]) {
         Err(why) if settings.etcd.advertise.is_empty() => {
-            tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
+            tracing::warn!("not advertising this node to etcd clients: {why}; set {setting}");
             false
         }
         Ok(()) | Err(_) => true,
@@ -33,7 +34,7 @@ pub(crate) fn advertised(settings: &Settings) -> Vec<String> {
     if urls.join(",").len() > URL_BYTES_MAX {
         tracing::warn!(
             "the other members advertise only the first {URL_BYTES_MAX} bytes of this node's etcd \
-             URLs: shorten etcd_advertise"
+             URLs: shorten {setting}"
         );
     }
     urls

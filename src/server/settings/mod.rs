@@ -15,6 +15,7 @@ use self::etcd_url::EtcdUrl;
 use self::memory::MemoryBudget;
 use crate::pki::Role;
 use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::mode::Mode;
 use crate::proto::size::PlainBytes;
 use crate::tls::TlsPolicy;
 pub use crate::tls::{ExternalFiles, PeerFiles};
@@ -200,6 +201,10 @@ pub struct Settings {
 }
 
 impl Settings {
+    pub(crate) fn mode(&self) -> Mode {
+        if self.etcd_member.is_some() { Mode::EtcdFlags } else { Mode::Native }
+    }
+
     /// Whether the store can exceed `store_max`, because values are read from files.
     pub(crate) fn evicts_values(&self) -> bool {
         self.value_cache_bytes < self.store_bytes_max

@@ -12,6 +12,7 @@ use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
+use crate::proto::mode::Mode;
 use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
 use crate::server::{Error, Member, Settings};
@@ -174,10 +175,9 @@ pub(crate) fn open_options(
             window_bytes_max: settings.memory.log_cache_bytes() as u64,
             uncommitted_bytes_max: settings.memory.pending_write_bytes() as u64,
             has_leases: settings.lease_reads,
-            member_key: if settings.etcd_member.is_some() {
-                MemberKey::PeerUrls
-            } else {
-                MemberKey::Name
+            member_key: match settings.mode() {
+                Mode::Native => MemberKey::Name,
+                Mode::EtcdFlags => MemberKey::PeerUrls,
             },
         },
         settings: node_settings(settings, cluster, joined.as_ref()),
@@ -194,7 +194,7 @@ pub(crate) fn load_options(settings: &Settings) -> Result<OpenOptions, Error> {
 fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) -> node::Settings {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (mut configured, mut seeds) = (configured(settings), seeds(joined));
-    if settings.etcd_member.is_some() {
+    if settings.mode() == Mode::EtcdFlags {
         // As in etcd, the URLs in the log take precedence over the initial URLs.
         seeds.append(&mut configured);
     }

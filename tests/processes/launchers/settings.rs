@@ -201,6 +201,7 @@ async fn logs_have_the_fields_destinations_and_flag_names_of_etcd() {
     assert!(machine.until_ok(machine.ports[0], "/debug/vars").await.contains("StateLeader"));
     machine.stop(Signal::TERM).await;
     let written = fs::read_to_string(machine.path("etcd.log")).unwrap();
+    assert!(!written.contains("store_max") && !written.contains("etcd_listen"), "{written}");
     assert!(written.starts_with('{') && written.contains("ready to serve"));
     assert!(!machine.path(old).exists() && machine.path(unrelated).exists());
 }

@@ -19,6 +19,7 @@ use super::target::Target;
 use super::verify;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::cli::console::{Failure, eprint_line};
+use crate::proto::mode::Mode;
 
 pub(super) struct Cutover<'a> {
     pause_timeout: Duration,
@@ -82,7 +83,8 @@ async fn check_history(mirror: &Mirror<'_>) -> Result {
     if oldest > 1 && mirror.source.oldest(oldest - 1, oldest).await? < oldest {
         eprint_line(format_args!(
             "warning: this cluster is short of memory and has discarded the history before \
-             revision {oldest}, so older watches cannot resume: raise store_max"
+             revision {oldest}, so older watches cannot resume: raise {}",
+            Mode::of(mirror.target.client.members().iter()).store_limits()
         ));
     }
     Ok(())

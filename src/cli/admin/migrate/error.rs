@@ -45,8 +45,8 @@ impl From<client::Error> for Error {
     fn from(error: client::Error) -> Error {
         match error {
             client::Error::NoSpace => Error::refused(
-                "the cluster is out of space: raise store_max or free disk space, and run the \
-                 command again",
+                "the cluster is out of space: raise store_max (--quota-backend-bytes) or free disk \
+                 space, and run the command again",
             ),
             error if error.is_retryable() || !error.outcome_known() => {
                 Error::Transient(format!("this cluster: {error}"))
