@@ -82,6 +82,9 @@ pub(super) const PERMISSION_MISSING: Error = Error(Code::InvalidArgument, "permi
 pub(super) const INVALID_AUTH: Error = Error(Code::InvalidArgument, "invalid auth management");
 pub(super) const WRONG_PASSWORD: Error =
     Error(Code::InvalidArgument, "authentication failed, invalid user ID or password");
+/// etcd sends this message without a prefix, and with the code `Unknown`.
+pub(super) const NO_PASSWORD: &str =
+    "auth: authentication failed, password was given for no password user";
 pub(super) const AUTH_DISABLED: Error =
     Error(Code::FailedPrecondition, "authentication is not enabled");
 pub(super) const INVALID_TOKEN: Error = Error(Code::Unauthenticated, "invalid auth token");
@@ -111,6 +114,8 @@ pub(super) const RESPONSE_INTERRUPTED: Error = Error(
      value could not be read from the disk",
 );
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
+pub(super) const TRANSFER_TIMED_OUT: Error =
+    Error(Code::Unknown, "request timed out, leader transfer took too long");
 /// The write may or may not have been applied.
 pub(super) const UNKNOWN_OUTCOME: Error =
     Error(Code::Unavailable, "request timed out, possibly due to previous leader failure");
@@ -145,10 +150,10 @@ pub(super) fn audit(attempt: &mut Attempt, error: Option<&Status>) {
         Code::Unavailable if text == UNHEALTHY.1 => AuditResult::Failed,
         Code::Unavailable | Code::DeadlineExceeded => AuditResult::Unknown,
         // etcd has no status code for a failed login or for a slow leadership transfer.
-        _ if text.trim_start_matches("auth: ").starts_with("authentication failed") => {
-            AuditResult::Denied
+        _ if [WRONG_PASSWORD.1, NO_PASSWORD].contains(&text) => AuditResult::Denied,
+        _ if [TRANSFER_TIMED_OUT.1, TIMED_OUT.1, UNKNOWN_OUTCOME.1].contains(&text) => {
+            AuditResult::Unknown
         }
-        _ if text.starts_with("request timed out") => AuditResult::Unknown,
         _ => AuditResult::Failed,
     };
     attempt.finish(result, text);

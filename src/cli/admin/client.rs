@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
-use crate::cli::console::{Failure, Output, Result, eprint_line, json_bytes, terminal_text};
+use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, json_bytes, terminal_text};
 use crate::client::{Client, Error, ScanMode, ScanRequest};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CONFINEMENT;
@@ -186,7 +186,7 @@ async fn deny_each(
 
 /// Whether the command line or the cluster has rejected a change, which therefore had no effect.
 fn is_rejection(failure: &Failure) -> bool {
-    matches!(failure.code(), 2 | 4)
+    matches!(failure.exit(), Exit::USAGE | Exit::REFUSED)
 }
 
 /// Rejects a prefix that was probably meant as a pattern or a list, such as `app/*`. Denying it

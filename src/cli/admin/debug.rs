@@ -16,7 +16,9 @@ use flate2::write::GzEncoder;
 use serde_json::json;
 
 use super::{member, status};
-use crate::cli::console::{ClientFlags, Failure, Format, Output, Result, Target, human_bytes};
+use crate::cli::console::{
+    ClientFlags, Exit, Failure, Format, Output, Result, Target, human_bytes,
+};
 use crate::client::Client;
 use crate::config::TIMEOUT_OR_ZERO;
 use crate::unix_time::unix_time;
@@ -42,9 +44,9 @@ pub(crate) struct DebugArgs {
 
 pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
-    flags.with_client(false, work).map_err(|failure| match failure.code() {
-        // Exit code 3 means unreachable: suggest the command that needs no running node.
-        3 if !flags.uses_etcd_port() => Failure::unavailable(format!(
+    flags.with_client(false, work).map_err(|failure| match failure.exit() {
+        // Suggest the command that needs no running node.
+        Exit::UNAVAILABLE if !flags.uses_etcd_port() => Failure::unavailable(format!(
             "{failure}. If {} does not start, run `quicraft node --report FILE` on its machine",
             args.node
         )),

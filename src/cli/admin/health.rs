@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cli::console::{Failure, Result};
+use crate::cli::console::{Exit, Failure, Result};
 use crate::client::{Client, NodeReport, NodeStatus};
 use crate::health::{ClusterState, Evaluation, MemberView, Name, Unreachable, evaluate};
 use crate::proto::report::Report;
@@ -63,9 +63,9 @@ pub(crate) async fn explain(failure: Failure, client: &Client, kind: CommandKind
     if failure.is_out_of_space() {
         return explain_no_space(failure, client).await;
     }
-    let code = failure.code();
+    let code = failure.exit();
     if !matches!(failure, Failure::Client(_) | Rows { .. } | At { .. } | Partial(_))
-        || !matches!(code, 3 | 5 | 7)
+        || !matches!(code, Exit::UNAVAILABLE | Exit::UNKNOWN_OUTCOME | Exit::PARTIAL)
     {
         return failure;
     }
@@ -77,7 +77,7 @@ pub(crate) async fn explain(failure: Failure, client: &Client, kind: CommandKind
                 (CommandKind::ReadWithLocalFlag, _) => {
                     "; reads are also blocked unless they use --local"
                 }
-                (CommandKind::Write, 3) => "; nothing was changed",
+                (CommandKind::Write, Exit::UNAVAILABLE) => "; nothing was changed",
                 _ => "",
             };
             failure.with_diagnosis(&format!("{}{then} (see `quicraft status`)", problem.text))

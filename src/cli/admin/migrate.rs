@@ -37,7 +37,9 @@ use self::mirror::Mirror;
 use self::progress::Progress;
 use self::source::{Endpoints, Source, SourceFlags};
 use self::target::Target;
-use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, confirm, eprint_line};
+use crate::cli::console::{
+    ClientFlags, Exit, Failure, Output, Result, Signals, confirm, eprint_line,
+};
 use crate::client::Client;
 use crate::config::TIMEOUT;
 use crate::proto::migration::{MigrationStatus, Phase};
@@ -147,7 +149,8 @@ async fn from_etcd(
         biased;
         ended = Box::pin(migration.run()) => ended?,
         () = interrupted => {
-            return Err(Failure::new(130, "interrupted: run the same command again to resume"));
+            let text = "interrupted: run the same command again to resume";
+            return Err(Failure::new(Exit::INTERRUPTED, text));
         }
     };
     let text = || match pause {

@@ -24,7 +24,7 @@ use super::health;
 use crate::backup::Location;
 use crate::cli::console::source::is_stdin;
 use crate::cli::console::{
-    ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
+    ClientFlags, Exit, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
     human_bytes, print_line, terminal_text, with_progress,
 };
 use crate::client::{Client, Error};
@@ -342,7 +342,7 @@ pub(crate) fn open(
     let backup = with_progress(status, || Backup::open_local(source, flags, &scratch));
     // A failure to buffer a pipe has the exit code of an invalid argument, but is not one.
     let is_pipe = is_stdin(source) || source.metadata().is_ok_and(|it| it.file_type().is_fifo());
-    if !is_pipe && matches!(backup, Err(Failure::Other { code: 2, .. })) {
+    if !is_pipe && matches!(backup, Err(Failure::Other { code: Exit::USAGE, .. })) {
         reservation.cancel();
     }
     let backup = backup?;

@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 
 use super::status::{self, StatusArgs};
 use crate::cli::console::{
-    ClientFlags, Failure, Output, Result, Signals, runtime, table, terminal_text, terminal_width,
-    wrap,
+    ClientFlags, Exit, Failure, Output, Result, Signals, runtime, table, terminal_text,
+    terminal_width, wrap,
 };
 use crate::client::Error;
 use crate::proto::standby::{STATUS_PATH, StandbyStatus};
@@ -22,7 +22,7 @@ pub(crate) fn status(args: &StatusArgs, flags: &ClientFlags) -> Result {
         let runtime = runtime()?;
         let Some(first) = runtime.block_on(query(tried, flags)) else { return shown };
         let Some(last) = runtime.block_on(show(first, args, tried, flags))? else { continue };
-        let code = if last.is_forwarding { 4 } else { 3 };
+        let code = if last.is_forwarding { Exit::REFUSED } else { Exit::UNAVAILABLE };
         return if args.check { Err(Failure::new(code, problem(&last))) } else { Ok(()) };
     }
 }

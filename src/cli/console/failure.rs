@@ -41,19 +41,43 @@ pub const EXIT_CODES: [(u8, &str); 15] = [
          except by the `else` branch of a transaction",
     ),
     (9, "the lock or leadership was lost, and the command running under it was stopped"),
-    (EXIT_DISK, "`node`: the disk failed"),
+    (74, "`node`: the disk failed"),
     (75, "`node`: a memory-mapped file was truncated while in use"),
     (
-        EXIT_DATA_REJECTED,
+        76,
         "`node`: must not be restarted with this data directory, because its data has diverged \
          from the cluster's, or the member was removed or replaced",
     ),
-    (
-        EXIT_NEEDS_UPGRADE,
-        "`node`: the data directory or the cluster requires a newer version of Quicraft",
-    ),
+    (77, "`node`: the data directory or the cluster requires a newer version of Quicraft"),
     (130, "interrupted by Ctrl-C or another signal"),
 ];
+
+/// One of the [`EXIT_CODES`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Exit(u8);
+
+impl Exit {
+    pub(crate) const SUCCESS: Exit = Exit(0);
+    pub(crate) const FAILED: Exit = Exit(1);
+    pub(crate) const USAGE: Exit = Exit(2);
+    pub(crate) const UNAVAILABLE: Exit = Exit(3);
+    pub(crate) const REFUSED: Exit = Exit(4);
+    pub(crate) const UNKNOWN_OUTCOME: Exit = Exit(5);
+    pub(crate) const OUTPUT_LOST: Exit = Exit(6);
+    pub(crate) const PARTIAL: Exit = Exit(7);
+    pub(crate) const CONDITION_FAILED: Exit = Exit(8);
+    pub(crate) const LOCK_LOST: Exit = Exit(9);
+    pub(crate) const DISK_FAILED: Exit = Exit(74);
+    pub(crate) const DATA_REJECTED: Exit = Exit(76);
+    pub(crate) const NEEDS_UPGRADE: Exit = Exit(77);
+    pub(crate) const INTERRUPTED: Exit = Exit(130);
+}
+
+impl From<u8> for Exit {
+    fn from(code: u8) -> Exit {
+        Exit(code)
+    }
+}
 
 /// The result of a command or of one of its steps.
 pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
@@ -100,30 +124,33 @@ pub(crate) enum Failure {
     /// Only some of several changes were applied. The text says which, and why the rest failed.
     #[error("{0}")]
     Partial(String),
+    /// Like `Partial`, if the rest failed because the cluster is out of space.
+    #[error("{0}")]
+    PartialNoSpace(String),
     /// Any other failure, with its exit code.
     #[error("{text}")]
-    Other { code: u8, text: String },
+    Other { code: Exit, text: String },
 }
 
 impl Failure {
     /// Creates a failure with one of the [`EXIT_CODES`].
-    pub(crate) fn new(code: u8, text: impl Display) -> Failure {
-        Failure::Other { code, text: text.to_string() }
+    pub(crate) fn new(code: impl Into<Exit>, text: impl Display) -> Failure {
+        Failure::Other { code: code.into(), text: text.to_string() }
     }
 
     /// Exit code 2: the command line, or a file that it refers to, is invalid.
     pub(crate) fn usage(text: impl Display) -> Failure {
-        Failure::new(2, text)
+        Failure::new(Exit::USAGE, text)
     }
 
     /// Exit code 3: no node is reachable, or there is no quorum.
     pub(crate) fn unavailable(text: impl Display) -> Failure {
-        Failure::new(3, text)
+        Failure::new(Exit::UNAVAILABLE, text)
     }
 
     /// Exit code 4: the cluster rejected the request, or existing data prevents it.
     pub(crate) fn refused(text: impl Display) -> Failure {
-        Failure::new(4, text)
+        Failure::new(Exit::REFUSED, text)
     }
 
     /// Returns a mapper from an I/O error to "cannot ACTION PATH: …" with exit code 2.
@@ -136,20 +163,22 @@ impl Failure {
     pub(crate) fn after(count: u64, done: impl Display, error: Error) -> Failure {
         match count {
             0 => error.into(),
+            _ if error == Error::NoSpace => Failure::PartialNoSpace(format!("{done}: {error}")),
             _ => Failure::Partial(format!("{done}: {error}")),
         }
     }
 
     /// Exit code 130: the command was interrupted by a signal.
     pub(crate) fn interrupted() -> Failure {
-        Failure::new(130, "interrupted")
+        Failure::new(Exit::INTERRUPTED, "interrupted")
     }
 
     /// A data directory could not be initialized. The node is not running yet, so the cause is
     /// either invalid input (exit code 2) or existing data (exit code 4).
     pub(crate) fn init_failed(error: &server::Error) -> Failure {
-        let is_usage = server_code(error) == 2 || matches!(error, server::Error::Credentials(_));
-        Failure::new(if is_usage { 2 } else { 4 }, error)
+        let is_usage =
+            server_code(error) == Exit::USAGE || matches!(error, server::Error::Credentials(_));
+        Failure::new(if is_usage { Exit::USAGE } else { Exit::REFUSED }, error)
     }
 
     /// Marks an output error as having occurred after a change was applied (exit code 6). Other
@@ -179,7 +208,9 @@ impl Failure {
             Failure::At { location, cause, rest } => {
                 Failure::At { location, cause: Box::new(cause.with_diagnosis(problem)), rest }
             }
-            Failure::Partial(text) => Failure::Partial(format!("{text}; {problem}")),
+            Failure::Partial(text) | Failure::PartialNoSpace(text) => {
+                Failure::Partial(format!("{text}; {problem}"))
+            }
             other => other,
         }
     }
@@ -207,22 +238,26 @@ impl Failure {
         match self {
             Failure::Client(error) => *error == Error::NoSpace,
             Failure::At { cause, .. } => cause.is_out_of_space(),
-            Failure::Partial(text) => text.contains(&Error::NoSpace.to_string()),
+            Failure::PartialNoSpace(_) => true,
             _ => false,
         }
     }
 
     /// The process exit code for this failure.
     pub(crate) fn code(&self) -> u8 {
+        self.exit().0
+    }
+
+    pub(crate) fn exit(&self) -> Exit {
         match self {
-            Failure::OutputClosed => 0,
-            Failure::NotFound => 1,
-            Failure::Output(_) => 2,
+            Failure::OutputClosed => Exit::SUCCESS,
+            Failure::NotFound => Exit::FAILED,
+            Failure::Output(_) => Exit::USAGE,
             Failure::Client(error) | Failure::Rows { error, .. } => client_code(error),
-            Failure::At { cause, .. } => cause.code(),
-            Failure::OutputAfterChange(_) => 6,
-            Failure::Partial(_) => 7,
-            Failure::ConditionFailed => 8,
+            Failure::At { cause, .. } => cause.exit(),
+            Failure::OutputAfterChange(_) => Exit::OUTPUT_LOST,
+            Failure::Partial(_) | Failure::PartialNoSpace(_) => Exit::PARTIAL,
+            Failure::ConditionFailed => Exit::CONDITION_FAILED,
             Failure::Other { code, .. } => *code,
         }
     }
@@ -284,14 +319,14 @@ pub(crate) fn one_line(error: &clap::Error) -> String {
 }
 
 /// Maps the error that stopped a node to its exit code.
-fn server_code(error: &server::Error) -> u8 {
+fn server_code(error: &server::Error) -> Exit {
     use node::Error as Data;
     use server::Error as Server;
     match error {
-        _ if error.is_port_in_use() => 2,
-        _ if error.needs_newer() => EXIT_NEEDS_UPGRADE,
+        _ if error.is_port_in_use() => Exit::USAGE,
+        _ if error.needs_newer() => Exit::NEEDS_UPGRADE,
         // A transient failure to load certificates: exit with 1 so that the node is restarted.
-        Server::Credentials(error) if error.is_transient() => 1,
+        Server::Credentials(error) if error.is_transient() => Exit::FAILED,
         Server::Credentials(_)
         | Server::EtcdFiles(_)
         | Server::PeerFiles(_)
@@ -303,10 +338,10 @@ fn server_code(error: &server::Error) -> u8 {
             Data::Older(_)
             | Data::TooManySkipped { .. }
             | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
-        ) => 2,
-        Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => 4,
+        ) => Exit::USAGE,
+        Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => Exit::REFUSED,
         Server::Log(wal::Error::Disk(_)) | Server::Data(Data::Log(wal::Error::Disk(_))) => {
-            EXIT_DISK
+            Exit::DISK_FAILED
         }
         Server::Diverged { .. }
         | Server::Contradicted { .. }
@@ -314,31 +349,23 @@ fn server_code(error: &server::Error) -> u8 {
         | Server::LostEntries { .. }
         | Server::Outgrown { .. }
         | Server::Data(Data::Outdated(_))
-        | Server::Removed { .. } => EXIT_DATA_REJECTED,
-        _ => 1,
+        | Server::Removed { .. } => Exit::DATA_REJECTED,
+        _ => Exit::FAILED,
     }
 }
 
-/// The disk failed, so its contents are unknown until the next start (`EX_IOERR` in sysexits.h).
-const EXIT_DISK: u8 = 74;
-/// The data directory can no longer be used in this cluster: it has diverged, the member is bound
-/// to another directory, or the member was removed (`EX_PROTOCOL` in sysexits.h).
-pub(crate) const EXIT_DATA_REJECTED: u8 = 76;
-/// The data directory or the cluster requires a newer version of Quicraft.
-const EXIT_NEEDS_UPGRADE: u8 = 77;
-
-fn client_code(error: &Error) -> u8 {
+fn client_code(error: &Error) -> Exit {
     match error {
-        Error::Unknown | Error::Timeout { may_have_happened: true, .. } => 5,
-        Error::ResultsLost { .. } => 6,
-        Error::ConditionFailed { .. } => 8,
-        Error::Lost => 9,
-        Error::LeaseUnknown => 1,
+        Error::Unknown | Error::Timeout { may_have_happened: true, .. } => Exit::UNKNOWN_OUTCOME,
+        Error::ResultsLost { .. } => Exit::OUTPUT_LOST,
+        Error::ConditionFailed { .. } => Exit::CONDITION_FAILED,
+        Error::Lost => Exit::LOCK_LOST,
+        Error::LeaseUnknown => Exit::FAILED,
         Error::KeyInvalid { .. }
         | Error::Credentials(_)
         | Error::Endpoint { .. }
         | Error::OtherCluster { .. }
-        | Error::NoSuchNode { .. } => 2,
+        | Error::NoSuchNode { .. } => Exit::USAGE,
         Error::Rejected { .. }
         | Error::OtherVersions { .. }
         | Error::WrongNode { .. }
@@ -353,12 +380,12 @@ fn client_code(error: &Error) -> u8 {
         | Error::LeaseExists
         | Error::TooManyLeases
         | Error::LevelTooLow { .. }
-        | Error::Protocol { .. } => 4,
+        | Error::Protocol { .. } => Exit::REFUSED,
         Error::Unreachable { .. }
         | Error::Timeout { may_have_happened: false, .. }
         | Error::Local(_)
         | Error::ScanBroken { .. }
-        | Error::Closed => 3,
+        | Error::Closed => Exit::UNAVAILABLE,
     }
 }
 

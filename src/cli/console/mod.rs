@@ -29,7 +29,7 @@ mod value;
 mod writer;
 
 pub(super) use self::command::ChildCommand;
-pub(super) use self::failure::{Failure, Result, one_line};
+pub(super) use self::failure::{Exit, Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;
 pub(super) use self::node_flags::NodeFlags;

@@ -2,7 +2,7 @@
 
 use std::path::{self, Path};
 
-use super::failure::{EXIT_DATA_REJECTED, Failure};
+use super::failure::{Exit, Failure};
 use crate::datadir::EtcdDir;
 use crate::startup::{Error, Intent, Obstacle};
 use crate::{node, text};
@@ -22,8 +22,8 @@ impl From<Error> for Failure {
             Error::Invalid(text) => Failure::usage(text),
             Error::Unavailable(text) => Failure::unavailable(text),
             Error::Refused(text) => Failure::refused(text),
-            Error::Rejected(text) => Failure::new(EXIT_DATA_REJECTED, text),
-            Error::Failed(text) => Failure::new(1, text),
+            Error::Rejected(text) => Failure::new(Exit::DATA_REJECTED, text),
+            Error::Failed(text) => Failure::new(Exit::FAILED, text),
         }
     }
 }
@@ -36,17 +36,17 @@ pub(crate) fn init_failure(error: Error) -> Failure {
     }
 }
 
-fn exit_code(intent: &Intent, obstacle: &Obstacle) -> u8 {
+fn exit_code(intent: &Intent, obstacle: &Obstacle) -> Exit {
     use Obstacle::{Joining, LostWal, NoData, Outdated, Restoring};
     match (obstacle, intent) {
-        (_, Intent::ToEtcd) => 4,
-        (Outdated, _) => EXIT_DATA_REJECTED,
+        (_, Intent::ToEtcd) => Exit::REFUSED,
+        (Outdated, _) => Exit::DATA_REJECTED,
         // The disk may not be mounted yet, so a service manager should try again.
         (
             NoData | LostWal | Joining | Restoring,
             Intent::Restart | Intent::Join | Intent::Force,
-        ) => 1,
-        _ => 4,
+        ) => Exit::FAILED,
+        _ => Exit::REFUSED,
     }
 }
 

@@ -194,7 +194,11 @@ fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure
         }
     };
     let failure = Failure::At { location, cause: Box::new(cause), rest: written };
-    if before + after == 0 { failure } else { Failure::Partial(failure.to_string()) }
+    match before + after {
+        0 => failure,
+        _ if failure.is_out_of_space() => Failure::PartialNoSpace(failure.to_string()),
+        _ => Failure::Partial(failure.to_string()),
+    }
 }
 
 /// The in-flight writes of an import. No two of them are for the same key.

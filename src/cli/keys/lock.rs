@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::scan::json_row;
 use crate::cli::console::{
-    ChildCommand, ClientFlags, Failure, Output, Result, Signals, eprint_line, json_bytes,
+    ChildCommand, ClientFlags, Exit, Failure, Output, Result, Signals, eprint_line, json_bytes,
     print_bytes, push_field, terminal_text,
 };
 use crate::client::{Client, Error, Lock, Revision, Row, ScanMode, Sort, prefix};
@@ -129,7 +129,7 @@ fn campaign<'a>(
             never = report_holder(&client, bytes) => match never {},
         };
         let Some(lock) = acquired else {
-            return Err(Failure::new(8, held_message(&client, bytes).await));
+            return Err(Failure::new(Exit::CONDITION_FAILED, held_message(&client, bytes).await));
         };
         let done = hold(&lock, name, args, &mut signals, output).await;
         if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
@@ -211,7 +211,9 @@ async fn run(lock: &Lock, name: &OsString, args: &HoldArgs, signals: &mut Signal
                 }
                 break Error::Lost.into();
             }
-            () = running.all_exited(), if is_terminating => break Failure::new(9, STOPPED),
+            () = running.all_exited(), if is_terminating => {
+                break Failure::new(Exit::LOCK_LOST, STOPPED);
+            }
             () = wait_until_expiring(lock, args.ttl / GRACE_DIVISOR), if !is_terminating => {
                 eprint_line("cannot renew the lock: stopping the command before the lock expires");
                 running.signal(Signal::TERM);

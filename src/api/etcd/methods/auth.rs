@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::api::etcd::keys::end;
@@ -48,8 +48,7 @@ pub(crate) async fn authenticate(
     let pb::AuthenticateRequest { name, password } = request;
     let hash = match users.users.get(&name) {
         Some(user) if user.password.is_none() => {
-            let text = "auth: authentication failed, password was given for no password user";
-            return Err(Status::new(Code::Unknown, text));
+            return Err(Status::unknown(errors::NO_PASSWORD));
         }
         user => user.and_then(|user| user.password.clone()),
     };

@@ -9,7 +9,7 @@ use crc32fast::Hasher;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, lease, pb};
 use crate::api::etcd::call::revision;
@@ -154,8 +154,7 @@ pub(crate) async fn move_leader(
     })?;
     while service.position().leader != Some(to) {
         if Instant::now() >= call.deadline {
-            let text = "etcdserver: request timed out, leader transfer took too long";
-            return Err(Status::new(Code::Unknown, text));
+            return Err(errors::TRANSFER_TIMED_OUT.into());
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -18,7 +18,7 @@ use super::source::{Endpoints, Source};
 use super::target::Target;
 use super::verify;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
-use crate::cli::console::{Failure, eprint_line};
+use crate::cli::console::{Exit, Failure, eprint_line};
 use crate::proto::mode::Mode;
 
 pub(super) struct Cutover<'a> {
@@ -120,7 +120,7 @@ async fn finish(target: &mut Target, source: u64) -> Result<Result> {
         }
     }
     Err(Error::Fatal(Failure::new(
-        5,
+        Exit::UNKNOWN_OUTCOME,
         format!(
             "{error}. The cutover may have succeeded, so etcd still rejects writes: run the \
              command again when this cluster is available"
