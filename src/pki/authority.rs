@@ -5,7 +5,7 @@
 //! implementation supports and verifies quickly.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,9 @@ use super::certificate::{
     CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_RENEWED, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
-use super::files::{certificates_in, check_private, inherit_access, read, read_certificates};
+use super::files::{
+    certificates_in, check_private, read, read_certificates, replace_file, replace_file_like,
+};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::{CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
@@ -587,30 +589,6 @@ pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), 
         io::ErrorKind::AlreadyExists => Error::Exists { path: path.to_owned(), hint: "" },
         _ => Error::io("write", path)(source),
     })
-}
-
-/// Atomically creates a file with `mode`, or replaces it and keeps its owner and mode.
-pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
-    replace_file_like(path, path, mode, content)
-}
-
-/// Like [`replace_file`], with the owner and mode of the file `model`. A private file never becomes
-/// readable by all users.
-pub(super) fn replace_file_like(
-    path: &Path,
-    model: &Path,
-    mode: u32,
-    content: &[u8],
-) -> Result<(), Error> {
-    let mode_max = if mode & 0o077 == 0 { 0o640 } else { 0o777 };
-    let write = || {
-        let at = disk::resolve_links(path).unwrap_or_else(|| path.to_owned());
-        let new = disk::NewFile::create(at, mode, true)?;
-        inherit_access(new.file(), model, mode_max)?;
-        new.file().write_all(content)?;
-        new.publish()
-    };
-    write().map_err(Error::io("replace", path))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {

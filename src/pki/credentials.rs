@@ -5,11 +5,8 @@
 //! identifies the file and suggests a fix.
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
@@ -22,8 +19,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
 use super::files::{
-    REVOCATION_LISTS, certificates_in, check_key_mode, inherit_access, parse_certificates,
-    parse_lists, read,
+    REVOCATION_LISTS, certificates_in, check_key_mode, parse_certificates, parse_lists, read,
+    replace_file,
 };
 use super::{CA_CERT_FILE, Certificate, Error, Identity, Problem, Subject, Trust};
 use crate::text;
@@ -366,9 +363,6 @@ fn date(moment: SystemTime) -> String {
     time.map_or_else(|| "an unknown date".to_owned(), |time| time.to_string())
 }
 
-/// A counter that makes temporary file names unique within this process.
-static WRITTEN: AtomicU64 = AtomicU64::new(0);
-
 /// Installs a renewed certificate of client `name` and the CA bundle in `dir`. The key is
 /// unchanged, so a concurrent reader always finds a matching certificate and key.
 ///
@@ -387,20 +381,7 @@ pub(crate) fn replace(
     {
         let path = dir.join(file);
         if read(&path, "the file was deleted while in use")? != content {
-            // Use a unique temporary name, as clients in one process may share the directory.
-            let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
-            let new = path.with_extension(format!("crt.{}-{number}", std::process::id()));
-            let written = File::create(&new).and_then(|mut file| {
-                inherit_access(&file, &path, 0o777)?;
-                file.write_all(content)?;
-                // Without this fsync, a power loss could persist the rename but not the contents.
-                file.sync_all()?;
-                fs::rename(&new, &path)
-            });
-            if let Err(source) = written {
-                let _ = fs::remove_file(&new);
-                return Err(Error::Io { op: "replace", path, source });
-            }
+            replace_file(&path, 0o644, content)?;
         }
     }
     Ok(())

@@ -11,9 +11,9 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
     SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error, new_key,
-    parse_key, replace_file, sync_dir,
+    parse_key, sync_dir,
 };
-use super::files::{check_private, read, read_certificates};
+use super::files::{check_private, read, read_certificates, replace_file};
 use super::rotation::cluster_of;
 use super::{CA_CERT_FILE, Certificate, Credentials, Error};
 

@@ -1,8 +1,9 @@
-//! Reads PEM files, detects changes to them, and checks the permissions of private keys.
+//! Reads and replaces PEM files, detects changes to them, and checks the permissions of keys.
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::PemObject;
@@ -77,9 +78,41 @@ pub(super) fn check_private(path: &Path, hint: &str) -> Result<(), Error> {
     }
 }
 
+/// Atomically creates a file with `mode`, or replaces it and keeps its owner and mode. If `path` is
+/// a symbolic link, its target is replaced.
+pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
+    replace_file_like(path, path, mode, content)
+}
+
+/// Like [`replace_file`], with the owner and mode of the file `model`. A private file never becomes
+/// readable by all users. This does not use `disk`, which the client library lacks.
+pub(super) fn replace_file_like(
+    path: &Path,
+    model: &Path,
+    mode: u32,
+    content: &[u8],
+) -> Result<(), Error> {
+    const LINKS_MAX: usize = 40;
+    let follow = |at: &PathBuf| Some(at.parent()?.join(fs::read_link(at).ok()?));
+    let links = std::iter::successors(Some(path.to_owned()), follow);
+    let at = links.take(LINKS_MAX).last().unwrap_or_default();
+    // The name is random, because processes and containers may share the directory.
+    let new = at.with_file_name(format!(".quicraft-{:x}.tmp", RandomState::new().hash_one(path)));
+    let write = || {
+        let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&new)?;
+        inherit_access(&file, model, if mode & 0o077 == 0 { 0o640 } else { 0o777 })?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&new, &at)?;
+        // A writable directory need not be readable.
+        fs::File::open(at.with_file_name(".")).map_or(Ok(()), |dir| dir.sync_all())
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&new))).map_err(Error::io("replace", path))
+}
+
 /// Gives a new file the owner, group and mode of the file `old` that it replaces, if there is one.
 /// Only the permission bits in `mode_max` are kept.
-pub(super) fn inherit_access(new: &fs::File, old: &Path, mode_max: u32) -> io::Result<()> {
+fn inherit_access(new: &fs::File, old: &Path, mode_max: u32) -> io::Result<()> {
     let Ok(old) = fs::metadata(old) else { return Ok(()) };
     // Only root may give a file away, and other users only to a group that they belong to.
     let has_group = fchown(new, Some(old.uid()), Some(old.gid()))

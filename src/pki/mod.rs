@@ -291,7 +291,6 @@ fn enrolled_client(path: &Path) -> Option<Certificate> {
 
 impl Error {
     /// Returns a function that wraps the I/O error of an operation on `path`.
-    #[cfg(feature = "server")]
     fn io(op: &'static str, path: &std::path::Path) -> impl FnOnce(io::Error) -> Error {
         let path = path.to_owned();
         move |source| Error::Io { op, path, source }

@@ -17,12 +17,11 @@ use std::time::{Duration, SystemTime};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::authority::{
-    IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, replace_file, replace_file_like,
-    sync_dir,
-};
+use super::authority::{IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, sync_dir};
 use super::credentials::check_authority;
-use super::files::{certificates_in, parse_certificates, read, read_certificates};
+use super::files::{
+    certificates_in, parse_certificates, read, read_certificates, replace_file, replace_file_like,
+};
 use super::{
     Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Subject, Trust,
     token_digest,

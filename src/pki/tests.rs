@@ -469,3 +469,15 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     let foreign = fs::read_to_string(other.path().join("ca.crt")).unwrap();
     assert!(matches!(trust(dir, &foreign), Err(Error::Foreign { .. })));
 }
+
+#[test]
+fn a_renewal_replaces_the_target_of_a_symbolic_link() {
+    let (dir, _) = cluster();
+    let path = |name: &str| dir.path().join(name);
+    fs::rename(path("alice.crt"), path("target")).unwrap();
+    std::os::unix::fs::symlink("target", path("alice.crt")).unwrap();
+    let renewed = fs::read_to_string(path("target")).unwrap() + "\n";
+    replace(dir.path(), "alice", &fs::read(path("ca.crt")).unwrap(), renewed.as_bytes()).unwrap();
+    assert!(path("alice.crt").is_symlink());
+    assert_eq!(fs::read_to_string(path("target")).unwrap(), renewed);
+}
