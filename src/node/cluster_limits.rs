@@ -11,8 +11,9 @@
 //! # Value caches
 //!
 //! A member with less memory caches fewer values, so the same data counts less against its
-//! `store_max`. Reports do not include the cache size. A smaller member is assumed to have the
-//! default cache, and if it caches more, the store is full once that member reports so.
+//! `store_max`. Each member reports the size of its cache. Before feature level 12, a smaller
+//! member is assumed to have the default cache. If a member caches more than that, or more than
+//! this node, the store is full once that member reports so.
 //!
 //! # Members that are too small
 //!
@@ -26,16 +27,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::disk_space::{DISK_BYTES_PER_BYTE, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
-use crate::proto::level::RESOURCES;
+use crate::proto::level::{CACHE_REPORTS, RESOURCES};
 use crate::proto::mode::Mode;
-use crate::proto::peer::Resources;
+use crate::proto::peer::{ResourceReport, Resources};
 use crate::raft::{Event, FollowerStatus, Index, NodeId, Restriction, RoleKind, Term};
 
 /// The members' reports, and the limits that follow from them.
 #[derive(Debug, Default)]
 pub(super) struct ClusterLimits {
     /// Each member's last report, and its age in ticks.
-    reports: BTreeMap<NodeId, (Resources, u32)>,
+    reports: BTreeMap<NodeId, (ResourceReport, u32)>,
     /// The disk headroom that this node last reported, and the ticks until its next report.
     sent: (u64, u32),
     /// Whether this node last reported a store above its `store_max`.
@@ -162,7 +163,11 @@ impl Node {
         if self.settings.levels.highest < RESOURCES {
             return;
         }
-        for (&to, _) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
+        // Wait for the cluster's level, because a peer may be rolled back until then. A joining
+        // node learns of that level from the reports of its peers.
+        let reports_cache = self.store.level() >= CACHE_REPORTS
+            || self.limits.reports.values().any(|(it, _)| it.cache_bytes.is_some());
+        for (&to, &level) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
             let resources = Resources {
                 store_bytes_max: self.settings.store_bytes_max,
                 store_bytes: self.store.counted_bytes(),
@@ -170,7 +175,9 @@ impl Node {
                 durable_index: self.raft.durable_index(),
                 receiver_needs_bytes: self.limits.too_small.get(&to).copied(),
             };
-            output.resources.push((to, resources));
+            let cache_bytes =
+                (reports_cache && level >= CACHE_REPORTS).then(|| self.store.cache_bytes());
+            output.resources.push((to, ResourceReport { resources, cache_bytes }));
         }
     }
 
@@ -216,8 +223,7 @@ impl Node {
 
     /// The store size that this node would need, if the leader has paused it for being too small.
     pub fn store_bytes_needed(&self) -> Option<u64> {
-        let (report, _) = self.limits.reports.get(&self.raft.leader()?)?;
-        report.receiver_needs_bytes
+        self.report_of(self.raft.leader()?)?.receiver_needs_bytes
     }
 
     /// Checks that the members have space for a write of `bytes` after the pending writes.
@@ -272,7 +278,7 @@ impl Node {
     }
 
     fn report_of(&self, id: NodeId) -> Option<&Resources> {
-        self.limits.reports.get(&id).map(|(report, _)| report)
+        self.limits.reports.get(&id).map(|(report, _)| &report.resources)
     }
 
     /// Whether a member has reported recently. An older version is assumed to be running.
@@ -311,8 +317,8 @@ impl Node {
 
     /// A member's `store_max`. A member with a larger cache than assumed is full earlier, and its
     /// limit is then converted at the ratio of the two sizes.
-    fn store_limit_of(&self, member: NodeId, report: &Resources) -> StoreLimit {
-        let &Resources { store_bytes, store_bytes_max: mut bytes_max, .. } = report;
+    fn store_limit_of(&self, member: NodeId, report: &ResourceReport) -> StoreLimit {
+        let Resources { store_bytes, store_bytes_max: mut bytes_max, .. } = report.resources;
         let cache_bytes = self.cache_bytes_of(report);
         if store_bytes > bytes_max && self.store.uncached_bytes_with(cache_bytes) > 0 {
             let assumed = u128::from(self.store.counted_bytes_with(cache_bytes).min(store_bytes));
@@ -321,9 +327,13 @@ impl Node {
         StoreLimit { member, bytes_max, cache_bytes }
     }
 
-    /// The assumed upper bound on a member's value cache. There is none if its `store_max` appears
-    /// to be configured, because the cache then holds all values by default.
-    fn cache_bytes_of(&self, report: &Resources) -> u64 {
+    /// The size of a member's value cache if it is smaller than this node's, and else `u64::MAX`.
+    fn cache_bytes_of(&self, report: &ResourceReport) -> u64 {
+        if let Some(bytes) = report.cache_bytes {
+            return if bytes < self.store.cache_bytes() { bytes } else { u64::MAX };
+        }
+        // If `store_max` appears to be configured, the cache holds all values by default.
+        let report = &report.resources;
         let (max, own_max) = (report.store_bytes_max, self.settings.store_bytes_max);
         let default = max / CACHE_DIVISOR;
         // Members are usually configured alike.
@@ -335,7 +345,8 @@ impl Node {
 
     /// The largest size that a member's store would have after `index`.
     fn peak_of(&self, id: NodeId, index: Index) -> u64 {
-        let cache_bytes = self.report_of(id).map_or(u64::MAX, |it| self.cache_bytes_of(it));
+        let report = self.limits.reports.get(&id);
+        let cache_bytes = report.map_or(u64::MAX, |(it, _)| self.cache_bytes_of(it));
         let with_full_cache = self.limits.key_peaks.after(index).saturating_add(cache_bytes);
         self.limits.peaks.after(index).min(with_full_cache)
     }

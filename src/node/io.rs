@@ -10,7 +10,7 @@ use super::{ClientIdentity, Responder, ValueReadJob, ValueReadResult};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
 use crate::proto::lease::{LeaseId, LeaseRequest};
-use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, Resources, StateHash};
+use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, ResourceReport, StateHash};
 use crate::raft::{
     Contact, DataId, ExitHint, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
@@ -44,7 +44,7 @@ pub struct Input {
     /// Events that concern the addresses of peers, each with the ID of its connection.
     pub addresses: Vec<(u64, AddressEvent)>,
     /// The latest resources that each peer reported.
-    pub resources: Vec<(NodeId, Resources)>,
+    pub resources: Vec<(NodeId, ResourceReport)>,
     /// Whether a connection to a peer was established.
     pub has_connected: bool,
     /// The highest supported feature level that each peer advertised.
@@ -214,7 +214,7 @@ pub struct Output {
     /// Raft messages to send, each with its entries.
     pub messages: Vec<(Message, Vec<Batch>)>,
     /// This node's resources, to send to each of these peers before `messages`.
-    pub resources: Vec<(NodeId, Resources)>,
+    pub resources: Vec<(NodeId, ResourceReport)>,
     pub send_snapshots: Vec<NodeId>,
     /// Client requests to forward to the leader.
     pub forwards: Vec<Forward>,

@@ -103,7 +103,7 @@ pub enum FrameKind {
     /// A client's request, forwarded with all that the leader needs to authorize it: a
     /// [`super::peer::ForwardKind`], a [`super::peer::ForwardedClient`], and the request.
     ForwardRequest = 36,
-    /// [`super::peer::Resources`].
+    /// [`super::peer::ResourceReport`].
     Resources = 37,
     /// [`super::peer::FetchRange`], on its own stream. Many [`FrameKind::FetchedKeys`] follow.
     FetchRange = 38,

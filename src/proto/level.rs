@@ -75,6 +75,8 @@ pub const LARGE_TRANSACTIONS: Level = Level(12);
 /// The first level at which a write can use only the newest dictionary, so that a node may drop the
 /// other dictionaries.
 pub const DICTIONARY_REMOVAL: Level = Level(12);
+/// The first level at which the members report the sizes of their value caches.
+pub const CACHE_REPORTS: Level = Level(12);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -168,6 +168,34 @@ pub struct Resources {
     pub receiver_needs_bytes: Option<u64>,
 }
 
+/// The body of a `Resources` frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResourceReport {
+    /// The part that every version sends.
+    pub resources: Resources,
+    /// The sender's `value_cache`, which is appended since feature level 12.
+    pub cache_bytes: Option<u64>,
+}
+
+impl ResourceReport {
+    /// Appends the report to `body`.
+    pub fn encode(&self, body: &mut Vec<u8>) {
+        super::encode(&self.resources, body);
+        self.cache_bytes.iter().for_each(|bytes| super::encode(bytes, body));
+    }
+
+    /// Decodes a report of any version.
+    ///
+    /// # Errors
+    /// If the body is not a report.
+    pub fn decode(body: &[u8]) -> Result<ResourceReport, Malformed> {
+        const WHAT: &str = "resource report";
+        let (resources, rest) = postcard::take_from_bytes(body).map_err(|_| Malformed(WHAT))?;
+        let cache_bytes = (!rest.is_empty()).then(|| super::decode(rest, WHAT)).transpose()?;
+        Ok(ResourceReport { resources, cache_bytes })
+    }
+}
+
 /// The result of a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotDone {

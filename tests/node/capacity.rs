@@ -224,6 +224,15 @@ fn a_small_voter_that_caches_all_values_limits_them() {
 }
 
 #[test]
+fn the_reported_cache_of_a_small_voter_applies_while_it_is_down() {
+    let mut members = Members::with_large_caches();
+    let small = members.followers[0];
+    members.shrink_memory(small, AUTO);
+    members.cluster.crash(small);
+    assert!(members.fill(640));
+}
+
+#[test]
 fn deletes_commit_even_if_the_quorum_needs_a_voter_that_is_too_small() {
     let mut members = Members::new();
     let [small, other] = members.followers;

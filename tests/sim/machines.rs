@@ -2,7 +2,7 @@
 //! nodes tell each other about them.
 
 use quicraft::proto::level::RESOURCES;
-use quicraft::proto::peer::Resources;
+use quicraft::proto::peer::ResourceReport;
 use quicraft::raft::NodeId;
 use quicraft::wal::{Ordinal, Record};
 
@@ -72,18 +72,18 @@ pub(crate) fn write_us(sync_us: u64, records: &[(Ordinal, Record)], rng: &mut Rn
 
 impl World {
     /// Delivers a node's resource reports to the running, reachable peers for their next turn.
-    pub(crate) fn send_resources(&mut self, from: usize, reports: Vec<(NodeId, Resources)>) {
+    pub(crate) fn send_resources(&mut self, from: usize, reports: Vec<(NodeId, ResourceReport)>) {
         let sender = &self.hosts[from];
         if sender.is_misconfigured || sender.was_wiped {
             return;
         }
-        for (to, resources) in reports {
+        for (to, report) in reports {
             let to = host_index(to);
             let Some(host) = self.hosts.get_mut(to) else { continue };
             let listens = host.levels.highest >= RESOURCES && !self.network.is_cut(from, to);
             if let Some(process) = host.process.as_mut().filter(|_| listens) {
-                process.input.resources.push((NodeId(from as u64 + 1), resources));
-                if resources.receiver_needs_bytes.is_some() {
+                process.input.resources.push((NodeId(from as u64 + 1), report));
+                if report.resources.receiver_needs_bytes.is_some() {
                     self.coverage.count("machines: member too small");
                 }
             }

@@ -105,7 +105,9 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::Fetched => frames::<Fetched<'_>>(kind),
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),
         FrameKind::StateHash => frames::<StateHash>(kind),
-        FrameKind::Resources => frames::<super::peer::Resources>(kind),
+        FrameKind::Resources => {
+            frames::<super::peer::Resources>(kind) + &frames::<(super::peer::Resources, u64)>(kind)
+        }
         FrameKind::StartRequest => frames::<super::peer::StartRequest>(kind),
         FrameKind::StartResponse => frames::<super::peer::StartResponse>(kind),
         FrameKind::SyncTime => frames::<SyncTime>(kind),

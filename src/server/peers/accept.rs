@@ -460,7 +460,7 @@ impl PeerListener {
                     continue;
                 }
                 if frame.kind == FrameKind::Resources {
-                    let value = proto::decode(&frame.body, "resource report")?;
+                    let value = proto::peer::ResourceReport::decode(&frame.body)?;
                     if self.is_allowed(PeerMessage::Appended, peer) {
                         self.service.inbox.update(|input| {
                             input.resources.retain(|(id, _)| *id != from);

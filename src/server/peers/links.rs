@@ -22,7 +22,7 @@ use crate::node::Peer;
 use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, HEADER_BYTES, encode_frame, encode_header};
-use crate::proto::peer::{Resources, StateHash, SyncTime, encode_message};
+use crate::proto::peer::{ResourceReport, StateHash, SyncTime, encode_message};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::{Body, DataId, Message, NOTICE_ROUND, NodeId};
 use crate::task;
@@ -133,12 +133,12 @@ impl Links {
     }
 
     /// Sends this node's resources to a peer, ahead of the next acknowledgment.
-    pub(crate) fn send_resources(&self, to: NodeId, resources: &Resources) {
+    pub(crate) fn send_resources(&self, to: NodeId, resources: &ResourceReport) {
         if let Some(up) = self.links.get(&to).and_then(Link::up) {
             // Ignore a full queue: the peer gets the next report.
             let _ = up.append.push(|buffer| {
                 let kind = FrameKind::Resources;
-                encode_frame(buffer, kind, 0, |body| proto::encode(resources, body));
+                encode_frame(buffer, kind, 0, |body| resources.encode(body));
             });
         }
     }
