@@ -62,6 +62,7 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let effect = match (may_have_quorum, &others[..]) {
         (true, "") => "writes are blocked, or succeed in another partition".to_owned(),
         (true, _) => format!("writes are blocked, or succeed without {others}"),
+        (false, _) if awaits_all_members(facts, &present) => BOOTSTRAP_EFFECT.to_owned(),
         (false, _) => write_effect(quorum).to_owned(),
     };
     if silent == missing.len()
@@ -113,6 +114,15 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         None => with_command(found, "quicraft status --watch", "anywhere"),
     })
 }
+
+/// Whether these voters are waiting for a first election that needs every initial member.
+fn awaits_all_members(facts: &ClusterState, voters: &[&MemberView]) -> bool {
+    let is_waiting = |it: &&MemberView| it.report.as_ref().is_ok_and(|it| it.is_bootstrapping);
+    !facts.has_etcd_flags() && !voters.is_empty() && voters.iter().all(is_waiting)
+}
+
+const BOOTSTRAP_EFFECT: &str =
+    "writes are blocked, because a new cluster needs all of its initial members to bootstrap";
 
 /// Adds the reason each of these members is unreachable.
 fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Finding {

@@ -98,6 +98,8 @@ pub struct Report {
     /// The peers that have the data of another cluster with the same members: their names, or their
     /// addresses if this cluster does not list them.
     pub foreign_peers: Vec<String>,
+    /// Whether the node is waiting for the first election of a new cluster.
+    pub is_bootstrapping: bool,
     /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
     /// The node's view of the scheduled backups; `None` if there is no schedule.

@@ -187,6 +187,11 @@ async fn bootstrap_waits_for_all_initial_members() {
     assert!(cluster.statuses().await.iter().all(|status| status.leader.is_none()));
     let read = cluster.cli(&["get", "key", "--local", "--timeout=500ms"]);
     assert_eq!(read.status.code(), Some(3), "the node may have lost its data: {read:?}");
+    until("the reason in the status", async || {
+        let problem = String::from_utf8(cluster.cli(&["status", "-o", "json"]).stdout).unwrap();
+        problem.contains("needs all of its initial members").then_some(())
+    })
+    .await;
     cluster.spawn(2);
     cluster.leader().await;
 }

@@ -145,11 +145,16 @@ impl Service {
             expiring_clients: self.expiring_clients(now_ms),
             uptime_ms: Some(self.monitoring.started.elapsed().as_millis() as u64),
             lost_address: self.monitoring.lost_address.lock().clone(),
+            is_bootstrapping: self.awaits_first_election(),
             foreign_peers: self.foreign_peers(),
             peers: Some(self.peers(steady_ms)),
             backup: self.monitoring.backups.report(numbers.log_base),
             findings: self.monitoring.findings.newest().findings,
         }
+    }
+
+    fn awaits_first_election(&self) -> bool {
+        self.membership.is_bootstrapping() && self.membership.bootstrapped_peer().is_none()
     }
 
     fn foreign_peers(&self) -> Vec<String> {
