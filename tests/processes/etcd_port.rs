@@ -176,6 +176,18 @@ async fn the_status_reports_only_what_is_known() {
 }
 
 #[tokio::test]
+async fn a_member_is_removed_by_its_etcd_id() {
+    let [n1] = start().await;
+    let n2 = DropIn::new("n2");
+    let learner = json!({"peerURLs": n2.peer_urls(), "isLearner": true});
+    let added = n1.call("cluster/member/add", learner).await;
+    let id: u64 = added["member"]["ID"].as_str().unwrap().parse().unwrap();
+    until_output(&n1, "", "member list", &format!("{id:x}")).await;
+    assert_fails(&n1, "", "member remove abc", "unknown member");
+    assert!(run(&n1, "", &format!("member remove {id:x}")).contains("was removed (id 2)"));
+}
+
+#[tokio::test]
 async fn a_member_that_has_never_started_may_still_run_etcd() {
     let [mut n1, mut n2, _n3] = DropIn::cluster();
     n1.start(QUICRAFT);

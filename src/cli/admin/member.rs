@@ -11,6 +11,7 @@ use crate::cli::console::flags::has_etcd_flags;
 use crate::cli::console::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
 use crate::proto::address::check_address;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::server::check_member_name;
 use crate::text::shell_quote;
 
@@ -48,7 +49,7 @@ pub(crate) enum MemberCommand {
     /// Requires the admin role.
     #[command(aliases = ["rm", "delete"])]
     Remove {
-        /// Name of the member
+        /// Name of the member, or its etcd ID as shown by `member list`
         name: String,
         /// Member ID; required if two members have the same name
         #[arg(long)]
@@ -74,6 +75,7 @@ fn default_client_address(peer: &str) -> Result<String> {
 }
 
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
+    let members;
     let (done, name, manage) = match command {
         MemberCommand::List => return list(client, output).await,
         MemberCommand::Add { name, peer, learner, .. } if has_etcd_flags(client) => {
@@ -108,7 +110,12 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
             ("is now a voter", name, Manage::Promote { id })
         }
         MemberCommand::Remove { name, id } => {
-            let id = unique_id(&client.current_members().await?, name, *id)?;
+            members = client.current_members().await?;
+            let (name, id) = match with_etcd_id(client, &members, name).await {
+                Some(member) => (&member.name, id.or(Some(member.id))),
+                None => (name, *id),
+            };
+            let id = unique_id(&members, name, id)?;
             ("was removed", name, Manage::Remove { id })
         }
     };
@@ -182,6 +189,23 @@ pub(crate) fn named(
     })
 }
 
+/// The IDs of a cluster with etcd's flags. They are withheld from some clients.
+async fn etcd_ids(client: &Client) -> Option<EtcdIds> {
+    if has_etcd_flags(client) { client.local_report().await.ok()?.etcd_ids } else { None }
+}
+
+/// Finds a member by its hexadecimal etcd ID, unless `text` is the name of a member.
+async fn with_etcd_id<'a>(
+    client: &Client,
+    members: &'a [MemberInfo],
+    text: &str,
+) -> Option<&'a MemberInfo> {
+    let is_name = members.iter().any(|member| member.name == text);
+    let id = u64::from_str_radix(text, 16).ok().filter(|_| !is_name)?;
+    let ids = etcd_ids(client).await?;
+    members.iter().find(|member| ids.member(member.id) == id)
+}
+
 /// Resolves the ID of the member to remove. An ambiguous name requires `id`, because removing the
 /// wrong member cannot be undone.
 fn unique_id(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64> {
@@ -214,9 +238,7 @@ const COLUMNS: [Column; 6] =
 async fn list(client: &Client, output: &Output) -> Result {
     let members = client.members();
     let leader = client.leader();
-    // The report is withheld from some clients, which can still list the members.
-    let report = if has_etcd_flags(client) { client.local_report().await.ok() } else { None };
-    let ids = report.and_then(|report| report.etcd_ids);
+    let ids = etcd_ids(client).await;
     let etcd_id = |member: &MemberInfo| Some(format!("{:x}", ids.as_ref()?.member(member.id)));
     let text = || {
         let row = |member: &MemberInfo| {
