@@ -127,6 +127,7 @@ async fn a_caller_gets_nothing_beyond_its_etcd_permissions() {
     for line in of_operators {
         assert_fails(&n1, "", line, "permission denied for an anonymous client");
     }
+    assert_fails(&n1, "", &enable, "start the members with QUICRAFT_BACKUP_TARGET");
     for line in ["token client app", "token node", "ca status", "cert revoke app"] {
         assert_fails(&n1, "", line, "needs Quicraft's CA");
     }

@@ -25,6 +25,7 @@ use crate::health::{BackupReports, BackupStatus, ClusterState};
 use crate::proto::backup::{
     BackupIdentity, BackupRequest, Destination, Retention, RunningBackup, VerifiedBackup,
 };
+use crate::proto::client::Denial;
 use crate::text::sanitize_line;
 
 /// Subcommands of `quicraft backup`.
@@ -132,10 +133,11 @@ pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
     match command {
         BackupCommand::Enable(args) => {
             let location = Location::parse(&args.target).map_err(failure)?;
-            args.flags.with_client(false, async |client, output| {
+            let enabled = args.flags.with_client(false, async |client, output| {
                 let settings = args.settings(matches, current_settings(client).await?);
                 enable(settings, &location, client, output).await
-            })
+            });
+            enabled.map_err(suggest_variable)
         }
         BackupCommand::Status { flags } => flags.with_client(false, status),
         BackupCommand::List(args) => target::list(&args),
@@ -144,6 +146,16 @@ pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
         BackupCommand::Verify(args) => target::verify(&args),
         BackupCommand::Disable { flags } => flags.with_client(false, disable),
         BackupCommand::Snapshot(command) => snapshot::run(command),
+    }
+}
+
+/// Adds the way to enable backups in a cluster that has neither certificates nor users.
+fn suggest_variable(failure: Failure) -> Failure {
+    match &failure {
+        Failure::Client(Error::Denied { role }) if Denial::decode(role) == Denial::Anonymous => {
+            Failure::refused(format!("{failure}; or start the members with QUICRAFT_BACKUP_TARGET"))
+        }
+        _ => failure,
     }
 }
 
