@@ -610,6 +610,20 @@ impl<'a> Denial<'a> {
     }
 }
 
+/// The cause as it appears in the audit log.
+impl std::fmt::Display for Denial<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Denial::Role(role) => return write!(f, "role {role}"),
+            Denial::Revoked => "revoked certificate",
+            Denial::Confined => "confined client",
+            Denial::Unauthenticated => "no valid login",
+            Denial::Anonymous => "anonymous client",
+            Denial::User => "the etcd user lacks the permission",
+        })
+    }
+}
+
 impl From<Denial<'_>> for Refusal {
     fn from(denial: Denial<'_>) -> Refusal {
         Refusal::Denied { role: denial.encode().to_owned() }

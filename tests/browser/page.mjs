@@ -460,6 +460,7 @@ test("only an administrator sees the grants and the audit log", async () => {
   await shoot("clients");
   await tab("Audit");
   await shows("#audit tr", /client\.grant.*<b>/);
+  await shows("#audit tr", /\d\d:\d\d:\d\d [+-]\d\d:\d\d/);
   await shoot("audit");
   await page.locator("#audit-search").fill("denied");
   await page.keyboard.press("Enter");

@@ -8,7 +8,7 @@ use super::actions::Action;
 use super::format::clean;
 use crate::node::{Responder, Response};
 use crate::proto::audit::{Actor, AuditPort, AuditQuota, AuditResult};
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::Outcome;
 use crate::task;
 
@@ -79,7 +79,7 @@ impl Attempt {
         let Some(refusal) = refusal else { return self.finish(AuditResult::Ok, "") };
         let error = match refusal {
             Refusal::Denied { role } => {
-                return self.finish(AuditResult::Denied, &format!("role {role}"));
+                return self.finish(AuditResult::Denied, &Denial::decode(role).to_string());
             }
             Refusal::Unknown => return self.finish(AuditResult::Unknown, "no response in time"),
             Refusal::NotLeader { .. } => "no leader",

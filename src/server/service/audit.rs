@@ -16,7 +16,7 @@ use crate::node::{Responder, Response};
 use crate::pki::{Identity, Role, token_digest};
 use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult};
 use crate::proto::certificates::token_id;
-use crate::proto::client::{Consistency, Refusal};
+use crate::proto::client::{Consistency, Denial, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, level};
@@ -66,7 +66,8 @@ impl Caller {
 
     /// Records a request that this node has allowed, but the leader has denied.
     pub fn record_leader_denial(&self, role: &str) {
-        self.record_denial(Action::query("request"), &format!("denied by the leader: role {role}"));
+        let reason = format!("{} (checked by the leader)", Denial::decode(role));
+        self.record_denial(Action::query("request"), &reason);
     }
 
     /// Audits a command that the client has encoded, if it is administrative.

@@ -26,7 +26,7 @@ function permissions(all) {
 const SEVERITIES = { valid: "good", renewed: "good", ok: "good", expiring: "warning" };
 const CLIENTS = {
   Client: (it) => plain(it.name),
-  Role: (it) => it.role,
+  Role: (it) => (it.role === "admin" && it.permissions ? "confined-admin" : it.role),
   Permissions: (it) =>
     it.etcd_permissions
       ? lines(["all keys; on the etcd port:", permissions(it.etcd_permissions)])

@@ -1,6 +1,6 @@
 // Renders the members' events and logged warnings as sentences.
 
-import { clock, create, date, time } from "./text.js";
+import { create, date, time, zonedClock } from "./text.js";
 import { find } from "./widgets.js";
 
 const CAUSES = {
@@ -40,7 +40,7 @@ export function showEvents(events) {
     const line = create(
       "li",
       event.is_warning ? { class: "warning" } : {},
-      create("time", { datetime: at.toISOString() }, (isToday ? clock : date)(event.at_ms)),
+      create("time", { datetime: at.toISOString() }, (isToday ? zonedClock : date)(event.at_ms)),
       create("span", { title: event.text }, sentence(event)),
     );
     Object.assign(line.dataset, { at: event.at_ms, key });

@@ -6,7 +6,7 @@ import { openKeys } from "./keys.js";
 import { openLeases } from "./leases.js";
 import { Plots } from "./plots.js";
 import { route } from "./route.js";
-import { ago, clock, create, size, time, integer, setText } from "./text.js";
+import { ago, create, size, time, integer, setText, zonedClock } from "./text.js";
 import { start as startUsage } from "./usage.js";
 import { choices, find, pause, replace } from "./widgets.js";
 import { NoToken, ApiError, Denied, Rejected, get, subscribe } from "./wire.js";
@@ -123,7 +123,7 @@ function show(view) {
   document.body.className = "known";
   const own = view.nodes.find((node) => node.id === view.node);
   setText(find("cluster"), view.cluster);
-  setText(find("origin"), `as seen by ${own?.name ?? "this node"} at ${clock(view.now_ms)}`);
+  setText(find("origin"), `as seen by ${own?.name ?? "this node"} at ${zonedClock(view.now_ms)}`);
   showHealth(view.findings);
   showMembers(view);
   showEvents(view.events);
@@ -156,7 +156,7 @@ function showError(error) {
     // The client was confined while the page was open.
     setTimeout(start, RETRY_MS);
   } else {
-    const since = lastReceived ? `since ${clock(lastReceived)}. Showing its last state` : "yet";
+    const since = lastReceived ? `since ${zonedClock(lastReceived)}. Showing its last state` : "yet";
     const text =
       error instanceof ApiError
         ? `No data yet: ${error.message}`

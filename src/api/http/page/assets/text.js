@@ -50,8 +50,17 @@ export const ago = (ms) => {
 /** Formats a timestamp as the local time of day. */
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
-/** Formats a timestamp as the local date and time. */
-export const date = (ms) => new Date(ms).toLocaleString("sv-SE");
+/** The offset of the local time zone at a timestamp, such as `+02:00`. */
+function zone(ms) {
+  const minutes = -new Date(ms).getTimezoneOffset();
+  const offset = new Date(Math.abs(minutes || 0) * 60_000).toISOString().slice(11, 16);
+  return (minutes < 0 ? "-" : "+") + offset;
+}
+
+export const zonedClock = (ms) => `${clock(ms)} ${zone(ms)}`;
+
+/** Formats a timestamp as the local date and time, in a form that `--at` accepts. */
+export const date = (ms) => `${new Date(ms).toLocaleString("sv-SE")} ${zone(ms)}`;
 
 export const authorOf = ({ author }) => (author ? plain(author) : "(unknown)");
 export const timeOf = ({ time_ms: ms }) => (ms ? date(ms) : "(unknown)");
