@@ -46,7 +46,7 @@ macro_rules! test_each_mode {
     )+};
 }
 
-/// Like `test_each_mode` without `NAME::tokens`, for a slow test in which the origin of the native
+/// Like `test_each_mode` without `NAME::tokens`, for a test in which the origin of the native
 /// certificates makes no difference.
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
 macro_rules! test_native_and_etcd {

@@ -1,5 +1,6 @@
 //! The processes of a test cluster: its nodes, and the commands that run against them.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Output, Stdio};
@@ -147,7 +148,12 @@ impl Cluster {
 
     /// Builds the command that [`Cluster::cli`] runs, without arguments.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.binary);
+        self.command_of(&self.binary)
+    }
+
+    /// Like [`Cluster::command`] for another program, such as a shell that runs `quicraft`.
+    pub fn command_of(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
         clear_env(&mut command);
         command.envs(etcd_flags::variables(self.dir.path())).current_dir(self.dir.path());
         command

@@ -10,7 +10,9 @@ use serde_json::Value as Json;
 use crate::harness::backups::{printed, restore_target};
 use crate::harness::s3::{FakeS3, Fault};
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+
+test_native_and_etcd!(an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory);
 
 /// All files below a directory.
 fn files(dir: impl AsRef<Path>) -> BTreeSet<PathBuf> {
@@ -234,9 +236,8 @@ async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere() {
     assert!(!texts.iter().any(|text| text.contains(&*secret)), "the secret key was written");
 }
 
-#[tokio::test]
-async fn an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory() {
-    let cluster = Cluster::start(1).await;
+async fn an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     cluster.client().await.put("key", "value").await.unwrap();
     let target = cluster.enable_backups(&["--every", "1s"]).await;
     let has_backup =

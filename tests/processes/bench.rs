@@ -1,12 +1,14 @@
 //! `quicraft bench` against real nodes: every workload runs, its operations are counted, and CPU
 //! time is attributed to the right process.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::harness;
-use crate::harness::Cluster;
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
+
+test_native_and_etcd!(invalid_arguments_are_rejected);
 
 /// Runs a benchmark that is too short to measure anything but completes some operations.
 fn bench(cluster: &Cluster, args: &[&str]) -> Json {
@@ -61,10 +63,9 @@ async fn a_run_removes_what_it_wrote_and_nothing_else() {
 async fn a_run_that_is_interrupted_removes_what_it_wrote() {
     let cluster = Cluster::start(1).await;
     for signal in [Signal::INT, Signal::TERM] {
-        let mut command = Command::new(harness::QUICRAFT);
-        harness::clear_env(&mut command);
+        let mut command = cluster.command();
         command.args(["bench", "put", "--keys", "200", "--duration", "1h"]);
-        command.current_dir(cluster.path("")).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
         harness::until("the first keys", async || (key_count(&cluster) > 0).then_some(())).await;
         kill_process(Pid::from_child(&child), signal).unwrap();
@@ -101,9 +102,8 @@ async fn an_open_loop_run_does_not_exceed_its_rate() {
     bench(&cluster, &["put", "--rate", "1000000000", "--clients", "4", "--conns", "1"]);
 }
 
-#[tokio::test]
-async fn invalid_arguments_are_rejected() {
-    let cluster = Cluster::start(1).await;
+async fn invalid_arguments_are_rejected(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     for (args, word) in [
         (&["--conns", "9", "--clients", "8"][..], "--conns"),
         (&["--key-size", "8", "--keys", "100000"], "--key-size"),

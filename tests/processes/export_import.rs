@@ -7,8 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::harness::documents;
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Error, prefix};
+
+test_native_and_etcd!(
+    export_import_and_undelete_skip_leased_keys_and_report_the_count,
+    a_time_resolves_to_a_revision_or_is_rejected,
+    import_suggests_a_command_to_convert_other_formats,
+);
 
 /// Returns the exit code, standard output and standard error of a command.
 fn outcome(output: Output) -> (Option<i32>, String, String) {
@@ -16,9 +22,8 @@ fn outcome(output: Output) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-#[tokio::test]
-async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
-    let first = Cluster::start(1).await;
+async fn export_import_and_undelete_skip_leased_keys_and_report_the_count(mode: Bootstrap) {
+    let first = Cluster::builder().mode(mode).start().await;
     let client = first.client().await;
     client.put("app/cfg", "1").await.unwrap();
     let lock = client.lock("app/deploy").await.unwrap();
@@ -63,9 +68,8 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
     );
 }
 
-#[tokio::test]
-async fn a_time_resolves_to_a_revision_or_is_rejected() {
-    let cluster = Cluster::start(1).await;
+async fn a_time_resolves_to_a_revision_or_is_rejected(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let written = client.put("k/a", "1").await.unwrap();
     // Even without further writes, the cluster records the time of the latest revision.
@@ -98,9 +102,8 @@ async fn a_time_resolves_to_a_revision_or_is_rejected() {
 }
 
 /// The inputs imitate files written by `jq`, `consul`, `etcdctl` and Windows tools.
-#[tokio::test]
-async fn import_suggests_a_command_to_convert_other_formats() {
-    let cluster = Cluster::start(1).await;
+async fn import_suggests_a_command_to_convert_other_formats(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let import = |content: &[u8], flags: &[&str]| {
         fs::write(cluster.path("file"), content).unwrap();
         outcome(cluster.cli(&[&["import", "file"], flags].concat()))

@@ -7,24 +7,29 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
+test_native_and_etcd!(
+    backups_and_exports_work_with_pipes_devices_and_symlinks,
+    an_existing_file_is_safe_until_the_new_one_is_complete,
+    an_output_error_is_distinguished_from_a_failed_change,
+    an_import_waits_for_stalled_input,
+);
+
 fn command(cluster: &Cluster, args: &[&str]) -> Command {
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(args).current_dir(cluster.path("")).stdin(Stdio::null());
+    let mut command = cluster.command();
+    command.args(args).stdin(Stdio::null());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Runs a line in bash, where `quicraft` calls the binary under test.
 fn shell(cluster: &Cluster, line: &str) -> Output {
-    let mut command = Command::new("bash");
-    clear_env(&mut command);
+    let mut command = cluster.command_of("bash");
     let line = format!("set -o pipefail; quicraft() {{ {QUICRAFT} \"$@\"; }}; {line}");
-    command.args(["-c", &line]).current_dir(cluster.path("")).stdin(Stdio::null());
+    command.args(["-c", &line]).stdin(Stdio::null());
     command.output().unwrap()
 }
 
@@ -54,9 +59,8 @@ async fn output_of(mut child: Child) -> Output {
     child.wait_with_output().unwrap()
 }
 
-#[tokio::test]
-async fn backups_and_exports_work_with_pipes_devices_and_symlinks() {
-    let cluster = Cluster::start(1).await;
+async fn backups_and_exports_work_with_pipes_devices_and_symlinks(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     fill(&cluster.client().await, 20, 100).await;
     let out = cluster.path("out");
     fs::create_dir(&out).unwrap();
@@ -91,9 +95,8 @@ async fn backups_and_exports_work_with_pipes_devices_and_symlinks() {
     assert!(fs::metadata("/dev/full").unwrap().file_type().is_char_device());
 }
 
-#[tokio::test]
-async fn an_existing_file_is_safe_until_the_new_one_is_complete() {
-    let cluster = Cluster::start(1).await;
+async fn an_existing_file_is_safe_until_the_new_one_is_complete(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     fill(&cluster.client().await, 20, 10_000).await;
     let unreachable = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
     for args in [&["export", "old"][..], &["snapshot", "save", "old"]] {
@@ -230,9 +233,8 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
     );
 }
 
-#[tokio::test]
-async fn an_output_error_is_distinguished_from_a_failed_change() {
-    let cluster = Cluster::start(1).await;
+async fn an_output_error_is_distinguished_from_a_failed_change(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     client.put("k", "0").await.unwrap();
     fs::write(cluster.path("x.json"), "{\"key\": \"a\", \"value\": \"\"}\n").unwrap();
@@ -283,9 +285,8 @@ async fn a_scan_with_a_stalled_reader_resumes_after_a_node_restart() {
     assert!(text == expected, "{} bytes instead of {}", text.len(), expected.len());
 }
 
-#[tokio::test]
-async fn an_import_waits_for_stalled_input() {
-    let cluster = Cluster::start(1).await;
+async fn an_import_waits_for_stalled_input(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let mut import = command(&cluster, &["import", "-"]);
     let mut import = import.stdin(Stdio::piped()).spawn().unwrap();

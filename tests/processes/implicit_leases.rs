@@ -4,8 +4,10 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, LeaseId, key, prefix};
+
+test_native_and_etcd!(unused_granted_leases_remain_until_they_are_revoked);
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -68,9 +70,8 @@ async fn an_implicit_lease_is_revoked_with_its_last_key() {
     assert_eq!(client.leases().keys(id).await.unwrap(), ["x"]);
 }
 
-#[tokio::test]
-async fn unused_granted_leases_remain_until_they_are_revoked() {
-    let cluster = Cluster::start(1).await;
+async fn unused_granted_leases_remain_until_they_are_revoked(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     until_level(&client, 2).await;
     let mut granted = Vec::new();

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use quicraft::client::{Client, Error, Row, key, prefix};
@@ -11,7 +11,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd!(
+    a_command_runs_under_the_lock_and_its_exit_code_is_passed_on,
+    invalid_input_gets_a_clear_error,
+);
 
 const SHORT: Duration = Duration::from_secs(4);
 /// A lease TTL that outlasts an election, even on a machine that runs all tests concurrently.
@@ -180,9 +185,8 @@ async fn a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed() {
 
 /// Starts `quicraft lock` and waits for the lock. Returns the process and its fencing revision.
 fn spawn_holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
-    let mut holder = Command::new(QUICRAFT);
-    clear_env(&mut holder);
-    holder.args(["lock", "job", "--ttl", "2s"]).args(command).current_dir(cluster.path(""));
+    let mut holder = cluster.command();
+    holder.args(["lock", "job", "--ttl", "2s"]).args(command);
     holder.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut holder = holder.spawn().unwrap();
     let mut line = String::new();
@@ -214,9 +218,8 @@ async fn a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock() {
     until("the command exits", async || has_exited().then_some(())).await;
 }
 
-#[tokio::test]
-async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
-    let cluster = Cluster::start(1).await;
+async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let run = |args: &[&str]| cluster.cli(&[&["lock", "job"], args].concat()).status.code();
     assert_eq!(run(&["--", "sh", "-c", "exit 42"]), Some(42));
@@ -236,9 +239,8 @@ async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
     }
 }
 
-#[tokio::test]
-async fn invalid_input_gets_a_clear_error() {
-    let cluster = Cluster::start(1).await;
+async fn invalid_input_gets_a_clear_error(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     assert_eq!(cluster.cli(&["put", "a", "1"]).status.code(), Some(0));
     let many: String = (0..129).map(|i| format!("put k{i} v\n")).collect();
     fs::write(cluster.path("many"), many).unwrap();

@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -11,7 +11,13 @@ use quicraft::client::{Client, Error, prefix};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd!(
+    a_waiter_whose_key_is_deleted_requeues,
+    unrelated_keys_under_the_prefix_do_not_block_a_lock,
+    overwriting_the_key_of_a_holder_breaks_its_lock,
+);
 
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(120);
@@ -23,9 +29,8 @@ async fn count(client: &Client) -> usize {
 }
 
 fn start(cluster: &Cluster, line: &str) -> Child {
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(line.split(' ')).current_dir(cluster.path(""));
+    let mut command = cluster.command();
+    command.args(line.split(' '));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -68,9 +73,8 @@ async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries() {
     assert_eq!(count(&client).await, 0);
 }
 
-#[tokio::test]
-async fn a_waiter_whose_key_is_deleted_requeues() {
-    let cluster = Cluster::start(1).await;
+async fn a_waiter_whose_key_is_deleted_requeues(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let holder = client.lock("job").await.unwrap();
     let waiting = tokio::spawn({
@@ -88,9 +92,8 @@ async fn a_waiter_whose_key_is_deleted_requeues() {
     until("only the holder is left", async || (count(&client).await == 1).then_some(())).await;
 }
 
-#[tokio::test]
-async fn unrelated_keys_under_the_prefix_do_not_block_a_lock() {
-    let cluster = Cluster::start(1).await;
+async fn unrelated_keys_under_the_prefix_do_not_block_a_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let unrelated = client.lease(LONG).await.unwrap();
     let lease = unrelated.id();
@@ -116,9 +119,8 @@ async fn unrelated_keys_under_the_prefix_do_not_block_a_lock() {
     assert!(client.try_lock("job").await.unwrap().is_some());
 }
 
-#[tokio::test]
-async fn overwriting_the_key_of_a_holder_breaks_its_lock() {
-    let cluster = Cluster::start(1).await;
+async fn overwriting_the_key_of_a_holder_breaks_its_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let lock = client.lock("job").await.unwrap();
     client.put(lock.key(), "").await.unwrap();

@@ -5,9 +5,13 @@ use std::fs;
 use std::process::{Command, Output};
 
 use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::{Cluster, QUICRAFT, clear_env, free_ports, until};
+use crate::harness::{
+    Bootstrap, Cluster, QUICRAFT, clear_env, free_ports, test_native_and_etcd, until,
+};
 use quicraft::client::Manage;
 use serde_json::Value;
+
+test_native_and_etcd!(leadership_is_transferred_and_the_leader_is_removed_by_name);
 
 fn text(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
@@ -104,9 +108,8 @@ async fn a_join_interrupted_before_the_wal_is_created_resumes() {
     wait_for(&cluster, "n4", 4, "voter").await;
 }
 
-#[tokio::test]
-async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
-    let mut cluster = Cluster::start(3).await;
+async fn leadership_is_transferred_and_the_leader_is_removed_by_name(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().size(3).mode(mode).start().await;
     let client = cluster.client().await;
     client.put("k", "1").await.unwrap();
     for name in ["n2", "n3", "n3", "n1"] {
@@ -134,7 +137,7 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
 
     // Removing the leader makes it exit, and the cluster stays available.
     assert_eq!(text(&cluster.cli(&["member", "remove", "n1"])), "n1 was removed (id 1)");
-    assert!(!cluster.exit(0).await.success());
+    assert_eq!(cluster.exit(0).await.success(), mode == Bootstrap::EtcdFlags, "etcd exits with 0");
     assert!(cluster.log(0).contains("was removed from the cluster"), "{}", cluster.log(0));
     client.put("k", "3").await.unwrap();
 }

@@ -10,9 +10,11 @@ use std::time::{Duration, SystemTime};
 use tokio::task::JoinSet;
 
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
 use quicraft::pki::Credentials;
+
+test_native_and_etcd!(json_lines_carry_every_key_and_value_from_one_cluster_to_another);
 
 fn text(output: &Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
@@ -163,9 +165,8 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     assert!(!cluster.path("other.snap").exists() && !cluster.path("other.snap.tmp").exists());
 }
 
-#[tokio::test]
-async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another() {
-    let first = Cluster::start(1).await;
+async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another(mode: Bootstrap) {
+    let first = Cluster::builder().mode(mode).start().await;
     let client = first.client().await;
     for number in 0..300_u32 {
         let key = [&b"k\xff\n"[..], &number.to_be_bytes()].concat();
@@ -175,7 +176,7 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another() {
     text(&first.cli(&["export", "all.json"]));
     let lines = fs::read_to_string(first.path("all.json")).unwrap();
     assert_eq!(lines.lines().count(), 301);
-    let second = Cluster::start(1).await;
+    let second = Cluster::builder().mode(mode).start().await;
     // If a key appears twice, the later line wins.
     let earlier = "{\"key\": \"text\", \"value\": \"overwritten\"}\n";
     fs::write(second.path("all.json"), format!("{earlier}{lines}")).unwrap();

@@ -1,11 +1,12 @@
 //! `quicraft status`: its text output, JSON output and exit codes.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::harness;
-use crate::harness::Cluster;
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
+
+test_native_and_etcd!(status_watch_exits_with_the_code_of_the_last_state);
 
 /// Runs `status` with `flags`. Returns its exit code, standard output and standard error.
 fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
@@ -48,13 +49,11 @@ async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     assert_eq!(status(&cluster, &[]).0, 3);
 }
 
-#[tokio::test]
-async fn status_watch_exits_with_the_code_of_the_last_state() {
-    let mut cluster = Cluster::start(1).await;
+async fn status_watch_exits_with_the_code_of_the_last_state(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     for (signal, code) in [(Signal::INT, 0), (Signal::TERM, 0), (Signal::INT, 3)] {
-        let mut command = Command::new(harness::QUICRAFT);
-        harness::clear_env(&mut command);
-        command.args(["status", "--watch"]).current_dir(cluster.path(""));
+        let mut command = cluster.command();
+        command.args(["status", "--watch"]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap());
         let mut line = String::new();

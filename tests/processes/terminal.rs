@@ -1,9 +1,16 @@
 //! Command output on a terminal. `script` provides a terminal that is 80 columns wide.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, clear_env};
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd};
+
+test_native_and_etcd!(
+    control_characters_are_escaped_on_a_terminal,
+    a_missing_key_is_reported_only_on_a_terminal,
+    bulk_delete_and_undelete_prompt_for_confirmation,
+    interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown,
+);
 
 /// Runs a command on a terminal. Returns its output, including standard error, and its exit code.
 fn on_tty(cluster: &Cluster, line: &str) -> (String, i32) {
@@ -11,11 +18,10 @@ fn on_tty(cluster: &Cluster, line: &str) -> (String, i32) {
 }
 
 fn spawn_on_tty(cluster: &Cluster, line: &str) -> Child {
-    let mut command = Command::new("script");
-    clear_env(&mut command);
+    let mut command = cluster.command_of("script");
     let line = format!("stty cols 80 rows 24; exec {QUICRAFT} {line}");
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
-    command.current_dir(cluster.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
     command.env("XDG_STATE_HOME", cluster.path("")).spawn().unwrap()
 }
 
@@ -31,9 +37,8 @@ fn on_tty_with_input(cluster: &Cluster, line: &str, typed: &str) -> (String, i32
     (text.replace("\r\n", "\n"), output.status.code().unwrap())
 }
 
-#[tokio::test]
-async fn control_characters_are_escaped_on_a_terminal() {
-    let cluster = Cluster::start(1).await;
+async fn control_characters_are_escaped_on_a_terminal(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let value = b"\xff\x00\x1b[2J\x07\xc2\x9b".to_vec();
     client.put("k\x1b\u{202e}", &value).await.unwrap();
@@ -63,9 +68,8 @@ async fn control_characters_are_escaped_on_a_terminal() {
     assert_eq!(cluster.cli(&["get", "plain"]).stdout, value);
 }
 
-#[tokio::test]
-async fn a_missing_key_is_reported_only_on_a_terminal() {
-    let cluster = Cluster::start(1).await;
+async fn a_missing_key_is_reported_only_on_a_terminal(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     for line in ["get color", "get color --local", "get color -o json", "del color"] {
         assert_eq!(on_tty(&cluster, line), ("not found: color\n".to_owned(), 1), "{line}");
     }
@@ -73,9 +77,8 @@ async fn a_missing_key_is_reported_only_on_a_terminal() {
     assert_eq!((&*quiet.stdout, &*quiet.stderr), (&b""[..], &b""[..]));
 }
 
-#[tokio::test]
-async fn bulk_delete_and_undelete_prompt_for_confirmation() {
-    let cluster = Cluster::start(1).await;
+async fn bulk_delete_and_undelete_prompt_for_confirmation(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let before = client.put("user/ann", "admin").await.unwrap();
     let exists = async || client.get("user/ann").await.unwrap().is_some();
@@ -92,9 +95,8 @@ async fn bulk_delete_and_undelete_prompt_for_confirmation() {
     }
 }
 
-#[tokio::test]
-async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown() {
-    let cluster = Cluster::start(1).await;
+async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     cluster.client().await.put("k", "current").await.unwrap();
     let mut shell = spawn_on_tty(&cluster, "shell");
     let mut input = shell.stdin.take().unwrap();

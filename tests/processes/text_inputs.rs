@@ -1,10 +1,14 @@
 //! Every text input is read the same way, however an editor or shell has saved it.
 
 use std::fs::{self, File};
-use std::process::Command;
 
 use crate::harness::web::{free_address, send_head};
-use crate::harness::{Cluster, QUICRAFT, clear_env};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+
+test_native_and_etcd!(
+    scripts_and_imports_are_decoded,
+    a_value_is_stored_as_typed_or_rejected_with_the_right_quoting,
+);
 
 /// The text with CRLF line endings and a byte order mark, in UTF-8 and in both kinds of UTF-16.
 fn windows_variants(text: &str) -> [Vec<u8>; 3] {
@@ -16,16 +20,14 @@ fn windows_variants(text: &str) -> [Vec<u8>; 3] {
 /// Runs a command with `input` on standard input. Returns its exit code and its standard error.
 fn run_with_input(cluster: &Cluster, args: &[&str], input: &[u8]) -> (Option<i32>, String) {
     fs::write(cluster.path("input"), input).unwrap();
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(args).current_dir(cluster.path(""));
+    let mut command = cluster.command();
+    command.args(args);
     let output = command.stdin(File::open(cluster.path("input")).unwrap()).output().unwrap();
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
-#[tokio::test]
-async fn scripts_and_imports_are_decoded() {
-    let cluster = Cluster::start(1).await;
+async fn scripts_and_imports_are_decoded(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for (args, text) in [
         (&["txn"][..], "if missing k\nthen\nput k grüße\n"),
@@ -41,9 +43,8 @@ async fn scripts_and_imports_are_decoded() {
     }
 }
 
-#[tokio::test]
-async fn a_value_is_stored_as_typed_or_rejected_with_the_right_quoting() {
-    let cluster = Cluster::start(1).await;
+async fn a_value_is_stored_as_typed_or_rejected_with_the_right_quoting(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for command in ["txn", "shell"] {
         for value in [r#"{"a":1}"#, r"C:\temp\new"] {

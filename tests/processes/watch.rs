@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
 use quicraft::client::{Client, Error, ScanRequest, Watch, key, prefix};
@@ -14,7 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+
+test_native_and_etcd!(
+    a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch,
+    a_watch_warns_once_about_compaction_and_exits_when_its_reader_does,
+    a_watch_resynchronizes_after_compaction,
+);
 
 const WATCHERS: u64 = 20;
 /// Settings that compact the Raft log early, so that a node that was down needs a snapshot.
@@ -136,9 +142,8 @@ pub(crate) struct WatchProcess {
 impl WatchProcess {
     /// Starts a watch from the first revision in the history.
     pub(crate) fn start(cluster: &Cluster, args: &[&str]) -> WatchProcess {
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.args(["watch", "--rev", "2"]).args(args).current_dir(cluster.path(""));
+        let mut command = cluster.command();
+        command.args(["watch", "--rev", "2"]).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -190,9 +195,8 @@ async fn a_watch_prints_a_line_for_each_change_through_a_restart() {
     assert_eq!([all.interrupt().0, json.interrupt().0], [Some(0), Some(0)]);
 }
 
-#[tokio::test]
-async fn a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch() {
-    let cluster = Cluster::start(1).await;
+async fn a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     client.put("a", "one").await.unwrap();
     client.put("a", [0, 1, 2]).await.unwrap();
@@ -213,9 +217,8 @@ async fn a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch(
     );
 }
 
-#[tokio::test]
-async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does() {
-    let cluster = Cluster::start(1).await;
+async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for value in ["1", "2", "3"] {
         client.put("a", value).await.unwrap();
@@ -250,9 +253,8 @@ fn without_revisions(lines: &[String]) -> Vec<&str> {
     lines.iter().map(|line| line.split_once('\t').unwrap().1).collect()
 }
 
-#[tokio::test]
-async fn a_watch_resynchronizes_after_compaction() {
-    let cluster = Cluster::start(1).await;
+async fn a_watch_resynchronizes_after_compaction(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for (key, value) in [("a/old", "1"), ("a/new", "1"), ("a/new", "2"), ("b", "1")] {
         client.put(key, value).await.unwrap();
@@ -273,9 +275,8 @@ async fn a_watch_resynchronizes_after_compaction() {
     }
 
     let present = |args: &[&str]| {
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.args(["watch", "--present"]).args(args).current_dir(cluster.path(""));
+        let mut command = cluster.command();
+        command.args(["watch", "--present"]).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -339,9 +340,8 @@ async fn a_change_waits_until_its_command_can_be_started() {
     let long = vec![b'v'; 3 << 20];
     client.put("a", &long).await.unwrap();
     client.put("a", "two").await.unwrap();
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(["watch", "a", "--rev", "2", "--", "./hook"]).current_dir(cluster.path(""));
+    let mut command = cluster.command();
+    command.args(["watch", "a", "--rev", "2", "--", "./hook"]);
     // Passing a value to the command does not need a temporary directory.
     command.env("TMPDIR", "/nowhere").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
