@@ -43,33 +43,22 @@ impl<'a> Imports<'a> {
     }
 }
 
-/// Finds import cycles between files, and between modules (a file with the directory of its name).
-/// A directory's `mod` file is ignored, because its submodules use its definitions.
+/// Finds import cycles between sibling modules at any depth. A module includes its submodules, and
+/// a file and its own submodules may import from each other.
 pub(crate) fn cycles(sources: &[Source]) -> BTreeSet<Vec<&str>> {
     let imports = Imports::of(sources);
-    let names: BTreeSet<&str> = sources.iter().map(|source| source.name.as_str()).collect();
-    let is_mod_file = |name: &str| name.ends_with("mod.rs");
-    let parent_file = |name: &'_ str| {
-        let parents = name.match_indices('/').map(|(end, _)| format!("{}.rs", &name[..end]));
-        parents.filter_map(|file| names.get(file.as_str()).copied()).next()
-    };
-    let has_dir = |name: &str| {
-        let dir = format!("{}/", name.trim_end_matches(".rs"));
-        names.iter().any(|other| other.starts_with(&dir))
-    };
-    let mut files = BTreeMap::new();
-    let mut modules = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for source in sources.iter().filter(|source| !is_mod_file(&source.name)) {
-        let targets = imports.from(source);
-        let from = parent_file(&source.name).unwrap_or(&source.name);
-        let to = targets.iter().map(|name| parent_file(name).unwrap_or(name));
-        modules.entry(from).or_default().extend(to.filter(|to| *to != from && !is_mod_file(to)));
-        // A file and its submodules are one unit, and may import from each other.
-        if !has_dir(&source.name) {
-            files.insert(source.name.as_str(), targets);
+    let mut next = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for source in sources {
+        let from = module(&source.name);
+        for to in imports.from(source).into_iter().map(module) {
+            let Some(depth) = from.iter().zip(&to).position(|(a, b)| a != b) else { continue };
+            let [from, to] = [&from, &to].map(|path| imports.files.get(&path[..=depth]).copied());
+            if let Some((from, to)) = from.zip(to) {
+                next.entry(&from.name).or_default().insert(&to.name);
+            }
         }
     }
-    cycles_in(&files).into_iter().chain(cycles_in(&modules)).collect()
+    cycles_in(&next)
 }
 
 fn cycles_in<'a>(next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<Vec<&'a str>> {
