@@ -114,11 +114,7 @@ impl Authority {
         let key_path = dir.join(CA_KEY_FILE);
         let hint = ": this directory already belongs to a cluster; choose another with --certs";
         refuse_existing(&[&certificate_path, &key_path], hint)?;
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(Error::io("create", dir))?;
+        create_dir(dir)?;
 
         let (certificate, key) = generate_root(&format!("{cluster_name}-{}", random_suffix()?))?;
         create_file(&key_path, 0o600, key.as_bytes())?;
@@ -589,6 +585,10 @@ pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), 
         io::ErrorKind::AlreadyExists => Error::Exists { path: path.to_owned(), hint: "" },
         _ => Error::io("write", path)(source),
     })
+}
+
+pub(super) fn create_dir(dir: &Path) -> Result<(), Error> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {

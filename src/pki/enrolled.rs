@@ -1,7 +1,6 @@
 //! The key and certificate files of a machine that enrolls with a join token.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
@@ -10,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
-    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error, new_key,
-    parse_key, sync_dir,
+    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_dir, create_file, issue_error,
+    new_key, parse_key, sync_dir,
 };
 use super::files::{check_private, read, read_certificates, replace_file};
 use super::rotation::cluster_of;
@@ -47,11 +46,7 @@ impl NewKey {
     /// [`Error`] if the key file cannot be read or written.
     pub fn load_or_generate(dir: &Path) -> Result<NewKey, Error> {
         let path = dir.join("new.ca.key");
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(Error::io("create", dir))?;
+        create_dir(dir)?;
         let hint = "the file was deleted while in use";
         let key = match path.symlink_metadata() {
             Ok(_) => {

@@ -8,11 +8,12 @@
 //! waits for an election in progress before it reports that writes are blocked.
 
 use std::io::{self, Write};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::{Value as Json, json};
 
+use super::snapshot::time_text;
 use super::{health, member};
 use crate::cli::console::{
     Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, table,
@@ -171,10 +172,7 @@ fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<
 }
 
 fn rfc3339(since_1970_s: u64) -> String {
-    // Clamp the node-reported time, because RFC 3339 cannot represent years after 9999.
-    let seconds = since_1970_s.min(253_402_300_799);
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-    humantime::format_rfc3339_seconds(time).to_string()
+    time_text(since_1970_s.saturating_mul(1000))
 }
 
 /// Returns the status of all nodes as JSON.

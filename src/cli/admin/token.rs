@@ -1,13 +1,12 @@
 //! `quicraft token`: creates a join token and prints the command that uses it, so that a node or
 //! client can enroll without copying certificate files. Also lists and revokes join tokens.
 
-use std::time::{Duration, SystemTime};
-
 use clap::Subcommand;
 use serde_json::json;
 
 use super::client::{Prefixes, change, describe, known_clients, ranges_of};
 use super::role::{RoleFlag, RoleParser};
+use super::snapshot::time_text;
 use crate::cli::console::{
     Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
@@ -236,10 +235,7 @@ const COLUMNS: [Column; 6] =
 
 async fn list(client: &Client, output: &Output) -> Result {
     let tokens = client.join_tokens().await?;
-    let expires = |token: &TokenInfo| {
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(token.until_ms);
-        humantime::format_rfc3339_seconds(time).to_string()
-    };
+    let expires = |token: &TokenInfo| time_text(token.until_ms);
     let role = |token: &TokenInfo| token.role.clone().unwrap_or_else(|| "node".to_owned());
     let creator = |token: &TokenInfo| {
         let kind = |is_node| if is_node { "node" } else { "client" };
