@@ -10,14 +10,32 @@ use super::{cluster, settings};
 use crate::cli::console::{Failure, Output, Result, counted, eprint_line};
 use crate::config::Config;
 use crate::datadir::EtcdDir;
-use crate::migration::Imported;
+use crate::migration::{Imported, MemberState};
 use crate::startup::etcd_check;
 use crate::store::Scratch;
 use crate::text::human_bytes;
 use crate::tls::ExternalKeyring;
 
-/// Checks the member that etcd runs with these arguments and this process's environment.
+/// A member that can be taken over.
+pub(super) struct Checked {
+    pub(super) state: MemberState,
+    pub(super) warnings: Vec<String>,
+    summary: String,
+    keys: u64,
+    bytes: u64,
+}
+
 pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
+    let Checked { state, warnings, summary, keys, bytes } = validate(arguments)?;
+    for warning in warnings.into_iter().chain(etcd_check::rollout_warning(&state)) {
+        eprint_line(format_args!("warning: {warning}"));
+    }
+    output.line(|| summary.clone(), || json!({ "phase": "checked", "keys": keys, "bytes": bytes }))
+}
+
+/// Checks the member that etcd runs with these arguments and this process's environment. The call
+/// blocks, so it must not be made from an asynchronous task.
+pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
     let CommandLine::Start(flags) = sources::parse(arguments)? else {
         return Err(Failure::usage("specify the flags with which etcd runs"));
     };
@@ -41,23 +59,18 @@ pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
     }
     let Imported { store, bytes, warnings, .. } =
         etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
-    config.warnings.extend(etcd_check::rollout_warning(&files.state));
 
-    for warning in [values.warnings, translation.warnings, config.warnings, warnings].concat() {
-        eprint_line(format_args!("warning: {warning}"));
-    }
+    let warnings = [values.warnings, translation.warnings, config.warnings, warnings].concat();
     let keys = store.keys();
     let in_files = match store.uncached_bytes() {
         0 => String::new(),
         bytes => format!(" in memory, and {} in files", human_bytes(bytes)),
     };
-    let text = || {
-        format!(
-            "{root} can be taken over: about {}, using {} of the store's {}{in_files}",
-            counted(keys, "key"),
-            human_bytes(store.counted_bytes()),
-            human_bytes(config.settings.store_bytes_max)
-        )
-    };
-    output.line(text, || json!({ "phase": "checked", "keys": keys, "bytes": bytes }))
+    let summary = format!(
+        "{root} can be taken over: about {}, using {} of the store's {}{in_files}",
+        counted(keys, "key"),
+        human_bytes(store.counted_bytes()),
+        human_bytes(config.settings.store_bytes_max)
+    );
+    Ok(Checked { state: files.state, warnings, summary, keys, bytes })
 }
