@@ -2,6 +2,7 @@
 //! [`crate::server::Service`].
 
 pub mod etcd;
+pub(crate) mod etcd_client;
 pub(crate) mod etcd_ids;
 pub mod http;
 mod http2;

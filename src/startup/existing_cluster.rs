@@ -7,19 +7,16 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
 
 use super::error::{Error, Result};
+use super::etcd_peer_port;
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::pki::{Credentials, Identity};
-use crate::proto::PROBE_ALPN;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::{connect_tcp, lookup};
 use crate::server::{EtcdUrl, Settings, StartClient};
-use crate::{text, tls};
+use crate::text;
 
 /// Fails if a member without data must not bootstrap. The refusal is stored in `dir`, because the
 /// peer that caused it may be down at the next start.
@@ -110,37 +107,8 @@ async fn query(
 
 /// Succeeds if etcd serves this peer URL.
 async fn probe_etcd(url: &EtcdUrl, settings: &Settings) -> Option<()> {
-    let tcp = connect_tcp(&url.address).await.ok()?;
-    if !url.is_https() {
-        return request_members(tcp, url).await;
-    }
-    let files = settings.etcd_member.as_ref()?.peer_files.as_ref();
-    let ca = files.and_then(|files| files.server.ca.as_deref());
-    let own = files.map(|files| files.client.as_ref().unwrap_or(&files.server));
-    let own = own.and_then(|own| own.cert.as_deref().zip(own.key.as_deref()));
-    let mut config = tls::etcd_client(ca, own, ca.is_none()).ok()?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec(), PROBE_ALPN.to_vec()];
-    let config = std::sync::Arc::new(config);
-    let name = ServerName::try_from(url.host().to_owned()).ok()?;
-    request_members(TlsConnector::from(config).connect(name, tcp).await.ok()?, url).await
-}
-
-/// Succeeds if the response has etcd's cluster ID header, which a proxy's error page lacks.
-async fn request_members(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    url: &EtcdUrl,
-) -> Option<()> {
-    let host = &url.address;
-    let request = format!("GET /members HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    stream.flush().await.ok()?;
-    let mut lines = BufReader::new(stream.take(HEADER_BYTES_MAX)).lines();
-    loop {
-        let line = lines.next_line().await.ok()?.filter(|line| !line.is_empty())?;
-        if line.to_ascii_lowercase().starts_with("x-etcd-cluster-id:") {
-            return Some(());
-        }
-    }
+    let connection = etcd_peer_port::connect(url, settings, true).await.ok()?;
+    etcd_peer_port::get(connection, url, "/members", String::new()).await?.cluster_id.map(drop)
 }
 
 const RESTORED_ADVICE: &str = "This member's data has never been part of that cluster. To restore \
@@ -148,4 +116,3 @@ const RESTORED_ADVICE: &str = "This member's data has never been part of that cl
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-const HEADER_BYTES_MAX: u64 = 8 << 10;

@@ -17,6 +17,7 @@ mod enroll;
 mod error;
 mod etcd;
 pub mod etcd_check;
+mod etcd_peer_port;
 mod etcd_peers;
 mod existing_cluster;
 mod first_start;

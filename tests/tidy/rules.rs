@@ -191,6 +191,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "http",
             "quic",
             "etcd",
+            "etcd_client",
             "standby",
         ],
     ),

@@ -13,7 +13,6 @@
 
 mod cutover;
 mod error;
-mod grpc;
 mod load;
 mod mirror;
 mod progress;

@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::error::{Error, Result};
-use super::grpc::Responses;
 use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
 use crate::api::etcd::messages::etcdserverpb::WatchResponse;
 use crate::api::etcd::messages::mvccpb::event::EventType;
 use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
+use crate::api::etcd_client::grpc::Responses;
 use crate::cli::console::next_result;
 use crate::migration::Batch;
 use crate::proto::lease::LeaseId;

@@ -10,8 +10,9 @@ use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 
 use super::error::{Error, Result};
-use super::grpc::{Channel, Responses};
 use crate::api::etcd::messages::etcdserverpb::{self as pb, alarm_request, watch_request};
+use crate::api::etcd_client;
+use crate::api::etcd_client::grpc::{Channel, Options, Responses};
 use crate::cli::console::{self, Failure};
 use crate::text::sanitize_line;
 
@@ -104,11 +105,21 @@ impl Endpoints {
     async fn connect_first(&self) -> Result<Source> {
         let (address, tls) = &self.members[0];
         let error = |status| classify(address, &status);
-        let connected = Channel::connect(address, tls.as_ref(), self.timeout).await;
+        let options = Options {
+            timeout: self.timeout,
+            ping_interval: None,
+            stream_window_bytes: 4 << 20,
+            message_bytes_max: usize::MAX,
+        };
+        let connected = Channel::connect(address, tls.as_ref(), options).await;
         let mut channel = connected.map_err(error)?;
         if let Some(login) = &self.login {
             match channel.call::<pb::AuthenticateResponse>("Auth/Authenticate", login).await {
-                Ok(response) => channel.token = response.token.parse().ok(),
+                Ok(response) => {
+                    if let Ok(token) = response.token.parse() {
+                        channel.headers.insert("token", token);
+                    }
+                }
                 Err(status) if status.message().ends_with("authentication is not enabled") => {}
                 Err(status) => return Err(error(status)),
             }
@@ -121,10 +132,8 @@ impl Endpoints {
 
 fn connector(ca: &Path, flags: &SourceFlags) -> console::Result<TlsConnector> {
     let pair = flags.cert.as_deref().zip(flags.key.as_deref());
-    let mut config = crate::tls::etcd_client(Some(ca), pair, false)
-        .map_err(|error| Failure::usage(error.to_string()))?;
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(TlsConnector::from(Arc::new(config)))
+    etcd_client::connector(Some(ca), pair, false, &[b"h2"])
+        .map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Converts the status of a failed call to the member at `address`.
