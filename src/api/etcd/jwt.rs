@@ -3,6 +3,8 @@
 //! The cluster stores nothing about such a token. As in etcd, a token is valid until it expires or
 //! until any user or role changes, and the client then authenticates again.
 
+mod es512;
+
 use std::cmp::Ordering;
 use std::fs::File;
 use std::path::Path;
@@ -17,12 +19,13 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tonic::Status;
 use x509_parser::der_parser::parse_der;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
+use self::es512::Es512;
 use super::errors::{self, Result};
 use crate::pki::token_digest;
 use crate::server::JwtSettings;
@@ -31,17 +34,28 @@ use crate::text_input::{self, SETTINGS_BYTES_MAX};
 
 /// The keys and the rules for tokens.
 pub(super) struct Jwt {
+    keys: Keys,
+    ttl: Duration,
+}
+
+enum Keys {
+    Library(Box<LibraryKeys>),
+    Es512(Box<Es512>),
+}
+
+/// The keys for a method that `jsonwebtoken` implements.
+struct LibraryKeys {
     header: Header,
     signing: Option<EncodingKey>,
     verifying: DecodingKey,
     validation: Validation,
-    ttl: Duration,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Claims {
     pub(super) username: String,
     /// The auth revision at which the token was issued.
+    #[serde(deserialize_with = "revision")]
     pub(super) revision: u64,
     #[serde(skip_deserializing)]
     exp: u64,
@@ -71,23 +85,42 @@ fn login(users: &ClusterMetadata, name: &str) -> Option<String> {
     Some(BASE64_STANDARD.encode(token_digest(&hash.0)))
 }
 
-impl Jwt {
-    /// Reads the keys, and checks that they belong together.
-    pub(super) fn load(settings: &JwtSettings) -> Result<Jwt, String> {
-        let JwtSettings { method, public_key, private_key, ttl } = settings;
+/// etcd reads the claim as a floating-point number, so other issuers may write `7.0`.
+fn revision<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    let number = serde_json::Number::deserialize(input)?;
+    let truncated = number.as_f64().filter(|it| *it >= 0.0).map(|it| it as u64);
+    number.as_u64().or(truncated).ok_or_else(|| serde::de::Error::custom("negative revision"))
+}
+
+impl LibraryKeys {
+    fn load(settings: &JwtSettings) -> Result<LibraryKeys, String> {
+        let JwtSettings { method, public_key, private_key, .. } = settings;
         let algorithm = method.parse().map_err(|_| {
             format!("sign-method {method:?} is not supported; expected one of {METHODS}")
         })?;
-        let private = private_key.as_deref().map(|path| load_key(path, algorithm, key_pair));
+        let private =
+            private_key.as_deref().map(|path| load_key(path, method, |it| key_pair(it, algorithm)));
         let (signing, derived) = private.transpose()?.unzip();
         // A public key must never serve as the secret of an HMAC.
         let public = public_key.as_deref().filter(|_| !is_hmac(algorithm));
-        let public = public.map(|path| load_key(path, algorithm, public_key_in)).transpose()?;
-        let verifying = public.or(derived).ok_or("priv-key is missing")?;
+        let public = public.map(|path| load_key(path, method, |it| public_key_in(it, algorithm)));
+        let verifying = public.transpose()?.or(derived).ok_or("priv-key is missing")?;
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
         (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
-        let jwt = Jwt { header: Header::new(algorithm), signing, verifying, validation, ttl: *ttl };
+        Ok(LibraryKeys { header: Header::new(algorithm), signing, verifying, validation })
+    }
+}
+
+impl Jwt {
+    /// Reads the keys, and checks that they belong together.
+    pub(super) fn load(settings: &JwtSettings) -> Result<Jwt, String> {
+        let method = settings.method.as_str();
+        let keys = match method {
+            es512::METHOD => Keys::Es512(Box::new(Es512::load(settings)?)),
+            _ => Keys::Library(Box::new(LibraryKeys::load(settings)?)),
+        };
+        let jwt = Jwt { keys, ttl: settings.ttl };
         let sample = Claims { exp: u32::MAX.into(), ..Claims::default() };
         if jwt.can_issue() && jwt.sign(&sample).and_then(|token| jwt.verify(&token)).is_err() {
             return Err(format!("pub-key and priv-key are not a key pair for {method}"));
@@ -97,7 +130,10 @@ impl Jwt {
 
     /// Whether users can log in with a password, rather than only with another issuer's token.
     pub(super) fn can_issue(&self) -> bool {
-        self.signing.is_some()
+        match &self.keys {
+            Keys::Library(keys) => keys.signing.is_some(),
+            Keys::Es512(keys) => keys.signing.is_some(),
+        }
     }
 
     /// Issues a token to a user whose password was verified against `users`.
@@ -113,27 +149,37 @@ impl Jwt {
 
     fn sign(&self, claims: &Claims) -> Result<String> {
         let verify_only = || Status::unknown("auth: token signing attempted with verify-only key");
-        let key = self.signing.as_ref().ok_or_else(verify_only)?;
-        jsonwebtoken::encode(&self.header, claims, key)
-            .map_err(|error| Status::internal(format!("cannot sign an auth token: {error}")))
+        let token = match &self.keys {
+            Keys::Library(keys) => {
+                let key = keys.signing.as_ref().ok_or_else(verify_only)?;
+                jsonwebtoken::encode(&keys.header, claims, key).ok()
+            }
+            Keys::Es512(keys) => {
+                es512::sign(keys.signing.as_ref().ok_or_else(verify_only)?, claims)
+            }
+        };
+        token.ok_or_else(|| Status::internal("cannot sign an auth token"))
     }
 
     /// Checks a token's algorithm, signature and validity period.
     pub(super) fn verify(&self, token: &str) -> Result<Claims> {
-        let decoded = jsonwebtoken::decode(token, &self.verifying, &self.validation);
-        Ok(decoded.map_err(|_| errors::INVALID_TOKEN)?.claims)
+        let claims = match &self.keys {
+            Keys::Library(keys) => {
+                let decoded = jsonwebtoken::decode(token, &keys.verifying, &keys.validation);
+                decoded.ok().map(|it| it.claims)
+            }
+            Keys::Es512(keys) => keys.verify(token),
+        };
+        Ok(claims.ok_or(errors::INVALID_TOKEN)?)
     }
 }
 
-fn load_key<K>(
-    path: &Path,
-    algorithm: Algorithm,
-    parse: fn(&[u8], Algorithm) -> Option<K>,
-) -> Result<K, String> {
+fn load_key<K>(path: &Path, method: &str, parse: impl Fn(&[u8]) -> Option<K>) -> Result<K, String> {
     let content = File::open(path).and_then(|file| text_input::read_all(file, SETTINGS_BYTES_MAX));
     let content = content.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let key = content.filter(|it| !it.is_empty()).and_then(|it| parse(&it, algorithm));
-    key.ok_or_else(|| format!("{} does not contain a key for {algorithm:?}", path.display()))
+    let key = content.filter(|it| !it.is_empty()).and_then(|it| parse(&it));
+    let size = if method.starts_with(['R', 'P']) { " with at least 2048 bits" } else { "" };
+    key.ok_or_else(|| format!("{} does not contain a key for {method}{size}", path.display()))
 }
 
 fn is_hmac(algorithm: Algorithm) -> bool {
@@ -172,7 +218,7 @@ fn public_key_in(file: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
     if let Ok(certificate) = pem.parse_x509() {
         return verifying_key(certificate.public_key().raw, algorithm);
     }
-    let pkcs1 = || pem.label.starts_with("RSA").then(|| DecodingKey::from_rsa_der(&pem.contents));
+    let pkcs1 = || pem.label.starts_with("RSA").then(|| rsa_key(&pem.contents))?;
     verifying_key(&pem.contents, algorithm).or_else(pkcs1)
 }
 
@@ -181,9 +227,16 @@ fn verifying_key(info: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
     match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => Some(DecodingKey::from_ec_der(&key)),
         Algorithm::EdDSA => (key.len() == 32).then(|| DecodingKey::from_ed_der(&key)),
-        _ => Some(DecodingKey::from_rsa_der(&key)),
+        _ => rsa_key(&key),
     }
 }
 
+/// A key with fewer than 2048 bits would load, and then verify no token.
+fn rsa_key(pkcs1: &[u8]) -> Option<DecodingKey> {
+    let (_, key) = parse_der(pkcs1).ok()?;
+    let modulus = key.as_sequence().ok()?.first()?.as_slice().ok()?;
+    (modulus.len() >= 2048 / 8).then(|| DecodingKey::from_rsa_der(pkcs1))
+}
+
 const METHODS: &str =
-    "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384, HS512";
+    "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA, HS256, HS384, HS512";

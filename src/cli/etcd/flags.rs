@@ -156,7 +156,10 @@ pub(super) static TABLE: &[Row] = &[
     ),
     honored("max-request-bytes N", "Limits a value. The default is 1.5 MiB, the maximum 64 MiB"),
     honored("max-txn-ops N", "The default is 128, the maximum 32768"),
-    honored("auth-token TYPE", "`simple` or `jwt,OPTIONS`, with any `sign-method` except ES512"),
+    honored(
+        "auth-token TYPE",
+        "`simple` or `jwt,OPTIONS`, with any `sign-method`. RSA keys need 2048 bits",
+    ),
     honored("auth-token-ttl N", "In seconds. The default is 300"),
     honored("bcrypt-cost N", "Applies to new passwords. The default is 10"),
     honored("watch-progress-notify-interval DURATION", "The default is `10m`"),

@@ -89,6 +89,7 @@ async fn a_jwt_is_valid_until_the_users_change() {
     for (method, kind) in [
         ("PS256", &rcgen::PKCS_RSA_SHA256),
         ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
+        ("ES512", &rcgen::PKCS_ECDSA_P521_SHA512),
         ("EdDSA", &rcgen::PKCS_ED25519),
         ("HS256", &rcgen::PKCS_ED25519),
     ] {
@@ -137,12 +138,42 @@ async fn only_unexpired_tokens_of_the_configured_issuer_are_accepted() {
         (&other, Algorithm::ES256, 1000, now + 3600, "invalid auth token"),
         (&secret, Algorithm::HS256, 1000, now + 3600, "invalid auth token"),
     ] {
-        let claims = json!({"username": "root", "revision": revision, "exp": exp});
+        let claims = json!({"username": "root", "revision": f64::from(revision), "exp": exp});
         let token = jsonwebtoken::encode(&Header::new(algorithm), &claims, key).unwrap();
         machine.assert_read(&token, expected);
     }
     let login = json!({"name": "root", "password": "secret"});
     assert!(machine.post("", "auth/authenticate", &login).body.contains("verify-only"));
+}
+
+#[tokio::test]
+async fn an_es512_token_needs_the_issuers_signature_and_a_current_validity_period() {
+    use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING as P521, EcdsaKeyPair};
+    use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+
+    let encode = |bytes: &[u8]| base64::Engine::encode(&BASE64_URL_SAFE_NO_PAD, bytes);
+    let mut machine = Machine::new();
+    let [issuer, other] =
+        [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap());
+    fs::write(machine.path("key"), issuer.public_key_pem()).unwrap();
+    machine.assert_refuses("--auth-token jwt,sign-method=RS256,pub-key=ROOT/key", "2048 bits");
+    machine.run("--auth-token jwt,sign-method=ES512,pub-key=ROOT/key").await;
+    machine.enable_auth().await;
+    for (key, algorithm, claim, time, expected) in [
+        (&issuer, "ES512", "exp", u32::MAX, "header"),
+        (&issuer, "ES512", "exp", 1, "invalid auth token"),
+        (&issuer, "ES512", "nbf", u32::MAX, "invalid auth token"),
+        (&issuer, "ES256", "exp", u32::MAX, "invalid auth token"),
+        (&other, "ES512", "exp", u32::MAX, "invalid auth token"),
+    ] {
+        let claims = json!({"username": "root", "revision": 1000, claim: time});
+        let parts = [json!({"alg": algorithm}), claims];
+        let message = parts.map(|it| encode(it.to_string().as_bytes())).join(".");
+        let key = EcdsaKeyPair::from_pkcs8(&P521, key.serialized_der()).unwrap();
+        let signature = key.sign(&aws_lc_rs::rand::SystemRandom::new(), message.as_bytes());
+        let signature = encode(signature.unwrap().as_ref());
+        machine.assert_read(&format!("{message}.{signature}"), expected);
+    }
 }
 
 #[tokio::test]
