@@ -23,7 +23,7 @@ use crate::tls::PeerTls;
 /// The transport of a member that is identified by its peer URLs.
 #[derive(Clone, Debug)]
 pub(crate) struct EtcdPeers {
-    tls: Arc<PeerTls>,
+    pub(crate) tls: Arc<PeerTls>,
     /// The server name that the members of this cluster send.
     server_name: String,
 }

@@ -102,7 +102,7 @@ pub(crate) use self::{
     peers::start::StartClient,
     service::{
         Published, inbox::Inbox, session_pool::SessionPool, snapshot_source::SnapshotSource,
-        watches::Watches,
+        urls::url_entry, watches::Watches,
     },
     settings::setup::{
         check_writable, generate_data_id, load_credentials, load_options, own_member,

@@ -85,6 +85,16 @@ impl PeerTls {
         Ok(tls)
     }
 
+    /// The TLS configuration for etcd's own requests to the peer port. etcd 3.4 needs TLS 1.2.
+    pub(crate) fn https_server(self: &Arc<Self>) -> rustls::ServerConfig {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("the default provider supports the default versions")
+            .with_client_cert_verifier(self.clone())
+            .with_cert_resolver(self.clone())
+    }
+
     /// The TLS configuration for one dial to `host`, and the verifier that records a rejection.
     /// Without a host, the dialed member is not verified.
     ///

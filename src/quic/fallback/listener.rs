@@ -37,6 +37,7 @@ pub(crate) struct TcpPort {
     /// The authenticated QUIC connections, on either path, by their stable IDs.
     authenticated: Mutex<BTreeMap<usize, Connection>>,
     tls_handler: Mutex<Option<mpsc::Sender<std::net::TcpStream>>>,
+    http_handler: Mutex<Option<mpsc::Sender<std::net::TcpStream>>>,
     /// When a TLS connection without a handler was last logged.
     tls_logged: Mutex<Option<Instant>>,
 }
@@ -83,6 +84,7 @@ impl TcpPort {
             tls_logged: Mutex::default(),
             authenticated: Mutex::default(),
             tls_handler: Mutex::default(),
+            http_handler: Mutex::default(),
         }
     }
 
@@ -119,6 +121,13 @@ impl TcpPort {
     pub(crate) fn tls_connections(&self) -> mpsc::Receiver<std::net::TcpStream> {
         let (sender, receiver) = mpsc::channel(1);
         *self.tls_handler.lock() = Some(sender);
+        receiver
+    }
+
+    /// Returns the connections that start with an HTTP `GET`, which are otherwise closed.
+    pub(crate) fn http_connections(&self) -> mpsc::Receiver<std::net::TcpStream> {
+        let (sender, receiver) = mpsc::channel(1);
+        *self.http_handler.lock() = Some(sender);
         receiver
     }
 
@@ -267,13 +276,17 @@ impl TcpPort {
     async fn serve(&self, mut stream: TcpStream, ip: IpAddr, tag: u32) -> io::Result<()> {
         let mut first = [0];
         stream.peek(&mut first).await?;
+        let handler = match first {
+            [TLS_HANDSHAKE] => self.tls_handler.lock().clone(),
+            [b'G'] => self.http_handler.lock().clone(),
+            _ => None,
+        };
+        if let Some(handler) = handler {
+            // The connection stays untrusted while it waits, and is closed without a receiver.
+            let _ = handler.send(stream.into_std()?).await;
+            return Ok(());
+        }
         if first == [TLS_HANDSHAKE] {
-            let handler = self.tls_handler.lock().clone();
-            if let Some(handler) = handler {
-                // The connection stays untrusted while it waits, and is closed without a receiver.
-                let _ = handler.send(stream.into_std()?).await;
-                return Ok(());
-            }
             // A TLS record has a type, a version and a length (RFC 8446, 5.1).
             stream.read_exact(&mut [0; 3]).await?;
             let (bytes, mut hello) = (stream.read_u16().await?, Vec::new());

@@ -12,7 +12,9 @@ use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
 use super::streams::Frames;
-use super::{addresses, discovery, etcd_members, fetch, forwarded, relay, reports, top};
+use super::{
+    addresses, discovery, etcd_members, fetch, forwarded, relay, remaining_etcd, reports, top,
+};
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
@@ -41,9 +43,16 @@ pub(crate) struct PeerListener {
 impl PeerListener {
     /// Accepts peer connections until the endpoint is closed.
     pub(crate) async fn accept(self: Arc<Self>, endpoint: Endpoint) {
+        tokio::select! {
+            () = self.accept_quic(&endpoint) => {}
+            () = remaining_etcd::serve(&endpoint, self.etcd_peers.as_ref(), &self.service) => {}
+        }
+    }
+
+    async fn accept_quic(self: &Arc<Self>, endpoint: &Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
             let Some(admitted) = self.service.limits.gates.peer.admit(incoming) else { continue };
-            let listener = Arc::clone(&self);
+            let listener = Arc::clone(self);
             task::spawn(async move {
                 if let Some(peers) = &listener.etcd_peers {
                     let accepted = admitted.accept_by_address().await;

@@ -23,6 +23,7 @@ pub(super) mod intake;
 pub(super) mod links;
 pub(super) mod lost_values;
 mod relay;
+mod remaining_etcd;
 mod reports;
 mod schemes;
 pub(super) mod snapshots;

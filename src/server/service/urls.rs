@@ -116,9 +116,17 @@ impl Service {
     fn url_key(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
         let origin = admission.bootstrap().map_or([0; 16], |bootstrap| bootstrap.origin);
-        u64::from_le_bytes(*origin.first_chunk().expect("cluster origin ID is 16 bytes"))
-            .wrapping_add(member)
+        key(origin, member)
     }
+}
+
+fn key(origin: [u8; 16], member: u64) -> u64 {
+    (u128::from_le_bytes(origin) as u64).wrapping_add(member)
+}
+
+/// The entry of the URL table for a member of a new cluster with this origin.
+pub(crate) fn url_entry(origin: [u8; 16], member: u64, urls: &[String]) -> Option<(u64, String)> {
+    Some((key(origin, member), join(urls)?))
 }
 
 /// The client name that owns the session for URL updates.

@@ -17,6 +17,7 @@ use crate::raft::{Bootstrap, Contact, DataId, Learner, Membership, NodeId, Term}
 use crate::server::{self, Member, Settings};
 use crate::startup::error::Result;
 use crate::startup::takeover::{FIRST_ID_MAX, Takeover, memberships};
+use crate::store::ClusterMetadata;
 
 /// Makes this member the source of a new cluster whose terms follow `term`, and returns the
 /// settings of its node.
@@ -24,7 +25,7 @@ pub(super) fn create(
     takeover: &Takeover,
     file: MemberFile,
     settings: &Settings,
-    imported: Imported,
+    mut imported: Imported,
     term: u64,
 ) -> Result<Settings> {
     let state = takeover.state();
@@ -41,6 +42,12 @@ pub(super) fn create(
         own: membership.contacts[&id].clone(),
         members: membership.contacts.values().cloned().collect(),
     };
+    // Health checks find the members by these URLs, and must also report those that have not joined.
+    let mut metadata = ClusterMetadata::clone(imported.store.users());
+    for (id, member) in &members {
+        metadata.urls.extend(server::url_entry(origin.to_bytes(), id.0, &member.client_urls));
+    }
+    imported.store.replace_metadata(metadata);
     let members = members.iter().map(|(id, member)| (id.0, member.id)).collect();
     let ids = EtcdIds { cluster: state.cluster_id, members };
     let (settings, staged) = stage(takeover, file, settings, successor, data)?;

@@ -324,3 +324,37 @@ async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
         assert!(output.contains("needs --peer-cert-file"), "{output}");
     }
 }
+
+/// Gives each member the same etcd data.
+fn write_etcd_data(all: &[DropIn]) -> EtcdDir {
+    let client_urls = all.iter().map(|it| format!("http://{}", it.client)).collect();
+    let data = EtcdDir { members: listed(all), client_urls, ..EtcdDir::stopped() };
+    for (own, member) in all.iter().enumerate() {
+        EtcdDir { own, ..data.clone() }.write(&member.data());
+    }
+    data
+}
+
+#[tokio::test]
+async fn a_remaining_etcd_stays_listed_and_is_stopped_only_by_a_quorum_of_its_successor() {
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let data = write_etcd_data(&all);
+    let [a, b, etcd] = &mut all;
+    a.launch(&[]);
+    b.launch(&[]);
+    a.put("next", "").await;
+    assert_eq!(a.entry(etcd).await.unwrap()["clientURLs"], json!([data.client_urls[2]]));
+    let request_stream = |cluster: u8| {
+        let head = format!(
+            "GET /raft/stream/message/3 HTTP/1.1\r\nhost: a\r\nx-server-from: 3\r\n\
+             x-server-version: 3.5.1\r\nx-etcd-cluster-id: {cluster:x}\r\n"
+        );
+        web::send_head((Ipv4Addr::LOCALHOST, a.peer_port()).into(), &head)
+    };
+    let with_status = |code| request_stream(CLUSTER_ID).filter(|it| it.code == code);
+    let gone = until("status 410", async || with_status(410)).await;
+    assert!(gone.head.contains("x-server-version: 3.5.1"));
+    assert_eq!(until("a response", async || request_stream(CLUSTER_ID + 1)).await.code, 503);
+    b.kill9();
+    until("the loss of the leader", async || with_status(503)).await;
+}
