@@ -158,6 +158,7 @@ impl Config {
                     bcrypt_cost: 10,
                     jwt: None,
                     has_gateway: true,
+                    has_v2_flag: false,
                     has_strict_reconfig: false,
                     progress: Duration::from_secs(600),
                     threads: 0,

@@ -55,7 +55,7 @@ pub use database::{EtcdDatabase, KnownVersions};
 pub use error::Error;
 pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load};
-pub use member::{EtcdFiles, EtcdMember, MemberState, MembershipChange};
+pub use member::{EtcdFiles, EtcdMember, KeyHash, MemberState, MembershipChange};
 pub use replay::{Imported, LoadOptions};
 pub use save::Snapshot;
 pub use to_etcd::{EtcdCluster, MemberWriter};

@@ -368,6 +368,9 @@ pub enum StartRequest {
     /// Asks for the IDs that the cluster reports to etcd clients. Older versions close the
     /// connection.
     EtcdIds,
+    /// Like [`StartRequest::Standby`], and allows [`StartResponse::StandbyContent`]. Older versions
+    /// close the connection.
+    StandbyContent(super::standby::StandbyQuery),
 }
 
 /// The response to a [`StartRequest`].
@@ -392,6 +395,8 @@ pub enum StartResponse {
     Successor(super::standby::Successor),
     /// The IDs for etcd clients, unless the cluster derives them from its name.
     EtcdIds(Option<super::etcd_ids::EtcdIds>),
+    /// The receiver is a standby that has not voted.
+    StandbyContent(super::standby::StandbyReport, super::standby::StandbyContent),
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

@@ -39,6 +39,26 @@ pub struct StandbyReport {
     pub stage: StandbyStage,
 }
 
+/// What a standby reports about its data, so that the standbys can compare it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyContent {
+    /// The last entry that the standby knows to be committed.
+    pub commit_index: u64,
+    /// The revision after that entry.
+    pub revision: u64,
+    /// The oldest readable revision.
+    pub oldest: u64,
+    /// A checksum of the keys at each revision that is the latest in common with another standby.
+    pub keys: BTreeMap<u64, u32>,
+    /// A checksum of the leases, users and roles after the last log entry.
+    pub tables: u32,
+    /// The members that have accepted this standby's connection, and reported their content.
+    pub reached: BTreeSet<u64>,
+}
+
+/// A node's response to a standby whose data does not precede the node's cluster.
+pub const NOT_SUCCESSOR: &str = "has not taken over this etcd cluster";
+
 /// The durable progress of a standby, which only ever advances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StandbyStage {

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, Endpoint};
-use tokio::time::sleep;
+use rustls::pki_types::CertificateDer;
+use tokio::time::{sleep, timeout};
 
 use super::endpoint::{chain_of, connect, open, refused, serving};
-use super::{Error, PortKind, fallback, race, resolve};
+use super::{Error, PortKind, fallback, lookup, race, resolve};
 use crate::pki::node_dns_name;
 use crate::proto::PEER_ALPN;
 use crate::proto::address::{host_of, url_address};
@@ -110,10 +111,29 @@ impl EtcdPeers {
 
     /// Whether the certificate of an incoming connection is valid for a host in these
     /// comma-separated URLs or, as etcd allows, for `source`, the IP address of its handshake.
-    pub(crate) fn proves(&self, connection: &Connection, source: IpAddr, urls: &str) -> bool {
+    pub(crate) async fn proves(&self, connection: &Connection, source: IpAddr, urls: &str) -> bool {
+        self.chain_proves(&chain_of(connection), source, urls).await
+    }
+
+    /// As in etcd, a DNS name in the certificate also stands for its addresses.
+    pub(crate) async fn chain_proves(
+        &self,
+        chain: &[CertificateDer<'static>],
+        source: IpAddr,
+        urls: &str,
+    ) -> bool {
         let source = source.to_canonical().to_string();
         let hosts: Vec<&str> = addresses(urls).map(host_of).chain([source.as_str()]).collect();
-        self.tls.proves_host(&chain_of(connection), &hosts)
+        if self.tls.proves_host(chain, &hosts) {
+            return true;
+        }
+        let (names, hosts) = (PeerTls::dns_names(chain), &hosts);
+        let resolved = race(&names, |name| async move {
+            let found = lookup(&format!("{name}:1")).await.unwrap_or_default();
+            let is_host = |it: &SocketAddr| hosts.contains(&&*it.ip().to_canonical().to_string());
+            found.iter().any(is_host).then_some(()).ok_or(())
+        });
+        matches!(timeout(LOOKUP_TIMEOUT, resolved).await, Ok(Ok(())))
     }
 
     /// Closes the connection once the peer's certificate has expired, or the current files reject
@@ -143,3 +163,4 @@ fn addresses(urls: &str) -> impl Iterator<Item = &str> {
 const START_SERVER_NAME: &str = "start.quicraft";
 /// How often the certificates of open connections are verified again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);

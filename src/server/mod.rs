@@ -105,7 +105,7 @@ pub(crate) use self::{
         urls::url_entry, watches::Watches,
     },
     settings::setup::{
-        check_writable, generate_data_id, load_credentials, load_options, own_member,
+        check_writable, etcd_peers, generate_data_id, load_credentials, load_options, own_member,
     },
 };
 

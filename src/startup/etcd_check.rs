@@ -1,13 +1,25 @@
 //! Checks whether a node with the given settings can take over the data of an etcd member.
+//!
+//! `migrate check`, a standby and the start of a single member all call [`check`]. The first two
+//! also check the peer certificates and query the running members (`survey`, `hashes`).
+
+pub(super) mod hashes;
+pub(super) mod survey;
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
+use self::survey::{LocalMember, Survey};
+use crate::api;
 use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::migration::{self, EtcdFiles, Imported, LoadOptions, MemberState};
+use crate::pki::{Credentials, Identity};
 use crate::proto::size::PlainBytes;
-use crate::server::Settings;
+use crate::quic::EtcdPeers;
+use crate::server::{self, Settings};
 use crate::store::{self, Scratch};
 use crate::text::human_bytes;
 
@@ -44,6 +56,12 @@ pub fn check(
     settings: &Settings,
     scratch: &Scratch,
 ) -> Result<Imported, String> {
+    load_keys(settings)?;
+    if files.has_v2_keys && settings.etcd.has_v2_flag {
+        return Err("clients have written keys through etcd's v2 API, which Quicraft does not \
+                    serve. Move those clients to the v3 API, and then remove --enable-v2"
+            .to_owned());
+    }
     let loaded = files.load(files.state.last_index, &load_options(settings, scratch));
     let mut imported = loaded.map_err(|error| match error {
         migration::Error::Memory(_) => format!("{error}. {MEMORY_ADVICE}"),
@@ -62,18 +80,48 @@ pub fn check(
     }
     check_size(&imported, settings)?;
     if imported.has_space_alarm {
-        // The remaining members would be unhealthy, which would stall a rolling replacement.
-        if files.state.has_run && files.state.has_peers() {
-            return Err("it has a NOSPACE alarm. Run `etcdctl compaction`, `etcdctl defrag` and \
-                        `etcdctl alarm disarm` on etcd"
-                .to_owned());
-        }
         imported.warnings.push("the takeover clears etcd's NOSPACE alarm".to_owned());
     }
     let has_files = matches!(scratch, Scratch::Files(_));
     let scratch_bytes = if has_files { imported.store.evicted_bytes() } else { 0 };
     check_disk(imported.bytes, scratch_bytes, settings)?;
     Ok(imported)
+}
+
+/// Loads all keys and certificates as a node does, and returns its peer transport.
+fn load_keys(settings: &Settings) -> Result<EtcdPeers, String> {
+    api::etcd::check_files(settings).map_err(|error| error.to_string())?;
+    let hosts = settings.etcd_member.as_ref().map_or(&[][..], |member| &member.hosts);
+    let own = Credentials::self_signed(Identity::node(CLUSTER, "check"), hosts, b"unused");
+    let peers = server::etcd_peers(settings, &own.map_err(|error| error.to_string())?);
+    Ok(peers.map_err(|error| error.to_string())?.expect("the node has etcd's flags"))
+}
+
+/// Performs once the checks that a standby repeats, and returns the warnings.
+pub async fn check_cluster(
+    files: &Arc<EtcdFiles>,
+    settings: &Settings,
+    imported: &Imported,
+) -> Result<Vec<String>, String> {
+    if !files.state.has_run {
+        return Ok(Vec::new());
+    }
+    // The remaining members would be unhealthy, which would stall a rolling replacement.
+    if imported.has_space_alarm && files.state.has_peers() {
+        return Err("it has a NOSPACE alarm. Run `etcdctl compaction`, `etcdctl defrag` and \
+                    `etcdctl alarm disarm` on etcd"
+            .to_owned());
+    }
+    let local = if files.is_live() { LocalMember::Etcd } else { LocalMember::Stopped };
+    let mut survey = Survey::new(&files.state, settings, imported, local);
+    survey.check_credentials().await?;
+    let mut findings = survey.run().await;
+    if !findings.obstacles.is_empty() {
+        return Err(findings.obstacles.join("; "));
+    }
+    let running = hashes::running_members(files, settings, PROBE_TIMEOUT).await;
+    findings.warnings.extend(hashes::compare(files, settings, imported, &running).await?);
+    Ok(findings.warnings)
 }
 
 /// Warns if a rolling replacement has a step at which neither etcd nor Quicraft has a quorum.
@@ -110,7 +158,11 @@ fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
 
 /// A node needs space for two snapshots, two WAL segments and the ballast file. The first snapshot
 /// frees the temporary files of the import, which take `scratch_bytes`.
-fn check_disk(store_bytes: u64, scratch_bytes: u64, settings: &Settings) -> Result<(), String> {
+pub(super) fn check_disk(
+    store_bytes: u64,
+    scratch_bytes: u64,
+    settings: &Settings,
+) -> Result<(), String> {
     let needed = 2 * store_bytes + 3 * settings.segment_bytes;
     let space = settings.data.ancestors().find_map(|path| OsDisk.space(path).ok());
     match space.map(|space| space.free_bytes + scratch_bytes) {
@@ -123,6 +175,9 @@ fn check_disk(store_bytes: u64, scratch_bytes: u64, settings: &Settings) -> Resu
     }
 }
 
+/// The cluster name in a certificate that is never presented.
+const CLUSTER: &str = "etcd-00000000-00000000";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const DISK_ADVICE: &str =
     "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd";
 const QUOTA_ADVICE: &str = "Raise --quota-backend-bytes, or run `etcdctl compaction` on etcd";

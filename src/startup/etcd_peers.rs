@@ -55,7 +55,10 @@ pub(super) async fn request_join(
                 return Ok((cluster, JoinResponse { id, members }));
             }
             Ok(Ok(
-                StartResponse::Standby(_) | StartResponse::Successor(_) | StartResponse::EtcdIds(_),
+                StartResponse::Standby(_)
+                | StartResponse::StandbyContent(..)
+                | StartResponse::Successor(_)
+                | StartResponse::EtcdIds(_),
             )) => "unexpected response".to_owned(),
             Ok(Ok(StartResponse::Rejected(why))) => {
                 return Err(JoinError::Rejected(text::sanitize_line(&why)));

@@ -8,6 +8,7 @@
 use std::fs::{File, TryLockError};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::info;
@@ -32,7 +33,7 @@ pub(super) struct Takeover {
     pub(super) dir: EtcdDir,
     /// Whether other members may have later writes, so that the node must start as a standby.
     pub(super) needs_agreement: bool,
-    pub(super) files: EtcdFiles,
+    pub(super) files: Arc<EtcdFiles>,
     /// Keeps etcd from opening the database during the import.
     _lock: File,
 }
@@ -56,7 +57,7 @@ impl Takeover {
         let disk = ReadDisk::default();
         let files = EtcdFiles::open(&disk, &path, &wal).map_err(unreadable(root))?;
         let needs_agreement = needs_agreement(root, &files.state, is_forced)?;
-        Ok(Takeover { dir: dir.clone(), needs_agreement, files, _lock: lock })
+        Ok(Takeover { dir: dir.clone(), needs_agreement, files: Arc::new(files), _lock: lock })
     }
 
     pub(super) fn state(&self) -> &MemberState {
@@ -191,7 +192,9 @@ pub(super) fn refusal(dir: &Path, why: &str) -> Error {
 
 fn unreadable(dir: &Path) -> impl Fn(migration::Error) -> Error {
     move |error| {
-        let advice = "Start etcd itself on the directory, run `etcdctl snapshot save etcd.db`, \
+        let advice = "Start etcd itself on the directory, which repairs its WAL after a power \
+                      failure, and stop it with SIGTERM once it is healthy. If this error \
+                      remains, run `etcdctl snapshot save etcd.db`, \
                       and restore that file into a new directory with `etcdutl snapshot restore`";
         refusal(dir, &format!("{error}. {advice}"))
     }

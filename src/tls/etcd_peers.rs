@@ -18,10 +18,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::hosts::verify_host;
+use super::hosts::{hosts_in, verify_host};
 use super::{
     External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, provider,
 };
@@ -131,12 +130,45 @@ impl PeerTls {
             return true;
         }
         let Some(leaf) = chain.first() else { return false };
-        let has_no_hosts = || {
-            X509Certificate::from_der(leaf)
-                .is_ok_and(|(_, x509)| matches!(x509.subject_alternative_name(), Ok(None)))
-        };
+        let has_no_hosts = || hosts_in(leaf) == (Vec::new(), Vec::new());
         hosts.iter().any(|host| verify_host(leaf, host).is_ok())
             || self.client.is_some() && has_no_hosts()
+    }
+
+    /// The DNS names in the first certificate of a chain, except for wildcards.
+    pub(crate) fn dns_names(chain: &[CertificateDer<'_>]) -> Vec<String> {
+        let names = chain.first().into_iter().flat_map(|leaf| hosts_in(leaf).0);
+        names.filter(|name| !name.starts_with('*')).collect()
+    }
+
+    /// The chain that this member presents when it dials.
+    pub(crate) fn client_chain(&self) -> Vec<CertificateDer<'static>> {
+        self.key_in(self.client.as_ref().or(self.server.as_ref())).cert.clone()
+    }
+
+    /// Verifies the chain of a member that was dialed at `host`.
+    pub(crate) fn verify_dialed(
+        &self,
+        chain: &[CertificateDer<'_>],
+        host: &str,
+    ) -> Result<(), Error> {
+        self.verify_chain(chain, true)?;
+        let leaf = chain.first().filter(|_| self.verifies_peers);
+        leaf.map_or(Ok(()), |leaf| Ok(verify_host(leaf, host)?))
+    }
+
+    /// Verifies this member's certificates as a member that dials it at `host` would. That member
+    /// may trust other CAs and allow other names, so neither is a reason to fail.
+    pub(crate) fn verify_own(&self, host: &str) -> Result<(), Error> {
+        use CertificateError::{ApplicationVerificationFailure, BadSignature, UnknownIssuer};
+        let server = self.verify_dialed(&self.key_in(self.server.as_ref()).cert, host);
+        let results = [server, self.verify_chain(&self.client_chain(), false)];
+        results.into_iter().try_for_each(|result| match result {
+            Err(Error::InvalidCertificate(
+                UnknownIssuer | BadSignature | ApplicationVerificationFailure,
+            )) => Ok(()),
+            result => result,
+        })
     }
 
     /// Verifies a chain against the current files, but not against a host. `is_server` says whether
@@ -232,8 +264,7 @@ impl ServerCertVerifier for HostVerifier {
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(host) = &self.host else { return Ok(ServerCertVerified::assertion()) };
-        let verified = self.tls.verify_chain(&chain_of(end_entity, intermediates), true);
-        let verified = verified.and_then(|()| Ok(verify_host(end_entity, host)?));
+        let verified = self.tls.verify_dialed(&chain_of(end_entity, intermediates), host);
         *self.rejection.lock() = verified.clone().err().map(chain_rejection);
         verified.map(|()| ServerCertVerified::assertion())
     }

@@ -27,7 +27,7 @@ pub(super) fn verify_host(certificate: &[u8], host: &str) -> Result<(), Certific
 }
 
 /// The DNS names and the IP addresses in a certificate.
-fn hosts_in(certificate: &[u8]) -> (Vec<String>, Vec<IpAddr>) {
+pub(super) fn hosts_in(certificate: &[u8]) -> (Vec<String>, Vec<IpAddr>) {
     let (mut names, mut ips) = (Vec::new(), Vec::new());
     let parsed = X509Certificate::from_der(certificate).ok();
     let extension = parsed.as_ref().and_then(|(_, it)| it.subject_alternative_name().ok()?);

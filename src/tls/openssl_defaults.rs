@@ -4,6 +4,7 @@
 //! - An X.509 v1 certificate, from `openssl x509 -req` without extensions before OpenSSL 3.2.
 //! - A certificate that is marked as a CA, from `openssl req -x509`.
 //! - A certificate that is one of the trusted certificates itself, usually a self-signed one.
+//! - A certificate that allows its use only through `anyExtendedKeyUsage`.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
@@ -28,7 +29,11 @@ pub(super) fn verify(
     if trusted.iter().any(|it| it[..] == certificate[..]) {
         return Some(check_usable(&leaf, side, now));
     }
-    if !is_v1(&leaf) && !leaf.is_ca() {
+    let needs_any_usage = leaf.extended_key_usage().ok().flatten().is_some_and(|it| match side {
+        Side::Client => it.value.any && !it.value.client_auth,
+        Side::Server => it.value.any && !it.value.server_auth,
+    });
+    if !is_v1(&leaf) && !leaf.is_ca() && !needs_any_usage {
         return None;
     }
     let roots: Vec<_> = trusted.iter().filter_map(|der| parse(der)).collect();

@@ -103,6 +103,7 @@ fn a_running_etcd_is_checked_with_its_flags() {
         (true, "--name=default", "CORRUPT alarm"),
         (false, "--max-request-bytes=4", "too low to rewrite 1 key"),
         (false, "--election-timeout=1", "election-timeout"),
+        (false, "--auth-token=jwt,sign-method=ES256,priv-key=missing", "cannot read missing"),
     ] {
         let member = member_with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
         let database = File::open(member.file("member/snap/db")).unwrap();

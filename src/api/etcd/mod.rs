@@ -39,7 +39,7 @@ use std::sync::Arc;
 use super::http::Site;
 use super::port;
 use crate::quic::Keyring;
-use crate::server::{Service, Settings, TcpLimiter};
+use crate::server::{ClientMemory, Service, Settings, TcpLimiter};
 use crate::tls::ExternalKeyring;
 pub use endpoint::fuzz;
 use endpoint::routes;
@@ -61,15 +61,29 @@ pub struct Port {
     jwt: Option<Arc<Jwt>>,
 }
 
+fn load_jwt(settings: &Settings) -> io::Result<Option<Jwt>> {
+    let jwt = settings.etcd.jwt.as_ref().map(Jwt::load).transpose();
+    jwt.map_err(|why| io::Error::other(format!("--auth-token: {why}")))
+}
+
+/// Loads every key and certificate that the etcd port needs.
+pub(crate) fn check_files(settings: &Settings) -> io::Result<()> {
+    ExternalKeyring::load(settings.etcd.external.clone()).map_err(io::Error::other)?;
+    load_jwt(settings).map(drop)
+}
+
+/// The memory limit at which clients can have this many connections, watch streams and watches.
+pub(crate) fn client_bytes(connections: usize, streams: usize, watches: usize) -> usize {
+    ClientMemory::limit_for(connections, watches, streams * super::http2::STREAM_BYTES)
+}
+
 impl Port {
     /// Binds the etcd port, if one is configured.
     ///
     /// # Errors
     /// If the address cannot be bound, or the keys for auth tokens are unusable.
     pub fn bind(settings: &Settings, external: Arc<ExternalKeyring>) -> io::Result<Option<Port>> {
-        let jwt = settings.etcd.jwt.as_ref().map(Jwt::load).transpose();
-        let jwt =
-            jwt.map_err(|why| io::Error::other(format!("--auth-token: {why}")))?.map(Arc::new);
+        let jwt = load_jwt(settings)?.map(Arc::new);
         let port = port::Port::bind_urls(&settings.etcd.listen, &settings.etcd, "etcd clients")?;
         Ok(port.map(|port| Port { port, settings: settings.clone(), external, jwt }))
     }

@@ -162,7 +162,7 @@ pub(super) fn stream_bytes(header_bytes: usize) -> usize {
 }
 
 /// The memory of an open stream and its task, measured for an etcd watch.
-pub(super) const STREAM_BYTES: usize = 9 << 10;
+pub(crate) const STREAM_BYTES: usize = 9 << 10;
 /// The size of the header list, and of the request body, that [`STREAM_BYTES`] includes.
 pub(super) const SHORT_BYTES: usize = 1 << 10;
 /// The memory that a connection may use without drawing on the quota. It is part of the charge

@@ -37,6 +37,7 @@ mod tests;
 mod uploads;
 
 pub(super) use account::Quota;
+pub(super) use account::STREAM_BYTES;
 pub(super) use connection::{PREFACE, serve};
 pub(super) use fuzz::read_frames;
 pub(super) use incoming::Incoming;

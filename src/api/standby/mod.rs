@@ -18,6 +18,7 @@ mod upstream;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
@@ -29,6 +30,7 @@ use tokio::time::timeout;
 
 use self::routes::{Client, Router};
 pub(crate) use self::status::OwnMember;
+pub(crate) use self::upstream::connect_to_member;
 use self::upstream::{Dialer, Upstream};
 use super::http::BusyBody;
 use super::port::{Port, PortGuard};
@@ -94,9 +96,8 @@ impl Proxy {
     }
 
     /// Starts forwarding to the client URLs of the other members of an etcd cluster.
-    pub(crate) fn forward_to<'a>(&mut self, cluster: u64, urls: impl Iterator<Item = &'a String>) {
-        let urls = urls.filter(|url| url.starts_with("http"));
-        for url in urls.filter_map(|url| EtcdUrl::parse_flag(url).ok()) {
+    pub(crate) fn forward_to(&mut self, cluster: u64, urls: impl Iterator<Item = EtcdUrl>) {
+        for url in urls {
             let upstream = Arc::new(Upstream::new(url, cluster, Arc::clone(&self.dialer)));
             self.monitors.spawn(Arc::clone(&upstream).monitor());
             self.router.upstreams.lock().push(upstream);
@@ -111,6 +112,11 @@ impl Proxy {
     /// Sets what `quicraft status` prints.
     pub(crate) fn set_status(&self, status: StandbyStatus) {
         *self.router.status.lock() = status;
+    }
+
+    /// Sets whether the checks allow the next restart. Clients are forwarded in either case.
+    pub(crate) fn set_checks_passed(&self, has_passed: bool) {
+        self.router.has_passed_checks.store(has_passed, Ordering::Relaxed);
     }
 
     /// Closes all connections, and returns once the ports are free.

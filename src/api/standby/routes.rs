@@ -3,13 +3,14 @@
 //! | request | response |
 //! |---|---|
 //! | `/livez`, `/startupz`, `/health?serializable=true` | success |
-//! | `/readyz`, `/health`, `/metrics` | whether an etcd member serves linearizable reads |
+//! | `/readyz`, `/health`, `/metrics` | whether an etcd member serves linearizable reads, and the takeover checks pass |
 //! | gRPC, `/v3*`, `/version` | forwarded; `Unavailable` if that is impossible, so that the client tries another member |
 //! | `/quicraft/standby` | the standby's status |
 //! | any other path | status 503 |
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::task::{Context, Poll, ready};
 
@@ -32,6 +33,7 @@ pub(super) struct Router {
     pub(super) own: OwnMember,
     pub(super) upstreams: Mutex<Vec<Arc<Upstream>>>,
     pub(super) status: Mutex<StandbyStatus>,
+    pub(super) has_passed_checks: AtomicBool,
 }
 
 /// The properties of a client connection.
@@ -116,7 +118,8 @@ impl Router {
     }
 
     fn respond_locally(&self, request: &Request<Incoming>) -> Response<Body> {
-        let is_ready = self.link(false).is_some();
+        let is_forwarding = self.link(false).is_some();
+        let is_ready = is_forwarding && self.has_passed_checks.load(Ordering::Relaxed);
         let mut options = request.uri().query().unwrap_or_default().split('&');
         match request.uri().path().split('/').nth(1).unwrap_or_default() {
             "livez" | "startupz" => response(true, TEXT, "ok\n"),
@@ -124,13 +127,17 @@ impl Router {
             "health" if is_ready || options.any(|it| it == "serializable=true") => {
                 response(true, JSON, r#"{"health":"true","reason":""}"#)
             }
+            "health" if is_forwarding => {
+                response(false, JSON, r#"{"health":"false","reason":"TAKEOVER CHECK"}"#)
+            }
             "health" => response(false, JSON, r#"{"health":"false","reason":"RAFT NO LEADER"}"#),
             "metrics" => {
-                response(true, TEXT, format!("etcd_server_has_leader {}\n", u8::from(is_ready)))
+                let has_leader = u8::from(is_forwarding);
+                let state = r#"quicraft_node_state{state="standby"} 1"#;
+                response(true, TEXT, format!("etcd_server_has_leader {has_leader}\n{state}\n"))
             }
             _ if request.uri().path() == STATUS_PATH => {
-                let status =
-                    StandbyStatus { is_forwarding: is_ready, ..self.status.lock().clone() };
+                let status = StandbyStatus { is_forwarding, ..self.status.lock().clone() };
                 response(true, JSON, serde_json::json!(status).to_string())
             }
             _ => response(false, TEXT, "the member is in standby for etcd\n"),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -68,6 +69,24 @@ impl Dialer {
     }
 }
 
+/// Connects to a client URL as a standby does, and checks that etcd serves it as this member.
+pub(crate) async fn connect_to_member(
+    settings: &Settings,
+    url: &EtcdUrl,
+    cluster: u64,
+    member: u64,
+) -> Option<Link> {
+    let dialer = Arc::new(Dialer::new(settings));
+    for choice in 0..if url.is_https() { dialer.0.len() } else { 1 } {
+        if let Ok(link) = dialer.connect(url, choice).await
+            && let Ok(header) = link.identify().await
+        {
+            return (header.cluster_id == cluster && header.member_id == member).then_some(link);
+        }
+    }
+    None
+}
+
 pub(super) struct Upstream {
     url: EtcdUrl,
     cluster: u64,
@@ -80,7 +99,7 @@ pub(super) struct Upstream {
 
 /// A connection that all gRPC calls to a member share.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(crate) struct Link {
     channel: Channel,
     url: EtcdUrl,
     dialer: Arc<Dialer>,
@@ -179,6 +198,14 @@ impl Link {
         header.ok_or_else(|| Status::unavailable("it does not report its cluster ID"))
     }
 
+    /// Returns the body of a path, whatever its status. The caller must apply a timeout.
+    pub(crate) async fn get(&self, path: &str) -> Option<String> {
+        let request = Request::get(path).body(Body::empty()).ok()?;
+        let body = self.clone().send(request).await.ok()?.into_body();
+        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.ok()?;
+        String::from_utf8(body.to_bytes().into()).ok()
+    }
+
     /// Forwards a gRPC call.
     pub(super) async fn call(self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
         Ok(self.channel.send(request).await?)
@@ -222,3 +249,4 @@ const OPTIONS: Options = Options {
 };
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const LOGGED_MAX: usize = 8;
+const PAGE_BYTES_MAX: usize = 4 << 20;

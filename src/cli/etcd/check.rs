@@ -1,20 +1,21 @@
 //! `quicraft migrate check`: performs the checks of a takeover, while etcd may keep running.
 
 use std::ffi::OsString;
+use std::sync::Arc;
 
 use serde_json::json;
 
 use super::options::Options;
 use super::sources::{self, CommandLine};
 use super::{cluster, settings};
-use crate::cli::console::{Failure, Output, Result, counted, eprint_line};
+use crate::cli::console::environment::check_files;
+use crate::cli::console::{Failure, Output, Result, counted, eprint_line, runtime};
 use crate::config::Config;
 use crate::datadir::EtcdDir;
 use crate::migration::{Imported, MemberState};
 use crate::startup::etcd_check;
 use crate::store::Scratch;
 use crate::text::human_bytes;
-use crate::tls::ExternalKeyring;
 
 /// A member that can be taken over.
 pub(super) struct Checked {
@@ -51,14 +52,18 @@ pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
     let root = dir.root().display();
     let refused = |why| Failure::refused(format!("cannot take over etcd's data in {root}: {why}"));
     let files = etcd_check::inspect(&dir, options.wal_dir.as_deref()).map_err(refused)?;
+    let files = Arc::new(files);
     cluster::adopt_members(&mut options, &files.state).map_err(refused)?;
-    let peer_files = cluster::check(&options, &mut config.warnings)?;
-    let peer_files = peer_files.into_iter().flat_map(|it| it.client.into_iter().chain([it.server]));
-    for certificates in peer_files.chain([config.settings.etcd.external.clone()]) {
-        ExternalKeyring::load(certificates).map_err(|error| refused(error.to_string()))?;
-    }
-    let Imported { store, bytes, warnings, .. } =
+    let mut config = cluster::preview(&options, config)?;
+    let imported =
         etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
+    // A node raises its limit on open files in the same way.
+    check_files(0).map_err(Failure::usage)?;
+    let runtime = runtime()?;
+    let checked = runtime.block_on(etcd_check::check_cluster(&files, &config.settings, &imported));
+    runtime.shutdown_background();
+    config.warnings.extend(checked.map_err(refused)?);
+    let Imported { store, bytes, warnings, .. } = imported;
 
     let warnings = [values.warnings, translation.warnings, config.warnings, warnings].concat();
     let keys = store.keys();
@@ -72,5 +77,5 @@ pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
         human_bytes(store.counted_bytes()),
         human_bytes(config.settings.store_bytes_max)
     );
-    Ok(Checked { state: files.state, warnings, summary, keys, bytes })
+    Ok(Checked { state: files.state.clone(), warnings, summary, keys, bytes })
 }

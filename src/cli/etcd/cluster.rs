@@ -30,8 +30,7 @@ pub(super) fn config(
     keys: Vec<(&'static str, String)>,
 ) -> Result<Config> {
     let mut config = Config::for_etcd_flags(&keys).map_err(in_terms_of_flags)?;
-    let peer_files = peer_files(options)?;
-    if !peer_files.as_ref().is_some_and(|files| files.verifies_peers) {
+    if !peer_files(options)?.is_some_and(|files| files.verifies_peers) {
         config.warnings.push(
             "peers are not authenticated: anyone who can reach the peer port can read and change \
              all data. Use https:// peer URLs with --peer-cert-file, --peer-key-file and \
@@ -41,6 +40,18 @@ pub(super) fn config(
     }
     let MemberFile { name, members, etcd_ids, .. } =
         member_file(options, start, &mut config.warnings)?;
+    let mut config = with_member(options, config, name, members, etcd_ids)?;
+    start.keep_peer_urls(&mut config.settings)?;
+    Ok(config)
+}
+
+fn with_member(
+    options: &Options,
+    mut config: Config,
+    name: String,
+    members: Vec<Contact>,
+    etcd_ids: Option<EtcdIds>,
+) -> Result<Config> {
     let hosts = options
         .advertise_client_urls
         .iter()
@@ -56,13 +67,12 @@ pub(super) fn config(
         etcd_member: Some(EtcdMemberSettings {
             dir: config.settings.data.clone(),
             wal_dir: options.wal_dir.clone(),
-            peer_files,
+            peer_files: peer_files(options)?,
             hosts,
             etcd_ids,
         }),
         ..config.settings
     };
-    start.keep_peer_urls(&mut config.settings)?;
     Ok(config)
 }
 
@@ -101,11 +111,10 @@ pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Resul
     Ok(())
 }
 
-/// Validates the cluster flags without creating a member, and returns the peer certificates.
-pub(super) fn check(options: &Options, warnings: &mut Vec<String>) -> Result<Option<PeerFiles>> {
-    initial_members(options, warnings).map_err(Failure::usage)?;
-    peer_listen(options, warnings)?;
-    peer_files(options)
+/// Adds the cluster flags to a configuration without creating a member.
+pub(super) fn preview(options: &Options, mut config: Config) -> Result<Config> {
+    let members = initial_members(options, &mut config.warnings).map_err(Failure::usage)?;
+    with_member(options, config, options.name.clone(), members, None)
 }
 
 /// The peer URLs of each other member in `--initial-cluster`.

@@ -15,6 +15,7 @@ pub(super) struct Extras {
     jwt: Option<JwtSettings>,
     bcrypt_cost: Option<u32>,
     has_gateway: bool,
+    has_v2_flag: bool,
     has_strict_reconfig: bool,
     logging: EtcdLogging,
     /// The limit on plain bytes. Unlike `store_max`, it may exceed the memory or be very small.
@@ -30,6 +31,7 @@ impl Extras {
             jwt: jwt(token, warnings).map_err(|why| values.error("auth-token", why))?,
             bcrypt_cost: bcrypt_cost(values, warnings),
             has_gateway: values.is_not_false("enable-grpc-gateway"),
+            has_v2_flag: values.is_true("enable-v2"),
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
             quota: None,
@@ -42,6 +44,7 @@ impl Extras {
         settings.etcd.jwt = self.jwt;
         settings.etcd.bcrypt_cost = self.bcrypt_cost.unwrap_or(settings.etcd.bcrypt_cost);
         settings.etcd.has_gateway = self.has_gateway;
+        settings.etcd.has_v2_flag = self.has_v2_flag;
         settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
         settings.quota_bytes = self.quota.map(PlainBytes);
         settings.value_cache_bytes = self.value_cache_bytes;

@@ -4,6 +4,7 @@
 //! WAL. `wal` verifies the records, `log` reconstructs the Raft log, and `cluster` the membership.
 
 mod cluster;
+mod hash;
 mod log;
 mod wal;
 
@@ -14,6 +15,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use self::cluster::Cluster;
 pub use self::cluster::EtcdMember;
+pub use self::hash::KeyHash;
 use self::log::Log;
 use self::wal::Tail;
 use super::database::EtcdDatabase;
@@ -31,7 +33,8 @@ pub struct EtcdFiles {
     pub state: MemberState,
     backend: Backend,
     log: Log,
-    has_v2_keys: bool,
+    /// Whether clients have written through the v2 API.
+    pub has_v2_keys: bool,
 }
 
 /// The Raft state of an etcd member. `applied_index <= commit_index <= last_index`.
@@ -192,7 +195,15 @@ impl EtcdFiles {
         let minor_version = state.minor_version.unwrap_or(MINOR_VERSION_MAX);
         let replay = Replay::new(&backend.database, minor_version, options);
         let mut replay = replay.map_err(|error| error.in_file(&backend.path))?;
-        log.visit(&log.data_entries, backend.applied, through, |entry| replay.apply(&entry))?;
+        let database_revision = replay.revision().cast_unsigned();
+        let mut committed_revision = database_revision;
+        log.visit(&log.data_entries, backend.applied, through, |entry| {
+            replay.apply(&entry)?;
+            if entry.index <= state.commit_index {
+                committed_revision = replay.revision().cast_unsigned();
+            }
+            Ok(())
+        })?;
         if state.has_run {
             // A leader without a quorum answers keep-alives for up to two election timeouts.
             replay.renew_leases(2 * options.election_timeout_ms * u64::from(state.has_peers()));
@@ -202,7 +213,12 @@ impl EtcdFiles {
         if self.has_v2_keys {
             imported.warnings.push("the keys of etcd's v2 API are not taken over".to_owned());
         }
-        Ok(imported)
+        Ok(Imported { database_revision, committed_revision, ..imported })
+    }
+
+    /// Whether etcd was running when the files were opened.
+    pub fn is_live(&self) -> bool {
+        self.backend.database.is_live
     }
 
     /// Makes a running or later [`EtcdFiles::load`] fail at its next read of the database.

@@ -52,6 +52,10 @@ pub struct Imported {
     pub store: Store,
     /// The size of the store, including the values in files.
     pub bytes: u64,
+    /// The revision of etcd's database, without the entries that are only in the WAL.
+    pub database_revision: u64,
+    /// The revision after the last entry that is known to be committed.
+    pub committed_revision: u64,
     pub has_corrupt_alarm: bool,
     pub has_space_alarm: bool,
     pub warnings: Vec<String>,
@@ -182,7 +186,7 @@ impl Replay {
         self.commit(attached.iter().map(keys::tombstone).collect())
     }
 
-    fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.builder.import.revision().0.cast_signed()
     }
 
@@ -211,7 +215,16 @@ impl Replay {
             )
         }));
         let bytes = store.counted_bytes() + store.uncached_bytes();
-        Imported { store, bytes, has_corrupt_alarm, has_space_alarm, warnings }
+        let [database_revision, committed_revision] = [store.revision().0; 2];
+        Imported {
+            store,
+            bytes,
+            database_revision,
+            committed_revision,
+            has_corrupt_alarm,
+            has_space_alarm,
+            warnings,
+        }
     }
 }
 

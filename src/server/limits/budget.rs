@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-use super::client_memory::{CONNECTION_BYTES, ClientMemory};
+use super::client_memory::{CONNECTION_BYTES, ClientMemory, ETCD_WATCH_BYTES};
 use crate::lock::Mutex;
 use crate::pki::{Identity, IdentityKind};
 use crate::proto::command::Principal;
@@ -306,8 +306,7 @@ impl Drop for WindowReservation {
 const CLIENTS_MAX: usize = 32;
 /// Maximum number of accounts searched to find a client name for a log message.
 const NAMES_MAX: usize = 1024;
-/// The memory of a watch without its keys. A native watch also has a task and a QUIC stream.
-const ETCD_WATCH_BYTES: usize = 384;
+/// The memory of a native watch without its keys. It has a task and a QUIC stream.
 const NATIVE_WATCH_BYTES: usize = 2 << 10;
 /// Maximum flow-control window of one QUIC connection.
 const CONNECTION_WINDOW_BYTES_MAX: usize = 2 << 20;

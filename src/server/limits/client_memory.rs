@@ -34,6 +34,12 @@ impl ClientMemory {
         Arc::new(ClientMemory { meter, budget, overcommitted, for_memory, for_descriptors, log })
     }
 
+    /// The lowest limit that admits these connections and watches, in addition to `other_bytes`.
+    pub(crate) fn limit_for(connections: usize, watches: usize, other_bytes: usize) -> usize {
+        let watch_bytes = watches * (ETCD_WATCH_BYTES + TYPICAL_KEYS_BYTES);
+        (connections * CONNECTION_BYTES + watch_bytes + other_bytes) / WATCHES_PERCENT * 100
+    }
+
     /// Adapts the limit to the memory that the store uses.
     pub(crate) fn set_store_bytes(&self, bytes: u64) {
         self.meter.set_bytes_max(self.budget.client_bytes(bytes));
@@ -126,6 +132,9 @@ impl ClientMemory {
 
 /// The memory of a TLS connection with two streams, including its socket in the kernel.
 pub(super) const CONNECTION_BYTES: usize = 40 << 10;
+/// The memory of a watch without its keys.
+pub(super) const ETCD_WATCH_BYTES: usize = 384;
+const TYPICAL_KEYS_BYTES: usize = 128;
 /// The usage from which heavy users create no watches, and open no connections.
 const WATCHES_PERCENT: usize = 80;
 const CONNECTIONS_PERCENT: usize = 93;

@@ -227,7 +227,7 @@ impl PeerListener {
         }
         if let Some(peers) = &self.etcd_peers
             && let Some(source) = source
-            && !etcd_members::check_host(&connection, source, &peer, peers, &self.service)
+            && !etcd_members::check_host(&connection, source, &peer, peers, &self.service).await
         {
             return;
         }

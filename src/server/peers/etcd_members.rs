@@ -36,7 +36,7 @@ pub(super) fn refuse_other_cluster(connection: &Connection, code: Closing, servi
 }
 
 /// Closes the connection and returns `false`, unless its certificate is valid for the member.
-pub(super) fn check_host(
+pub(super) async fn check_host(
     connection: &Connection,
     source: IpAddr,
     peer: &RemotePeer,
@@ -49,7 +49,7 @@ pub(super) fn check_host(
     let listed = service.members().into_iter().find(|member| member.id == id.0);
     let listed = listed.map(|member| member.peer_address).unwrap_or_default();
     let urls: Vec<&str> = admission.addresses_of(id).chain([listed.as_str()]).collect();
-    let is_proven = peers.proves(connection, source, &urls.join(","));
+    let is_proven = peers.proves(connection, source, &urls.join(",")).await;
     if !is_proven {
         let why = format!("the peer certificate of {} is not valid for {listed}", peer.name);
         refuse(connection, Closing::CertificateInvalid, &why, service);
@@ -86,7 +86,9 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         },
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
         StartRequest::EtcdIds => StartResponse::EtcdIds(service.assigned_ids().cloned()),
-        StartRequest::Standby(query) => super::successor::successor(service, query),
+        StartRequest::Standby(query) | StartRequest::StandbyContent(query) => {
+            super::successor::successor(service, query)
+        }
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>
         {
@@ -97,7 +99,8 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
             // A member that is being replaced may not know its current URLs.
             let replaced = service.members().into_iter().find(|it| rejoins && it.name == name);
             let urls = replaced.map_or(urls, |member| member.peer_address);
-            match check_join(&name, &urls, data, peers.proves(connection, source, &urls)) {
+            let is_proven = peers.proves(connection, source, &urls).await;
+            match check_join(&name, &urls, data, is_proven) {
                 Ok(()) => {
                     let (peer_address, client_address, stays) = (urls, String::new(), false);
                     let add =

@@ -64,7 +64,20 @@ async fn respond(
         let (send, receive) = connection.accept_bi().await.ok()?;
         let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok()?;
         let response = match proto::decode(&frame.body, "start request").ok()? {
-            StartRequest::Standby(query) => handler(query),
+            StartRequest::Standby(query) => match handler(query) {
+                StartResponse::StandbyContent(report, _) => StartResponse::Standby(report),
+                response => response,
+            },
+            StartRequest::StandbyContent(query) => {
+                // A node applies the same rule, which must not fail first after the takeover.
+                let source = connection.remote_address().ip();
+                if peers.proves(&connection, source, &query.peer_urls).await {
+                    handler(query)
+                } else {
+                    let why = "rejects the hosts in this member's peer certificate";
+                    StartResponse::Unavailable(why.to_owned())
+                }
+            }
             StartRequest::Bootstrap { .. } | StartRequest::Restore => {
                 StartResponse::Rejected("is in standby with etcd's data".to_owned())
             }

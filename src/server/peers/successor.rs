@@ -1,7 +1,7 @@
 //! The response of a running node to a standby's query.
 
 use crate::proto::peer::StartResponse;
-use crate::proto::standby::{StandbyQuery, Successor, TakeoverOrigin};
+use crate::proto::standby::{NOT_SUCCESSOR, StandbyQuery, Successor, TakeoverOrigin};
 use crate::raft::NodeId;
 use crate::server::Service;
 
@@ -20,7 +20,7 @@ pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse
     let cluster = service.credentials().identity().cluster.clone();
     // A later commit proves that the cluster has returned to etcd without this node.
     if cluster != origin.cluster_name(query.cluster) || query.commit_index > origin.last_index {
-        return StartResponse::Unavailable("has not taken over this etcd cluster".to_owned());
+        return StartResponse::Unavailable(NOT_SUCCESSOR.to_owned());
     }
     let Some(ids) = service.replicated_ids() else {
         return StartResponse::Unavailable("is loading its data".to_owned());

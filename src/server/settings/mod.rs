@@ -61,6 +61,8 @@ pub struct EtcdPort {
     pub jwt: Option<JwtSettings>,
     /// Whether the JSON gateway is served.
     pub has_gateway: bool,
+    /// Whether etcd serves its v2 API with the same flags.
+    pub has_v2_flag: bool,
     /// Whether a membership change needs stable connections, as with `--strict-reconfig-check`.
     pub has_strict_reconfig: bool,
     /// Interval between progress notifications on an idle watch.

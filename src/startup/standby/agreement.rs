@@ -85,7 +85,7 @@ pub fn next_step(own: &Report, others: &[&Report]) -> Step {
     }
 }
 
-fn rank(report: &Report) -> (u64, u64, u64) {
+pub(super) fn rank(report: &Report) -> (u64, u64, u64) {
     (report.last_term, report.last_index, report.member)
 }
 

@@ -12,8 +12,12 @@
 //!   new cluster.
 //! - A standby that fails its check is never ready, and never counts towards a majority. The check
 //!   is not repeated after a vote, which the source may need.
+//! - A standby fences its directory only after it has checked its disk and keys again (`checks`),
+//!   and only with standbys that have connected to it and have the same data (`comparison`).
 
 mod agreement;
+mod checks;
+mod comparison;
 mod peers;
 mod status;
 mod successor;
@@ -28,9 +32,11 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub use self::agreement::{Step, next_step};
-use self::peers::{Peers, Responses};
+use self::checks::Checks;
+use self::comparison::Verdict;
+use self::peers::{Peers, Responses, report_in};
 use super::error::{Error, Result};
-use super::etcd_check::rollout_warning;
+use super::etcd_check::{hashes, rollout_warning, survey};
 use super::takeover::{Takeover, memberships, refusal};
 use crate::api::standby::{OwnMember, Proxy};
 use crate::datadir::MemberFile;
@@ -105,58 +111,78 @@ impl Standby {
     ) -> Result<Outcome> {
         let mut own = self.report()?;
         peers.discover(own.peer_urls.clone());
-        let mut imported = None;
+        let (state, mut checks) = (self.takeover.state(), None);
         if !agreement::has_voted(&own) {
             proxy.set_step("The member is checking etcd's data");
             match self.check(settings, peers).await? {
-                ControlFlow::Continue(checked) => imported = Some(Box::new(checked)),
+                ControlFlow::Continue(data) => checks = Some(Checks::start(state, settings, data)),
                 ControlFlow::Break(successor) => return Ok(Outcome::Join(successor)),
             }
         }
-        let state = self.takeover.state();
         let others = state.members_at(state.last_index).iter().filter(|it| it.id != own.member);
-        proxy.forward_to(state.cluster_id, others.flat_map(|member| &member.client_urls));
+        proxy.forward_to(state.cluster_id, others.flat_map(survey::client_urls));
         let mut logged = String::new();
         loop {
-            peers.publish(&own);
             let responses = peers.responses();
             if let Some(successor) = self.successor(&responses)? {
                 return Ok(Outcome::Join(successor));
             }
-            let others = reports(&responses);
-            peers.discover(others.iter().flat_map(|report| report.peer_urls.clone()));
-            peers.discover(responses.keys().cloned());
-            match next_step(&own, &others) {
+            let others = exchange(&own, checks.as_mut(), settings, peers, &responses).await?;
+            let has_fault = checks.as_ref().is_some_and(|it| it.fault.is_some());
+            let step = if has_fault { Step::Wait } else { comparison::decide(&own, &others) };
+            match step {
                 Step::TakeOver => {
-                    let term = others.iter().map(|report| report.term).fold(own.term, u64::max);
-                    let imported = imported.expect("the source has not voted");
+                    let term = others.iter().map(|it| it.0.term).fold(own.term, u64::max);
+                    let imported = checks.expect("the source has not voted").imported;
                     return Ok(Outcome::Source { imported, term });
                 }
                 Step::Enter(stage) => {
                     self.record(stage).await?;
                     own.stage = stage;
-                    if let Some(unused) = imported.take_if(|_| agreement::has_voted(&own)) {
+                    if let Some(unused) = checks.take_if(|_| agreement::has_voted(&own)) {
                         task::spawn_blocking(move || drop(unused));
                     }
                 }
                 Step::Wait => {
                     overview.activity().enter(Phase::Standby);
-                    let status = status::describe(state, &own, &others, &responses);
+                    let mut obstacles = status::conflicts(state, &others, &responses);
+                    obstacles.extend(checks.iter().flat_map(Checks::obstacles));
+                    let has_surveyed = checks.iter().all(Checks::has_surveyed);
+                    proxy.set_checks_passed(has_surveyed && obstacles.is_empty());
+                    let status = status::describe(state, &own, &others, &responses, &obstacles);
                     let line = status::log_line(&status);
                     proxy.set_status(status);
                     // The intermediate states of a takeover need no action by the operator, but a
                     // recovery from the loss of the source needs the position of each voter.
                     let is_first = logged.is_empty() && agreement::has_voted(&own);
-                    if is_first || timeout(LOG_DELAY, peers.changed()).await.is_err() {
-                        if line != logged {
-                            warn!("{line}");
-                            logged = line;
-                        }
-                        peers.changed().await;
+                    let is_due =
+                        is_first || timeout(CHECK_INTERVAL, peers.changed()).await.is_err();
+                    if is_due && line != logged {
+                        warn!("{line}");
+                        logged = line;
                     }
                 }
             }
         }
+    }
+
+    /// Loads etcd's data, and compares it with the members that run etcd.
+    async fn load(&self, settings: &Settings) -> Result<Imported> {
+        let Takeover { dir, files, .. } = &*self.takeover;
+        let (takeover, mut limits) = (Arc::clone(&self.takeover), settings.clone());
+        // A fenced member cannot return to etcd, so a refusal would preserve nothing.
+        let is_fenced = dir.is_fenced()?;
+        limits.etcd.has_v2_flag &= !is_fenced;
+        let load = blocking(move || takeover.check(&limits));
+        if is_fenced {
+            return load.await;
+        }
+        let (imported, running) =
+            tokio::join!(load, hashes::running_members(files, settings, PROBE_TIMEOUT));
+        let imported = imported?;
+        let compared = hashes::compare(files, settings, &imported, &running).await;
+        compared.map_err(|why| refusal(dir.root(), &why))?.iter().for_each(|it| warn!("{it}"));
+        Ok(imported)
     }
 
     /// Loads and checks etcd's data, unless a member reports a cluster that no longer needs it.
@@ -165,8 +191,7 @@ impl Standby {
         settings: &Settings,
         peers: &mut Peers,
     ) -> Result<ControlFlow<Successor, Imported>> {
-        let (takeover, limits) = (Arc::clone(&self.takeover), settings.clone());
-        let mut check = pin!(blocking(move || takeover.check(&limits)));
+        let mut check = pin!(self.load(settings));
         let checked = loop {
             tokio::select! {
                 checked = &mut check => break checked,
@@ -236,13 +261,32 @@ impl Standby {
     }
 }
 
-/// One report of each member that is in standby.
-fn reports(responses: &Responses) -> Vec<&StandbyReport> {
-    let by_member = responses.values().filter_map(|response| match response {
-        StartResponse::Standby(report) => Some((report.member, report)),
-        _ => None,
-    });
-    by_member.collect::<BTreeMap<_, _>>().into_values().collect()
+/// Repeats the checks and publishes the result. Returns one report of each other standby.
+async fn exchange<'a>(
+    own: &StandbyReport,
+    mut checks: Option<&mut Checks>,
+    settings: &Settings,
+    peers: &mut Peers,
+    responses: &'a Responses,
+) -> Result<Vec<(&'a StandbyReport, Verdict)>> {
+    if let Some(checks) = &mut checks {
+        checks.check_member(own, settings).await;
+        // The other standbys can compute their checksums at the same time.
+        peers.publish(checks.response(own));
+        checks.update_content(responses).await?;
+        peers.publish(checks.response(own));
+    } else {
+        peers.publish(StartResponse::Standby(own.clone()));
+    }
+    let mut others = BTreeMap::new();
+    for response in responses.values() {
+        let Some(report) = report_in(response) else { continue };
+        let verdict = checks.as_ref().map_or(Verdict::Incomparable, |it| it.verdict(own, response));
+        others.insert(report.member, (report, verdict));
+        peers.discover(report.peer_urls.clone());
+    }
+    peers.discover(responses.keys().cloned());
+    Ok(others.into_values().collect())
 }
 
 async fn blocking<T: Send + 'static>(
@@ -251,5 +295,7 @@ async fn blocking<T: Send + 'static>(
     task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
 
-/// How long a changed state must last before it is logged.
-const LOG_DELAY: Duration = Duration::from_millis(500);
+/// How often the checks are repeated, and how long a changed state must last before it is logged.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest that a machine which is down can delay the takeover.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -32,8 +32,8 @@ pub(super) struct Peers {
 struct Shared {
     client: StartClient,
     query: StandbyQuery,
-    /// `None` until the data has been checked.
-    report: Mutex<Option<StandbyReport>>,
+    /// The response to other standbys; `None` until the data has been checked.
+    report: Mutex<Option<StartResponse>>,
     responses: watch::Sender<Responses>,
     /// Wakes the task that polls a member when that member sends a query.
     pollers: Mutex<BTreeMap<(u64, String), Arc<Notify>>>,
@@ -72,8 +72,8 @@ impl Peers {
     }
 
     /// Makes a report visible. Its stage must be durable.
-    pub(super) fn publish(&self, report: &StandbyReport) {
-        *self.shared.report.lock() = Some(report.clone());
+    pub(super) fn publish(&self, report: StartResponse) {
+        *self.shared.report.lock() = Some(report);
     }
 
     pub(super) fn responses(&mut self) -> Responses {
@@ -126,16 +126,32 @@ impl Shared {
             });
         }
         let checking = || StartResponse::Unavailable("is checking its data".to_owned());
-        self.report.lock().clone().map_or_else(checking, StartResponse::Standby)
+        self.report.lock().clone().unwrap_or_else(checking)
+    }
+
+    /// Requests a member's report, with its content unless it runs an earlier release.
+    async fn query(&self, urls: &str) -> Result<StartResponse, quic::Error> {
+        let with_content = StartRequest::StandbyContent(self.query.clone());
+        let without = StartRequest::Standby(self.query.clone());
+        let mut attempts = 0;
+        loop {
+            match self.client.send(&with_content, urls).await {
+                Err(error) if !is_absent(&error) => attempts += 1,
+                response => return response,
+            }
+            // One lost connection must not be taken for an earlier release, which is not compared.
+            let response = self.client.send(&without, urls).await?;
+            if attempts == CONTENT_ATTEMPTS || report_in(&response).is_none() {
+                return Ok(response);
+            }
+        }
     }
 
     async fn poll(self: Arc<Self>, target: (u64, String), wake: Arc<Notify>) {
-        let request = StartRequest::Standby(self.query.clone());
-        let mut responded: Option<Instant> = None;
+        let (mut responded, mut changed) = (None::<Instant>, Instant::now());
         loop {
-            let response = match timeout(QUERY_TIMEOUT, self.client.send(&request, &target.1)).await
-            {
-                Ok(Ok(StartResponse::Standby(report))) if report.member != target.0 => {
+            let response = match timeout(QUERY_TIMEOUT, self.query(&target.1)).await {
+                Ok(Ok(other)) if report_in(&other).is_some_and(|it| it.member != target.0) => {
                     StartResponse::Unavailable("another member responds at its URLs".to_owned())
                 }
                 Ok(Ok(response)) => {
@@ -147,18 +163,28 @@ impl Shared {
                 }
                 Ok(Err(_)) | Err(_) => StartResponse::Unavailable(ABSENT.to_owned()),
             };
-            self.responses.send_if_modified(|all| {
+            let has_changed = self.responses.send_if_modified(|all| {
                 all.insert(target.clone(), response.clone()) != Some(response)
             });
-            let stage = self.report.lock().as_ref().map(|report| report.stage);
-            let is_fenced = stage > Some(StandbyStage::Unfenced);
+            if has_changed {
+                changed = Instant::now();
+            }
+            let stage = self.report.lock().as_ref().and_then(report_in).map(|it| it.stage);
+            let is_active = stage > Some(StandbyStage::Unfenced) || changed.elapsed() < ACTIVE;
             if responded.is_some_and(|at| at.elapsed() < RECENT) {
-                sleep(if is_fenced { FENCED_INTERVAL } else { STANDBY_INTERVAL }).await;
+                sleep(if is_active { ACTIVE_INTERVAL } else { STANDBY_INTERVAL }).await;
             } else {
                 // The member probably runs etcd, which may log each attempt.
                 let _ = timeout(ETCD_INTERVAL, wake.notified()).await;
             }
         }
+    }
+}
+
+pub(super) fn report_in(response: &StartResponse) -> Option<&StandbyReport> {
+    match response {
+        StartResponse::Standby(report) | StartResponse::StandbyContent(report, _) => Some(report),
+        _ => None,
     }
 }
 
@@ -176,7 +202,10 @@ fn is_absent(error: &quic::Error) -> bool {
 }
 
 pub(super) const ABSENT: &str = "runs etcd, or is unreachable";
-const FENCED_INTERVAL: Duration = Duration::from_millis(25);
+const CONTENT_ATTEMPTS: u32 = 3;
+/// How long after a change in a response the next one is expected.
+const ACTIVE: Duration = Duration::from_millis(500);
+const ACTIVE_INTERVAL: Duration = Duration::from_millis(25);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 const ETCD_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member is polled frequently after its last response, while it starts its node.

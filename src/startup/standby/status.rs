@@ -1,19 +1,21 @@
 //! Describes a standby for its log and for `quicraft status`.
 
+use super::comparison::Verdict;
 use super::peers::{ABSENT, Responses};
 use crate::migration::MemberState;
 use crate::proto::peer::StartResponse;
-use crate::proto::standby::{StandbyReport, StandbyStage, StandbyStatus};
+use crate::proto::standby::{NOT_SUCCESSOR, StandbyReport, StandbyStage, StandbyStatus};
 use crate::startup::takeover::memberships;
 use crate::text;
 
 pub(super) fn describe(
     state: &MemberState,
     own: &StandbyReport,
-    others: &[&StandbyReport],
+    others: &[(&StandbyReport, Verdict)],
     responses: &Responses,
+    obstacles: &[String],
 ) -> StandbyStatus {
-    let ids: Vec<u64> = others.iter().chain([&own]).map(|report| report.member).collect();
+    let ids: Vec<u64> = others.iter().map(|it| it.0.member).chain([own.member]).collect();
     let why_absent = |id: u64| {
         let why = responses.iter().find_map(|((member, _), response)| match response {
             StartResponse::Unavailable(why) if *member == id => Some(&**why),
@@ -24,16 +26,60 @@ pub(super) fn describe(
     let absent = own.peer_urls.keys().copied().filter(|id| !ids.contains(id));
     let position =
         format!("This member has last term {}, last index {}", own.last_term, own.last_index);
+    let mut notes = advice(state, own, &ids).to_vec();
+    if !obstacles.is_empty() && own.stage == StandbyStage::Unfenced {
+        // The next step is not another restart.
+        notes.pop();
+    }
+    notes.extend(obstacles.iter().map(|why| format!("This member is not ready: {why}")));
+    let pending = others.iter().filter(|it| it.1 == Verdict::Pending);
+    notes.extend(pending.map(|(other, _)| {
+        let name = name_of(state, other.member);
+        format!("Waiting for {name} to connect to this member's peer URL and compare its data")
+    }));
+    notes.push(position);
     StandbyStatus {
         standbys: ids.iter().map(|&id| name_of(state, id)).collect(),
         others: absent.map(why_absent).collect(),
-        notes: advice(state, own, &ids).into_iter().chain([position]).collect(),
+        notes,
         is_forwarding: false,
     }
 }
 
+/// Describes the members whose data conflicts with this member's.
+pub(super) fn conflicts(
+    state: &MemberState,
+    others: &[(&StandbyReport, Verdict)],
+    responses: &Responses,
+) -> Vec<String> {
+    let different = others.iter().filter(|it| matches!(it.1, Verdict::Different(_)));
+    let different = different.map(|(other, _)| {
+        format!(
+            "the data of {} differs from that of {}. Start etcd again and replace the corrupt \
+             member, or stop that member and start all others with Quicraft",
+            name_of(state, state.member_id),
+            name_of(state, other.member)
+        )
+    });
+    let foreign = responses
+        .iter()
+        .find(|(_, it)| matches!(it, StartResponse::Unavailable(why) if why == NOT_SUCCESSOR));
+    let foreign = foreign.map(|((id, _), _)| {
+        format!(
+            "{} runs a Quicraft cluster that this member cannot join with its data. To use that \
+             cluster, run `etcdctl member remove` and `etcdctl member add` for this member, and \
+             start it with an empty data directory. Otherwise, stop that cluster",
+            name_of(state, *id)
+        )
+    });
+    different.chain(foreign).collect()
+}
+
 pub(super) fn log_line(status: &StandbyStatus) -> String {
-    format!("members in standby: {}. {}", status.standbys.join(", "), status.notes.join(". "))
+    let failing = status.others.iter().filter(|(_, why)| why != ABSENT);
+    let mut notes = status.notes.clone();
+    notes.extend(failing.map(|(name, why)| format!("{name}: {why}")));
+    format!("members in standby: {}. {}", status.standbys.join(", "), notes.join(". "))
 }
 
 /// The state of the cluster, and the operator's next step.

@@ -1,6 +1,8 @@
 //! The replacement of an etcd cluster one member at a time. `migrate to-etcd` creates the members'
 //! directories, and a mock stands in for the members that still run etcd.
 
+mod checks;
+
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -231,6 +233,8 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     node.launch(&[]);
     a.logs("does not forward this request").await;
     a.logs("no longer runs etcd").await;
+    a.logs("d runs a Quicraft cluster that this member cannot join").await;
+    node.kill9();
     // A member that fails its check does not complete the majority.
     unfit.launch(&[]);
     assert!(!unfit.exit().await.success());
@@ -255,6 +259,7 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     responds(b.client.port(), "/health", 200).await;
     assert!(responds(a.client.port(), "/v3/kv/range", 200).await.contains("quicraft-standby"));
     assert_eq!(b.call("maintenance/status", json!({})).await["header"]["member_id"], "2");
+    assert!(responds(metrics, "/metrics", 200).await.contains(r#"{state="standby"} 1"#));
     responds(metrics, "/v3/kv/range", 503).await;
     responds(a.client.port(), "/v2/keys", 503).await;
     mock.abort();

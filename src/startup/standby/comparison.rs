@@ -1,0 +1,112 @@
+//! Compares the data of the standbys, so that a corrupt member does not become the source.
+//!
+//! Two standbys compare their keys at the lower of their committed revisions. If their logs are
+//! equal, they also compare leases, users and roles. A standby then ignores each member that
+//! differs, or that cannot reach it. Ignoring a report is safe for the agreement, like losing it.
+
+use crc32fast::Hasher;
+
+use super::agreement::{Step, next_step, rank};
+use crate::migration::Imported;
+use crate::proto;
+use crate::proto::command::Revision;
+use crate::proto::lease::LeaseId;
+use crate::proto::standby::{StandbyContent as Content, StandbyReport as Report, StandbyStage};
+use crate::store::{Range, Reader, Unreadable};
+
+/// The result of a comparison with another standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The other standby has not reached this one, or is computing its checksum.
+    Pending,
+    /// The other standby has voted or runs an earlier release, or no revision is in common.
+    Incomparable,
+    Equal(Coverage),
+    Different(Coverage),
+}
+
+/// How much of the data a comparison includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Coverage {
+    commit_index: u64,
+    has_tables: bool,
+}
+
+/// Describes the data, without checksums of the keys.
+pub(super) fn content(imported: &Imported, commit_index: u64) -> Content {
+    let (store, mut tables) = (&imported.store, Vec::new());
+    // Lease TTLs depend on a member's flags, and etcd 3.4 salts passwords on each member.
+    store.leases_after(LeaseId::NONE).for_each(|(id, _)| tables.extend(id.0.to_le_bytes()));
+    let users = Vec::from_iter(store.users().users.iter().map(|(name, it)| (name, &it.roles)));
+    proto::encode(&(store.users().is_enabled, users, &store.users().roles), &mut tables);
+    Content {
+        commit_index,
+        revision: imported.committed_revision,
+        oldest: store.oldest().0,
+        tables: crc32fast::hash(&tables),
+        ..Content::default()
+    }
+}
+
+pub(super) fn checksum(keys: &Reader, revision: u64) -> Result<u32, Unreadable> {
+    let mut crc = Hasher::new();
+    for row in keys.scan(Range::ALL, Revision(revision)) {
+        let [key_bytes, value_bytes] = [row.key.len() as u64, row.value.len() as u64];
+        let numbers =
+            [key_bytes, value_bytes, row.revision.0, row.create_revision.0, row.version, row.lease];
+        crc.update(numbers.map(u64::to_le_bytes).as_flattened());
+        crc.update(row.key);
+        crc.update(&row.value.read()?);
+    }
+    Ok(crc.finalize())
+}
+
+/// The latest committed revision that both standbys can read.
+pub(super) fn common_revision(a: &Content, b: &Content) -> Option<u64> {
+    Some(a.revision.min(b.revision)).filter(|it| *it >= a.oldest.max(b.oldest))
+}
+
+pub(super) fn compare(own: &Report, ours: &Content, other: &Report, theirs: &Content) -> Verdict {
+    let commit_index = ours.commit_index.min(theirs.commit_index);
+    let has_tables = (own.last_term, own.last_index) == (other.last_term, other.last_index);
+    let lacks_writes =
+        |a: &Content, b: &Content| a.commit_index >= b.commit_index && a.revision < b.revision;
+    let keys = common_revision(ours, theirs).map(|at| ours.keys.get(&at).zip(theirs.keys.get(&at)));
+    if lacks_writes(ours, theirs)
+        || lacks_writes(theirs, ours)
+        || keys.flatten().is_some_and(|(a, b)| a != b)
+    {
+        Verdict::Different(Coverage { commit_index, has_tables: false })
+    } else if has_tables && ours.tables != theirs.tables {
+        Verdict::Different(Coverage { commit_index, has_tables })
+    } else if keys == Some(None) || !theirs.reached.contains(&own.member) {
+        Verdict::Pending
+    } else if keys.is_none() {
+        Verdict::Incomparable
+    } else {
+        Verdict::Equal(Coverage { commit_index, has_tables })
+    }
+}
+
+/// The next step of the agreement among the standbys that do not differ from this one.
+///
+/// A standby that stopped early can be equal to two standbys that differ later. After a mismatch, a
+/// takeover therefore starts only with a quorum that confirms the disputed data.
+pub(super) fn decide(own: &Report, others: &[(&Report, Verdict)]) -> Step {
+    let matching = |accepts: &dyn Fn(Verdict) -> bool| {
+        Vec::from_iter(others.iter().filter(|it| accepts(it.1)).map(|it| it.0))
+    };
+    let trusted = matching(&|it| matches!(it, Verdict::Equal(_) | Verdict::Incomparable));
+    let has_started = own.stage != StandbyStage::Unfenced
+        || trusted.iter().any(|it| it.stage == StandbyStage::Fenced && rank(it) > rank(own));
+    let disputed = others.iter().filter_map(|(_, verdict)| match verdict {
+        Verdict::Different(coverage) => Some(*coverage),
+        _ => None,
+    });
+    match disputed.max().filter(|_| !has_started) {
+        Some(disputed) => {
+            next_step(own, &matching(&|it| matches!(it, Verdict::Equal(same) if same >= disputed)))
+        }
+        None => next_step(own, &trusted),
+    }
+}
