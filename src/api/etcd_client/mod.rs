@@ -32,7 +32,7 @@ pub(crate) struct Connection {
     pub(crate) chain: Vec<CertificateDer<'static>>,
 }
 
-/// Loads the files for [`tls::etcd_client`], and offers these ALPN protocols.
+/// Loads the files for [`tls::etcd_client()`], and offers these ALPN protocols.
 pub(crate) fn connector(
     ca: Option<&Path>,
     cert_and_key: Option<(&Path, &Path)>,

@@ -31,7 +31,7 @@ impl Extras {
             jwt: jwt(token, warnings).map_err(|why| values.error("auth-token", why))?,
             bcrypt_cost: bcrypt_cost(values, warnings),
             has_gateway: values.is_not_false("enable-grpc-gateway"),
-            has_v2_flag: values.is_true("enable-v2"),
+            has_v2_flag: values.is_enabled("enable-v2"),
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
             quota: None,

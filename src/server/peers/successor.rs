@@ -16,6 +16,9 @@ pub(super) fn is_successor(service: &Service) -> bool {
 pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse {
     let admission = service.membership.admission.borrow().clone();
     let membership = &admission.committed().membership;
+    if membership.bootstrap.members.is_empty() {
+        return StartResponse::Unavailable("is joining its cluster".to_owned());
+    }
     let origin = TakeoverOrigin::from_bytes(membership.bootstrap.origin);
     let cluster = service.credentials().identity().cluster.clone();
     // A later commit proves that the cluster has returned to etcd without this node.
