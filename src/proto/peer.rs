@@ -397,6 +397,13 @@ pub enum StartResponse {
     EtcdIds(Option<super::etcd_ids::EtcdIds>),
     /// The receiver is a standby that has not voted.
     StandbyContent(super::standby::StandbyReport, super::standby::StandbyContent),
+    /// The receiver runs etcd as its child. Older standbys treat this response as an error.
+    Supervisor {
+        /// The receiver's member ID.
+        member: u64,
+        /// Whether it can stop etcd.
+        readiness: super::standby::Readiness,
+    },
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

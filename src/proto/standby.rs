@@ -71,6 +71,22 @@ pub enum StandbyStage {
     Voted(u64),
 }
 
+/// Whether a supervisor, which runs etcd as its child, can stop etcd for a takeover.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Readiness {
+    /// The member cannot be taken over, for this reason.
+    Blocked(String),
+    /// The member has no recent check.
+    Checking,
+    /// A recent check has passed.
+    Ready,
+    /// The supervisor has decided to stop etcd.
+    Stopping {
+        /// The remaining time.
+        after_ms: u64,
+    },
+}
+
 /// The path on the etcd port at which a standby serves its [`StandbyStatus`] as JSON.
 pub const STATUS_PATH: &str = "/quicraft/standby";
 

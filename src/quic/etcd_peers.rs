@@ -60,10 +60,20 @@ impl EtcdPeers {
         secret: [u8; 32],
         ignored: &Arc<AtomicU64>,
     ) -> Result<Endpoint, Error> {
-        let server = serving(PortKind::Peer, self.tls.server(PEER_ALPN).map_err(refused)?)?;
-        let endpoint = open(addr, Some(server), Some(secret), ignored)?;
+        let endpoint = self.listen_udp(addr, secret, ignored)?;
         fallback::listen_tcp(&endpoint);
         Ok(endpoint)
+    }
+
+    /// Opens only the UDP side of the peer port.
+    pub(crate) fn listen_udp(
+        &self,
+        addr: SocketAddr,
+        secret: [u8; 32],
+        ignored: &Arc<AtomicU64>,
+    ) -> Result<Endpoint, Error> {
+        let server = serving(PortKind::Peer, self.tls.server(PEER_ALPN).map_err(refused)?)?;
+        open(addr, Some(server), Some(secret), ignored)
     }
 
     /// Dials all URLs in these comma-separated lists, and returns the first connection. The member

@@ -58,7 +58,8 @@ pub(super) async fn request_join(
                 StartResponse::Standby(_)
                 | StartResponse::StandbyContent(..)
                 | StartResponse::Successor(_)
-                | StartResponse::EtcdIds(_),
+                | StartResponse::EtcdIds(_)
+                | StartResponse::Supervisor { .. },
             )) => "unexpected response".to_owned(),
             Ok(Ok(StartResponse::Rejected(why))) => {
                 return Err(JoinError::Rejected(text::sanitize_line(&why)));

@@ -19,6 +19,7 @@ mod json;
 mod listeners;
 mod random;
 mod replay;
+mod rollout;
 mod round_trips;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod rpc;

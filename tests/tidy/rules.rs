@@ -382,6 +382,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "cli/console/command/terminal.rs",
     "cli/console/command/watchdog.rs",
     "cli/console/signals.rs",
+    "cli/etcd/supervisor/child.rs",
     "compression/dictionary_format.rs",
     "compression/dictionary_format.rs",
     "disk/signals.rs",

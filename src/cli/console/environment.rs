@@ -16,7 +16,8 @@ pub(crate) fn check_variables(
     command: &Command,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<String>, String> {
-    let mut known = BTreeSet::new();
+    // An image sets this variable of `quicraft etcd` for all commands.
+    let mut known = BTreeSet::from(["QUICRAFT_ETCD_BINARY".to_owned()]);
     collect(command, &mut known);
     check_names(&known, "quicraft node --help", variables)
 }

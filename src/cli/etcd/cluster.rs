@@ -76,6 +76,15 @@ fn with_member(
     Ok(config)
 }
 
+/// The configuration with which a supervisor logs, and connects to the other members.
+pub(super) fn supervisor_config(
+    options: &Options,
+    keys: &[(&'static str, String)],
+) -> Result<Config> {
+    let config = Config::load(None, |_| None, keys, None).map_err(in_terms_of_flags)?;
+    with_member(options, config, options.name.clone(), Vec::new(), None)
+}
+
 /// Omits the origin of an error, which is a flag of `quicraft node` that the operator has not used.
 fn in_terms_of_flags(error: config::Error) -> Failure {
     Failure::usage(match error {

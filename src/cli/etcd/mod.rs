@@ -2,7 +2,8 @@
 //! etcd's flags, `ETCD_*` variables or configuration file.
 //!
 //! `sources` and `config_file` read the `values` of the `flags`, and `options`, `settings` and
-//! `cluster` translate them. The node then runs as under `quicraft node`.
+//! `cluster` translate them. The node then runs as under `quicraft node`. Before a takeover, a
+//! `supervisor` may run etcd itself.
 //!
 //! # Invariants
 //!
@@ -21,6 +22,7 @@ mod options;
 pub(super) mod restore;
 mod settings;
 mod sources;
+mod supervisor;
 mod values;
 
 use std::ffi::OsString;
@@ -30,10 +32,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use tokio::runtime::Runtime;
 use tracing::{info, warn};
 
 use self::options::Options;
+use self::settings::Translation;
 use self::sources::CommandLine;
+use self::supervisor::Attempt;
 use self::values::Values;
 use super::console::{Failure, Result, print_bytes, terminate_by};
 use super::host::{forced, node, stop};
@@ -72,7 +77,7 @@ pub(super) fn main() -> Option<ExitCode> {
 pub(super) fn run(arguments: &[OsString]) -> ExitCode {
     let text = match sources::parse(arguments) {
         Ok(CommandLine::Start(values)) => {
-            let ended = serve(values).map_err(|failure| Failure::new(1, failure));
+            let ended = serve(values, arguments).map_err(|failure| Failure::new(1, failure));
             let signal = stop::received_signal().filter(|_| ended.is_ok());
             let code = node::finish(ended);
             signal.into_iter().for_each(terminate_by);
@@ -89,15 +94,28 @@ pub(super) fn run(arguments: &[OsString]) -> ExitCode {
     print_bytes(text.as_bytes()).map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
 }
 
-fn serve(flags: Values) -> Result {
+fn serve(flags: Values, arguments: &[OsString]) -> Result {
     install_sigxfsz_handler()
         .map_err(|error| Failure::new(1, format!("cannot install a signal handler: {error}")))?;
     let runtime = node::new_runtime()?;
     let environment: Vec<_> = std::env::vars_os().collect();
     let values = sources::resolve(flags, &environment)?;
     let notes = values.check_treatments()?;
-    let mut options = Options::new(&values)?;
-    let translation = settings::translate(&values, &options, &environment)?;
+    let options = Options::new(&values)?;
+    let mut translation = settings::translate(&values, &options, &environment)?;
+    translation.warnings.splice(..0, values.warnings);
+    let attempt = supervisor::maybe_supervise(arguments, &options, &translation.keys)?;
+    run_node(runtime, options, translation, notes, attempt.as_ref())
+        .inspect_err(|failure| attempt.iter().for_each(|it| it.maybe_fall_back(failure)))
+}
+
+fn run_node(
+    runtime: Runtime,
+    mut options: Options,
+    translation: Translation,
+    notes: Vec<String>,
+    attempt: Option<&Attempt>,
+) -> Result {
     let Options { data_dir, wal_dir, is_existing, force_new_cluster, .. } = &options;
     let mut planned =
         EtcdStart::plan(data_dir, wal_dir.as_deref(), *is_existing, *force_new_cluster)?;
@@ -111,12 +129,19 @@ fn serve(flags: Values) -> Result {
     translation.extras.apply(&mut config);
     config.warnings.extend(planned.is_already_forced().then(|| forced::ALREADY_FORCED.to_owned()));
     config.notes.extend(notes.into_iter().chain(planned.note()));
-    config.warnings.extend(values.warnings.into_iter().chain(translation.warnings));
+    config.warnings.extend(translation.warnings);
     let (others, settings) = (cluster::other_members(&options), &config.settings);
-    let standby = planned.take_standby();
+    let standby = planned.take_standby().map(|standby| match attempt {
+        Some(attempt) => attempt.clone().guard(standby),
+        None => standby,
+    });
     let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, startup::Result> {
         Box::pin(async move {
-            if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
+            let prepared = planned.prepare(settings, &others, &overview).await;
+            if let (Err(error), Some(attempt)) = (&prepared, attempt) {
+                attempt.maybe_fall_back(error);
+            }
+            if let Some(forced) = prepared? {
                 forced::report(settings, &forced).iter().for_each(|line| warn!("{line}"));
                 warn!(
                     "To add a member again, empty its data directory, and run `etcdctl member \

@@ -30,6 +30,7 @@ pub(super) fn translate(
     environment: &[(OsString, OsString)],
 ) -> Result<Translation> {
     let known = KEYS.iter().map(|key| key.variable()).chain(CLIENT_VARIABLES.map(str::to_owned));
+    let known = known.chain([BINARY_VARIABLE, STAGE_VARIABLE].map(str::to_owned));
     let help = "quicraft manual drop-in.md";
     let warnings =
         check_names(&known.collect(), help, environment.iter().cloned()).map_err(Failure::usage)?;
@@ -259,6 +260,10 @@ fn as_millis(time: Duration) -> i128 {
 
 /// The variables of client commands, which may share a member's environment.
 const CLIENT_VARIABLES: [&str; 3] = ["QUICRAFT_CERTS", "QUICRAFT_CLIENT", "QUICRAFT_ENDPOINTS"];
+/// The etcd binary that runs until the takeover.
+pub(super) const BINARY_VARIABLE: &str = "QUICRAFT_ETCD_BINARY";
+/// Internal: the stage that a supervisor passes to itself.
+pub(super) const STAGE_VARIABLE: &str = "QUICRAFT_SUPERVISOR_STAGE";
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
 const NATIVE_KEYS: [&str; 12] = [
     "api_threads",

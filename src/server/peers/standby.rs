@@ -29,9 +29,16 @@ pub(crate) struct StandbyPort {
 
 impl StandbyPort {
     pub(crate) fn bind(settings: &Settings, credentials: &Credentials) -> Result<Self, Error> {
+        let port = StandbyPort::bind_udp(settings, credentials)?;
+        crate::quic::fallback::listen_tcp(&port.endpoint);
+        Ok(port)
+    }
+
+    /// Leaves the TCP side of the port to etcd.
+    pub(crate) fn bind_udp(settings: &Settings, credentials: &Credentials) -> Result<Self, Error> {
         let peers = etcd_peers(settings, credentials)?.expect("the node has peer URLs");
         let secret = credentials.derive_secret(b"quicraft standby port");
-        let endpoint = peers.listen(settings.peer_listen, secret, &Arc::default())?;
+        let endpoint = peers.listen_udp(settings.peer_listen, secret, &Arc::default())?;
         Ok(StandbyPort { peers, endpoint })
     }
 

@@ -1,0 +1,251 @@
+//! With `QUICRAFT_ETCD_BINARY`, runs etcd as a child until all members can be taken over together,
+//! and returns to etcd if that attempt fails before a fence.
+//!
+//! The process moves between its [`Stage`]s by executing itself again, which keeps its process ID
+//! and ends all its threads. To the data directory, each move is a crash and a restart.
+//!
+//! # Invariants
+//!
+//! - etcd is started only on an unfenced directory with etcd's data, and under the directory's
+//!   lock. It is never started on an empty directory, where it could form a second cluster.
+//! - A lost stage costs only time: every start decides from the directory.
+
+mod child;
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{self, Command, ExitStatus};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{env, future, io};
+
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use self::child::{Etcd, Event};
+use super::options::Options;
+use super::settings::{BINARY_VARIABLE, STAGE_VARIABLE};
+use super::{check, cluster};
+use crate::cli::console::{Failure, Result, eprint_line, terminate_by};
+use crate::cli::host::{node, stop};
+use crate::datadir::{self, DirState, EtcdDir};
+use crate::diagnostics::{self, EtcdLogging, NodeInfo};
+use crate::migration::MemberState;
+use crate::server::Phase;
+use crate::startup::{Decision, Inspector, Rollout, RunStandby, etcd_check};
+
+/// What the process does with a directory that etcd can use. `failures` counts earlier attempts.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Stage {
+    /// Runs etcd.
+    Supervise { failures: u32 },
+    /// Runs a standby, and returns to etcd unless the directory is fenced in time.
+    Attempt { failures: u32 },
+    /// Joins the cluster that has taken over.
+    Join,
+}
+
+/// How the supervision of etcd has ended.
+enum Outcome {
+    Decision(Decision),
+    Exit(ExitStatus),
+    Signal(Signal),
+}
+
+/// A takeover that returns to etcd if it fails.
+#[derive(Clone)]
+pub(super) struct Attempt {
+    data_dir: PathBuf,
+    failures: u32,
+}
+
+struct Member {
+    arguments: Vec<OsString>,
+    dir: EtcdDir,
+    wal_dir: Option<PathBuf>,
+}
+
+/// Runs etcd if the member needs it, in which case only an error returns. Otherwise the caller
+/// starts the node, as the returned attempt if there is one.
+pub(super) fn maybe_supervise(
+    arguments: &[OsString],
+    options: &Options,
+    keys: &[(&'static str, String)],
+) -> Result<Option<Attempt>> {
+    let binary = env::var_os(BINARY_VARIABLE).filter(|it| !it.is_empty());
+    let Some(binary) = binary.filter(|_| !options.force_new_cluster) else { return Ok(None) };
+    let data_dir = options.data_dir.clone();
+    let stage = env::var(STAGE_VARIABLE).ok().and_then(|it| serde_json::from_str(&it).ok());
+    let failures = match stage.unwrap_or(Stage::Supervise { failures: 0 }) {
+        Stage::Supervise { failures } => failures,
+        Stage::Attempt { failures } => return Ok(Some(Attempt { data_dir, failures })),
+        Stage::Join => return Ok(None),
+    };
+    let _lock = datadir::lock(&data_dir).map_err(|error| Failure::new(1, error))?;
+    if !can_run_etcd(&data_dir) {
+        return Ok(None);
+    }
+    let (dir, wal_dir) = (EtcdDir::new(&data_dir), options.wal_dir.clone());
+    let member = Member { arguments: arguments.to_vec(), dir, wal_dir };
+    let state = member.state();
+    if state.as_ref().is_some_and(|state| !state.has_run) {
+        // A restored directory has no running cluster, and may be too new for this etcd.
+        return Ok(None);
+    }
+    let config = cluster::supervisor_config(options, keys)?;
+    let failed = |error: io::Error| {
+        Failure::new(1, format!("cannot run {BINARY_VARIABLE}={}: {error}", binary.display()))
+    };
+    // The files of --log-outputs belong to etcd, which may rotate them.
+    let about = NodeInfo { name: options.name.clone(), data: data_dir, config: String::new() };
+    diagnostics::start(about, config.log_format, config.log_level, Some(&EtcdLogging::default()))
+        .map_err(failed)?;
+    info!("running {} until all members can be taken over", binary.display());
+    let mut command = Command::new(&binary);
+    command.args(arguments).env_remove(BINARY_VARIABLE).env_remove(STAGE_VARIABLE);
+    let rollout = Rollout::new(config.settings, Arc::new(member), state, backoff(failures));
+    let runtime = node::new_runtime()?;
+    let outcome = runtime.block_on(supervise(&mut command, rollout));
+    // Do not wait for a check.
+    runtime.shutdown_background();
+    finish(outcome.map_err(failed)?, failures)
+}
+
+async fn supervise(command: &mut Command, mut rollout: Rollout) -> io::Result<Outcome> {
+    let mut etcd = Etcd::start(command)?;
+    let outcome = tokio::select! {
+        biased;
+        event = etcd.next_event() => match event? {
+            Event::Exit(status) => Outcome::Exit(status),
+            Event::Signal(signal) => Outcome::Signal(signal),
+        },
+        decision = rollout.decide() => Outcome::Decision(decision),
+    };
+    let decision = match outcome {
+        Outcome::Decision(decision) => decision,
+        Outcome::Signal(_) => loop {
+            if let Event::Exit(status) = etcd.next_event().await? {
+                return Ok(Outcome::Exit(status));
+            }
+        },
+        Outcome::Exit(status) => {
+            // The cluster that has taken over makes etcd exit successfully.
+            let rounds = if status.success() { ROUNDS_AFTER_EXIT } else { 1 };
+            let is_taken_over = tokio::select! {
+                is_taken_over = rollout.is_taken_over(rounds) => is_taken_over,
+                _ = etcd.next_signal() => false,
+            };
+            if !is_taken_over {
+                return Ok(outcome);
+            }
+            Decision::Join
+        }
+    };
+    Ok(etcd.kill().await?.map_or(Outcome::Decision(decision), Outcome::Signal))
+}
+
+/// Enters the next stage, or exits as etcd has.
+fn finish(outcome: Outcome, failures: u32) -> ! {
+    let status = match outcome {
+        Outcome::Decision(Decision::Attempt) => enter(Stage::Attempt { failures }),
+        Outcome::Decision(Decision::Join) => {
+            info!("stopped etcd, because Quicraft has taken over the cluster");
+            enter(Stage::Join)
+        }
+        Outcome::Exit(status) => status,
+        Outcome::Signal(signal) => ExitStatus::from_raw(signal.as_raw()),
+    };
+    info!("etcd has exited ({status})");
+    diagnostics::finish();
+    let signal = status.signal().and_then(Signal::from_named_raw);
+    signal.into_iter().for_each(terminate_by);
+    // As the first process of a container, etcd exits with 0 after a graceful shutdown.
+    let is_graceful = signal.is_some_and(|it| it == Signal::TERM || it == Signal::INT);
+    process::exit(status.code().unwrap_or(i32::from(!is_graceful)))
+}
+
+fn enter(stage: Stage) -> ! {
+    diagnostics::finish();
+    // The link still works if the binary has been replaced, but makes the process name "exe".
+    let program = env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut words = env::args_os();
+    command.arg0(words.next().unwrap_or_default()).args(words);
+    let stage = serde_json::to_string(&stage).expect("a stage contains only numbers");
+    let error = command.env(STAGE_VARIABLE, stage).exec();
+    eprint_line(format_args!("error: cannot execute {}: {error}", command.get_program().display()));
+    process::exit(1)
+}
+
+impl Attempt {
+    /// Makes a standby return to etcd when it fails or times out. The error must not reach the
+    /// node, which would report to systemd that the service is stopping.
+    pub(super) fn guard(self, standby: RunStandby) -> RunStandby {
+        Box::new(move |settings, overview| {
+            Box::pin(async move {
+                let (started, mut phases) = (Instant::now(), overview.activity().phases());
+                let expiry = async {
+                    // The duration of this member's import predicts that of the other members. A
+                    // retry gets more time, because the earlier attempts may only have been slow.
+                    drop(phases.wait_for(|phase| *phase == Phase::Standby).await);
+                    let timeout = AGREEMENT_TIMEOUT_MIN + started.elapsed();
+                    tokio::time::sleep(timeout * self.failures.saturating_add(1)).await;
+                    let seconds = started.elapsed().as_secs();
+                    self.maybe_fall_back(&format!("the members did not agree within {seconds} s"));
+                    future::pending().await
+                };
+                tokio::select! {
+                    result = standby(settings, overview) => {
+                        result.inspect_err(|error| self.maybe_fall_back(error))
+                    }
+                    never = expiry => never,
+                }
+            })
+        })
+    }
+
+    /// Starts etcd again, unless the directory is fenced or the process is shutting down. If
+    /// another thread completes a fence in the meantime, the next stage resumes the takeover.
+    pub(super) fn maybe_fall_back(&self, why: &dyn Display) {
+        if !can_run_etcd(&self.data_dir) {
+            return;
+        }
+        child::restore_signals();
+        let line = format!("starting etcd again, because the takeover failed: {why}");
+        if stop::received_signal().is_none() {
+            match diagnostics::global() {
+                Some(_) => warn!("{line}"),
+                None => eprint_line(line),
+            }
+            enter(Stage::Supervise { failures: self.failures.saturating_add(1) });
+        }
+    }
+}
+
+impl Inspector for Member {
+    fn state(&self) -> Option<MemberState> {
+        etcd_check::inspect(&self.dir, self.wal_dir.as_deref()).ok().map(|files| files.state)
+    }
+
+    fn validate(&self) -> Result<(MemberState, Vec<String>), String> {
+        let checked = check::validate(&self.arguments).map_err(|failure| failure.to_string())?;
+        Ok((checked.state, checked.warnings))
+    }
+}
+
+fn can_run_etcd(data_dir: &Path) -> bool {
+    matches!(datadir::inspect(data_dir), Ok(DirState::Etcd))
+        && EtcdDir::new(data_dir).database().exists()
+}
+
+/// The time for which etcd runs before the next attempt. Each attempt pauses the cluster.
+fn backoff(failures: u32) -> Duration {
+    failures.checked_sub(1).map_or(Duration::ZERO, |more| BACKOFF_MIN * 4u32.pow(more.min(6)))
+}
+
+const BACKOFF_MIN: Duration = Duration::from_secs(10);
+const AGREEMENT_TIMEOUT_MIN: Duration = Duration::from_secs(4);
+const ROUNDS_AFTER_EXIT: usize = 10;

@@ -1,0 +1,314 @@
+//! Decides when the members of an etcd cluster stop etcd for a takeover.
+//!
+//! A *supervisor* runs etcd as its child. It checks that the member can be taken over, and polls
+//! the other supervisors on the UDP side of the peer port, which etcd does not use. The first one
+//! that finds all members ready starts a countdown, which the other supervisors adopt, so that all
+//! of them stop etcd at the same time and become standbys.
+//!
+//! # Invariants
+//!
+//! - Nothing here writes to the data directory, and no error here stops etcd.
+//! - Only availability depends on these messages. To the agreement of the standbys, a supervisor
+//!   is an operator who may stop etcd at any time, and start it on any unfenced directory.
+
+mod checks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::{info, warn};
+
+use self::checks::Checks;
+pub(crate) use self::checks::Inspector;
+use super::error::Result;
+use super::takeover::memberships;
+use crate::lock::Mutex;
+use crate::migration::{EtcdMember, MemberState};
+use crate::pki::{Credentials, Identity};
+use crate::proto::peer::{StartRequest, StartResponse};
+use crate::proto::standby::{Readiness, StandbyQuery, StandbyStage};
+use crate::server::{self, Settings, StandbyPort, StartClient};
+use crate::text;
+
+/// Why a supervisor stops etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// The members attempt a takeover.
+    Attempt,
+    /// The cluster has been taken over without this member.
+    Join,
+}
+
+/// One supervisor's part in the rollout.
+pub(crate) struct Rollout {
+    settings: Settings,
+    checks: Checks,
+    started: Instant,
+    /// The minimum time from the start to a takeover.
+    backoff: Duration,
+    logged: String,
+}
+
+/// What a supervisor reports.
+#[derive(Clone)]
+enum Report {
+    Waiting(Readiness),
+    StoppingAt(Instant),
+}
+
+/// The result of a query to one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PeerState {
+    Absent(String),
+    Blocked(String),
+    Checking,
+    Ready,
+    StoppingAt(Instant),
+    Unfenced,
+    Fenced,
+    TakenOver,
+}
+
+/// The state of each other member.
+struct Round(Vec<(EtcdMember, PeerState)>);
+
+impl Rollout {
+    /// `state` is the member's state before etcd was started, if it was readable.
+    pub(crate) fn new(
+        settings: Settings,
+        inspector: Arc<dyn Inspector>,
+        state: Option<MemberState>,
+        backoff: Duration,
+    ) -> Rollout {
+        let checks = Checks::new(inspector, state);
+        Rollout { settings, checks, started: Instant::now(), backoff, logged: String::new() }
+    }
+
+    /// Completes when etcd must be stopped.
+    pub(crate) async fn decide(&mut self) -> Decision {
+        loop {
+            self.checks.advance(false).await;
+            match self.checks.state.clone() {
+                Some(state) => match self.meet(state).await {
+                    Ok(decision) => return decision,
+                    Err(error) => self.log(&format!("cannot open the peer port: {error}")),
+                },
+                None => self.log(&describe(&self.checks.readiness(), &Round(Vec::new()))),
+            }
+            sleep(ABSENT_INTERVAL).await;
+        }
+    }
+
+    /// Whether a member reports within this many rounds that it has taken over the cluster.
+    pub(crate) async fn is_taken_over(&self, rounds: usize) -> bool {
+        let connect = |it| StartClient::with_credentials(&self.settings, &it).ok();
+        let client = credentials().ok().and_then(connect);
+        let (Some(state), Some(client)) = (&self.checks.state, client) else { return false };
+        for _ in 0..rounds {
+            if Round::poll(&client, state).await.has(&PeerState::TakenOver) {
+                return true;
+            }
+            sleep(ABSENT_INTERVAL).await;
+        }
+        false
+    }
+
+    async fn meet(&mut self, mut state: MemberState) -> Result<Decision> {
+        let credentials = credentials()?;
+        let client = StartClient::with_credentials(&self.settings, &credentials)?;
+        let port = StandbyPort::bind_udp(&self.settings, &credentials)?;
+        let report = Arc::new(Mutex::new(Report::Waiting(Readiness::Checking)));
+        let (published, cluster, member) = (Arc::clone(&report), state.cluster_id, state.member_id);
+        let mut server = JoinSet::new();
+        server.spawn(port.serve(move |query| {
+            if query.cluster != cluster {
+                return StartResponse::Unavailable("cluster ID mismatch".to_owned());
+            }
+            StartResponse::Supervisor { member, readiness: published.lock().readiness() }
+        }));
+        loop {
+            let round = Round::poll(&client, &state).await;
+            if round.has(&PeerState::TakenOver) {
+                return Ok(Decision::Join);
+            }
+            let own = self.readiness(&round, &state).await;
+            if let Some(at) = round.stop_time(&own, &state) {
+                *report.lock() = Report::StoppingAt(at);
+                info!("the members are ready; stopping etcd for the takeover");
+                sleep_until(at).await;
+                server.shutdown().await;
+                return Ok(Decision::Attempt);
+            }
+            self.log(&describe(&own, &round));
+            *report.lock() = Report::Waiting(own);
+            let is_present = round.has_enough(&state, |it| !matches!(it, PeerState::Absent(_)));
+            sleep(if is_present { PRESENT_INTERVAL } else { ABSENT_INTERVAL }).await;
+            state = self.checks.state.clone().unwrap_or(state);
+        }
+    }
+
+    async fn readiness(&mut self, round: &Round, state: &MemberState) -> Readiness {
+        let has_started = round.has_takeover_started(state);
+        let backoff = if has_started { self.backoff / 10 } else { self.backoff };
+        let is_due = self.started.elapsed() >= backoff;
+        let is_near = round.has_enough(state, |it| it.is_ready() || *it == PeerState::Checking);
+        self.checks.advance(is_due && is_near).await;
+        if !is_due {
+            let seconds = backoff.as_secs();
+            return Readiness::Blocked(format!("waiting {seconds} s after a failed takeover"));
+        }
+        if has_started {
+            // The check needs a healthy etcd. The standby still checks the member and its data.
+            return Readiness::Ready;
+        }
+        let members = |state: &MemberState| state.members_at(state.last_index).to_vec();
+        if self.checks.state.as_ref().is_some_and(|latest| members(latest) != members(state)) {
+            // The round may have missed a member.
+            return Readiness::Checking;
+        }
+        self.checks.readiness()
+    }
+
+    fn log(&mut self, why: &str) {
+        if !why.is_empty() && why != self.logged {
+            warn!("etcd keeps running, and the takeover is waiting: {why}");
+            why.clone_into(&mut self.logged);
+        }
+    }
+}
+
+impl Report {
+    fn readiness(&self) -> Readiness {
+        match self {
+            Report::Waiting(readiness) => readiness.clone(),
+            Report::StoppingAt(at) => {
+                let left = at.saturating_duration_since(Instant::now());
+                Readiness::Stopping { after_ms: left.as_millis() as u64 }
+            }
+        }
+    }
+}
+
+impl PeerState {
+    fn of(id: u64, response: StartResponse) -> PeerState {
+        match response {
+            StartResponse::Supervisor { member, readiness } if member == id => match readiness {
+                Readiness::Blocked(why) => PeerState::Blocked(why),
+                Readiness::Checking => PeerState::Checking,
+                Readiness::Ready => PeerState::Ready,
+                Readiness::Stopping { after_ms } => {
+                    let left = Duration::from_millis(after_ms).min(COUNTDOWN);
+                    PeerState::StoppingAt(Instant::now() + left)
+                }
+            },
+            StartResponse::Standby(report) if report.member == id => match report.stage {
+                StandbyStage::Unfenced => PeerState::Unfenced,
+                StandbyStage::Fenced | StandbyStage::Voted(_) => PeerState::Fenced,
+            },
+            // The standby explains a rejection.
+            StartResponse::Successor(_) | StartResponse::Rejected(_) => PeerState::TakenOver,
+            StartResponse::Unavailable(why) => PeerState::Blocked(why),
+            _ => PeerState::Blocked("another member responds at its URLs".to_owned()),
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        matches!(
+            self,
+            PeerState::Ready | PeerState::StoppingAt(_) | PeerState::Unfenced | PeerState::Fenced
+        )
+    }
+}
+
+impl Round {
+    async fn poll(client: &StartClient, state: &MemberState) -> Round {
+        let &MemberState { cluster_id: cluster, member_id: member, commit_index, .. } = state;
+        let own = memberships(state).flatten().filter(|it| it.id == member).last();
+        let peer_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
+        let request =
+            &StartRequest::Standby(StandbyQuery { cluster, member, commit_index, peer_urls });
+        let others = state.members_at(state.last_index).iter().filter(|it| it.id != member);
+        let queries = others.map(|other| async move {
+            let urls = other.peer_urls.join(",");
+            let state = match timeout(QUERY_TIMEOUT, client.send(request, &urls)).await {
+                Ok(Ok(response)) => PeerState::of(other.id, response),
+                Ok(Err(error)) => PeerState::Absent(error.to_string()),
+                Err(_) => PeerState::Absent("timed out".to_owned()),
+            };
+            (other.clone(), state)
+        });
+        Round(join_all(queries).await)
+    }
+
+    fn has(&self, wanted: &PeerState) -> bool {
+        self.0.iter().any(|(_, state)| state == wanted)
+    }
+
+    /// Whether etcd has lost its quorum to standbys, or may never regain it because of a fence.
+    fn has_takeover_started(&self, state: &MemberState) -> bool {
+        self.has(&PeerState::Fenced) || !self.is_minority(state, |it| *it == PeerState::Unfenced)
+    }
+
+    /// Whether all other members meet a condition. Once the takeover has started, a majority with
+    /// this member is enough.
+    fn has_enough(&self, state: &MemberState, condition: impl Fn(&PeerState) -> bool) -> bool {
+        self.0.iter().all(|(_, it)| condition(it))
+            || self.has_takeover_started(state) && self.is_minority(state, |it| !condition(it))
+    }
+
+    /// Whether the other voters that meet a condition are fewer than half of all voters.
+    fn is_minority(&self, state: &MemberState, condition: impl Fn(&PeerState) -> bool) -> bool {
+        let voters = state.members_at(state.last_index).iter().filter(|it| !it.is_learner).count();
+        let found = self.0.iter().filter(|(member, it)| !member.is_learner && condition(it));
+        2 * found.count() < voters.max(1)
+    }
+
+    /// When this member stops etcd, if it does.
+    fn stop_time(&self, own: &Readiness, state: &MemberState) -> Option<Instant> {
+        if matches!(own, Readiness::Blocked(_)) {
+            return None;
+        }
+        let announced = self.0.iter().filter_map(|(_, state)| match state {
+            PeerState::StoppingAt(at) => Some(*at),
+            _ => None,
+        });
+        let is_ready = *own == Readiness::Ready && self.has_enough(state, PeerState::is_ready);
+        announced.min().or_else(|| is_ready.then(|| Instant::now() + COUNTDOWN))
+    }
+}
+
+/// Lists what prevents the takeover, except for checks that are still running.
+fn describe(own: &Readiness, round: &Round) -> String {
+    let mut reasons = Vec::new();
+    if let Readiness::Blocked(why) = own {
+        reasons.push(format!("this member: {why}"));
+    }
+    for (EtcdMember { id, name, .. }, state) in &round.0 {
+        let name = if name.is_empty() { format!("{id:x}") } else { name.clone() };
+        reasons.push(text::sanitize_line(&match state {
+            PeerState::Blocked(why) => format!("{name}: {why}"),
+            PeerState::Absent(why) => {
+                format!("{name} does not run Quicraft, or is unreachable over UDP ({why})")
+            }
+            _ => continue,
+        }));
+    }
+    reasons.join("; ")
+}
+
+/// The certificate for peer URLs without etcd's certificates, which nobody verifies.
+fn credentials() -> Result<Credentials> {
+    let secret = [server::generate_data_id()?.0, server::generate_data_id()?.0];
+    let identity = Identity::node("etcd-00000000-00000000", "supervisor");
+    Ok(Credentials::self_signed(identity, &[], &secret.map(u64::to_le_bytes).concat())?)
+}
+
+/// Long enough for several queries of each other member. etcd serves in the meantime.
+const COUNTDOWN: Duration = Duration::from_secs(1);
+const PRESENT_INTERVAL: Duration = Duration::from_millis(200);
+/// A member that runs only etcd may log each attempt.
+const ABSENT_INTERVAL: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
