@@ -1,6 +1,7 @@
 //! The command lines with which an operator starts and administers the members, in either mode.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -27,6 +28,8 @@ pub(crate) struct Deployment {
     initial: [(MachineSet, &'static str); MACHINES],
     /// The machines whose server is etcd.
     pub(crate) on_etcd: MachineSet,
+    /// The machines that start Quicraft with `QUICRAFT_ETCD_BINARY`, even if they are in `on_etcd`.
+    pub(crate) supervised: MachineSet,
 }
 
 impl Deployment {
@@ -35,7 +38,15 @@ impl Deployment {
         fs::create_dir(&pki)?;
         let on_etcd = if setup.mode == Mode::Etcd { members } else { MachineSet::NONE };
         let initial = [(members, "new"); MACHINES];
-        let mut deployment = Deployment { lab, pki, programs, setup, initial, on_etcd };
+        let mut deployment = Deployment {
+            lab,
+            pki,
+            programs,
+            setup,
+            initial,
+            on_etcd,
+            supervised: MachineSet::NONE,
+        };
         if setup.mode == Mode::Tokens {
             deployment.start_new_node(MachineId(0), "--new");
             eventually("the first node creates a CA", async || deployment.copy_ca()).await?;
@@ -60,12 +71,17 @@ impl Deployment {
     pub(crate) fn start(&mut self, id: MachineId, extra: &str) {
         let (program, flags) = match self.setup.mode {
             Mode::Tokens => (&self.programs.quicraft, "node".to_owned()),
-            _ if self.on_etcd.contains(id) => (&self.programs.etcd, self.etcd_flags(id)),
+            _ if (self.on_etcd - self.supervised).contains(id) => {
+                (&self.programs.etcd, self.etcd_flags(id))
+            }
             _ => (&self.programs.quicraft, format!("etcd {}", self.etcd_flags(id))),
         };
         let mut server = self.lab[id].command(program);
         server.args(flags.split_whitespace()).args(extra.split_whitespace());
         server.env("QUICRAFT_VALUE_CACHE", self.setup.cache.to_string());
+        if self.supervised.contains(id) {
+            server.env("QUICRAFT_ETCD_BINARY", &self.programs.etcd).process_group(0);
+        }
         self.lab[id].spawn(server);
     }
 

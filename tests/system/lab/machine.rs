@@ -4,7 +4,8 @@ use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::{fs, io};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
@@ -95,8 +96,19 @@ impl Machine {
         }
     }
 
+    /// Kills only the server process, and waits until any etcd that it has started is gone too.
     pub(crate) fn kill(&mut self) {
-        self.process = None;
+        let Some(group) = self.process.take().map(|process| process.pid()) else { return };
+        let started = Instant::now();
+        while has_processes(group) {
+            assert!(started.elapsed() < crate::TIMEOUT, "etcd has outlived its supervisor");
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Whether an etcd process runs as a child of the server.
+    pub(crate) fn has_child(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| has_processes(process.pid()))
     }
 
     pub(crate) fn cut_power(&mut self) {
@@ -173,5 +185,20 @@ impl Drop for Machine {
     /// A process that waits for a frozen disk cannot be killed.
     fn drop(&mut self) {
         self.freeze(false);
+        self.kill();
     }
+}
+
+/// Whether a process group has a live process other than its leader.
+fn has_processes(group: u32) -> bool {
+    let pid = |entry: fs::DirEntry| entry.file_name().to_str()?.parse::<u32>().ok();
+    // SAFETY: the call involves no memory. rustix cannot return the group 0 of kernel threads.
+    let group_of = |pid: u32| unsafe { libc::getpgid(pid as i32) };
+    let is_live = |pid: u32| {
+        // A zombie keeps its files until its last thread has exited.
+        let status = fs::read_to_string(format!("/proc/{pid}/status"));
+        status.is_ok_and(|it| !(it.contains("State:\tZ") && it.contains("Threads:\t1\n")))
+    };
+    let mut all = fs::read_dir("/proc").unwrap().flatten().filter_map(pid);
+    all.any(|pid| pid != group && group_of(pid) == group as i32 && is_live(pid))
 }

@@ -6,7 +6,9 @@
 use super::known_faults::KnownFault;
 use super::machine_set::{MachineId, MachineSet};
 use super::script::Condition::{self, *};
-use super::script::{BackupTool, Cache, FileFault, Mode, Prefix, Script, Setup, Shutdown, Step};
+use super::script::{
+    BackupTool, Cache, FileFault, Mode, Prefix, Procedure, Script, Setup, Shutdown, Step,
+};
 use super::state::State;
 use crate::harness::rng::Rng;
 
@@ -155,9 +157,23 @@ impl Generator {
     }
 
     fn migration(&mut self) -> Step {
-        match self.plan.state.on_etcd {
-            MachineSet::NONE => Step::GoBack,
-            on_etcd => Step::TakeOver(self.subset(on_etcd)),
+        let State { members, on_etcd, supervised, .. } = self.plan.state;
+        if on_etcd.is_empty() {
+            return Step::GoBack;
+        }
+        match self.rng.below(8) {
+            0..3 => Step::TakeOver(self.subset(on_etcd)),
+            3 | 4 => Step::Supervise(self.subset(on_etcd - supervised)),
+            5 => Step::Undo(self.subset((members - on_etcd) | supervised)),
+            _ => {
+                let range_ms = *self.rng.pick(&[100, 400, 1600]);
+                Step::Interrupt {
+                    procedure: *self.rng.pick(Procedure::ALL),
+                    how: *self.rng.pick(Shutdown::ALL),
+                    victims: self.subset(members),
+                    ms: self.rng.below(range_ms),
+                }
+            }
         }
     }
 

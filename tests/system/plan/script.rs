@@ -116,6 +116,15 @@ keywords! {
     }
 }
 
+keywords! {
+    /// How the members that run etcd are replaced.
+    Procedure {
+        Standby = "standby",
+        /// With `QUICRAFT_ETCD_BINARY`.
+        Supervised = "supervised",
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
     pub(crate) mode: Mode,
@@ -151,6 +160,17 @@ pub(crate) enum Step {
     Force(MachineId),
     /// Restarts etcd members with Quicraft.
     TakeOver(MachineSet),
+    /// Restarts some etcd members as supervisors, which keep running etcd.
+    Supervise(MachineSet),
+    /// Restarts supervisors or standbys with etcd, before the takeover.
+    Undo(MachineSet),
+    /// Replaces all remaining etcd members, and restarts `victims` when the takeover is `ms` old.
+    Interrupt {
+        procedure: Procedure,
+        how: Shutdown,
+        victims: MachineSet,
+        ms: u64,
+    },
     /// Converts all members, and restarts them with etcd.
     GoBack,
     Impose(Condition, MachineSet),
@@ -185,6 +205,11 @@ impl fmt::Display for Step {
             Step::Restore(index) => write!(f, "restore {index}"),
             Step::Force(id) => write!(f, "force {id}"),
             Step::TakeOver(set) => write!(f, "take-over {set}"),
+            Step::Supervise(set) => write!(f, "supervise {set}"),
+            Step::Undo(set) => write!(f, "undo {set}"),
+            Step::Interrupt { procedure, how, victims, ms } => {
+                write!(f, "interrupt {procedure} {how} {victims} {ms}ms")
+            }
             Step::GoBack => write!(f, "go-back"),
             Step::Impose(condition, set) => write!(f, "{condition} {set}"),
             Step::Heal(condition) => write!(f, "heal {condition}"),
@@ -216,6 +241,14 @@ impl FromStr for Step {
             ["restore", index] => Step::Restore(index.parse().map_err(drop)?),
             ["force", id] => Step::Force(id.parse()?),
             ["take-over", set] => Step::TakeOver(set.parse()?),
+            ["supervise", set] => Step::Supervise(set.parse()?),
+            ["undo", set] => Step::Undo(set.parse()?),
+            ["interrupt", procedure, how, victims, ms] => Step::Interrupt {
+                procedure: procedure.parse()?,
+                how: how.parse()?,
+                victims: victims.parse()?,
+                ms: ms.trim_end_matches("ms").parse().map_err(drop)?,
+            },
             ["go-back"] => Step::GoBack,
             ["heal", condition] => Step::Heal(condition.parse()?),
             ["quiet"] => Step::Quiet,

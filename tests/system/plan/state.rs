@@ -6,7 +6,7 @@
 use super::access::Access;
 use super::machine_set::{MACHINES, MachineId, MachineSet};
 use super::script::Condition::{self, *};
-use super::script::{BackupTool, FileFault, Mode, Setup, Step};
+use super::script::{BackupTool, FileFault, Mode, Procedure, Setup, Step};
 
 /// The conditions that may keep a member from serving. Clients must not notice the other ones.
 const DISRUPTIVE: [Condition; 5] = [Isolated, Undialable, NoDns, FullDisk, HungDisk];
@@ -30,8 +30,10 @@ pub(crate) struct State {
     connected: MachineSet,
     /// The member whose flags list no other member. It would bootstrap again if it were wiped.
     sole_initial: MachineSet,
-    /// The members that are started with etcd's binary.
+    /// The members that run etcd.
     pub(crate) on_etcd: MachineSet,
+    /// The members of `on_etcd` whose etcd is the child of a supervisor.
+    pub(crate) supervised: MachineSet,
     conditions: [MachineSet; Condition::ALL.len()],
     pub(crate) access: Access,
     /// The access that each machine's log may grant, if the machine lags.
@@ -64,6 +66,7 @@ impl State {
             connected: members,
             sole_initial: members_if(setup.members == 1),
             on_etcd: members_if(setup.mode == Mode::Etcd),
+            supervised: MachineSet::NONE,
             conditions: Default::default(),
             access: Access::default(),
             access_at: Default::default(),
@@ -176,8 +179,8 @@ impl State {
                 let candidates = self.survivors() - self.corrupt;
                 is_quicraft && self.is_undisrupted() && candidates.contains(id)
             }
-            Step::TakeOver(set) => {
-                self.on_etcd.contains(set) && self.running.contains(self.members - self.on_etcd)
+            Step::TakeOver(_) | Step::Supervise(_) | Step::Undo(_) | Step::Interrupt { .. } => {
+                self.allows_rollout(step)
             }
             Step::GoBack => {
                 let is_intact = self.corrupt.is_empty() && self.connected == self.members;
@@ -190,6 +193,29 @@ impl State {
             Step::Quiet | Step::Pause { .. } | Step::Check => true,
             Step::Verify => is_quicraft && self.is_complete(),
         }
+    }
+
+    /// Supervisors must not start or join a takeover between steps, because the model would not
+    /// know when they do.
+    fn allows_rollout(&self, step: Step) -> bool {
+        let (replaced, next) = (self.members - self.on_etcd, self.after(step));
+        let is_stable = next.supervised.is_empty()
+            || next.supervised != next.on_etcd && next.on_etcd.is_majority_of(self.members);
+        let is_possible = match step {
+            Step::TakeOver(set) => self.on_etcd.contains(set) && self.running.contains(replaced),
+            Step::Supervise(set) => (self.on_etcd - self.supervised).contains(set),
+            Step::Undo(set) => !self.is_taken_over() && (replaced | self.supervised).contains(set),
+            Step::Interrupt { procedure, victims, .. } => {
+                // etcd has the TCP side of the peer port.
+                let has_udp = [NoUdp, NoQuic, SmallMtu].iter().all(|&it| self.under(it).is_empty());
+                !self.on_etcd.is_empty()
+                    && self.running.contains(replaced)
+                    && self.members.contains(victims)
+                    && (procedure == Procedure::Standby || has_udp)
+            }
+            _ => false,
+        };
+        is_possible && is_stable
     }
 
     /// Whether a machine without a member's data must find that out: it was removed, or it is in
@@ -285,10 +311,16 @@ impl State {
             }
             Step::Restore(index) => self.rewind(self.members, self.backups[index].access.clone()),
             Step::Force(id) => self.rewind(id.into(), self.access_at[id.0].clone()),
-            Step::TakeOver(set) => {
-                self.on_etcd.remove(set);
+            Step::TakeOver(set) => self.take_over(set),
+            Step::Interrupt { .. } => self.take_over(self.on_etcd),
+            Step::Supervise(set) => {
+                self.supervised.insert(set);
                 self.running.insert(set);
-                self.connected = MachineSet::NONE;
+            }
+            Step::Undo(set) => {
+                self.supervised.remove(set);
+                self.on_etcd.insert(set);
+                self.running.insert(set);
             }
             Step::GoBack => {
                 self.on_etcd = self.members;
@@ -304,6 +336,13 @@ impl State {
             }
             _ => {}
         }
+    }
+
+    fn take_over(&mut self, set: MachineSet) {
+        self.on_etcd.remove(set);
+        self.supervised.remove(set);
+        self.running.insert(set);
+        self.connected = MachineSet::NONE;
     }
 
     fn add(&mut self, id: MachineId) {

@@ -20,7 +20,9 @@ impl Run {
     /// Fails if a member has exited without a reason. Restarts the members that had one, as a
     /// service manager would.
     pub(super) fn supervise(&mut self) -> Result {
-        for id in (self.state.running - self.state.under(Condition::HungDisk)).iter() {
+        // The cluster that has taken over makes the remaining etcd members exit.
+        let ousted = if self.state.is_taken_over() { self.state.on_etcd } else { MachineSet::NONE };
+        for id in (self.state.running - ousted - self.state.under(Condition::HungDisk)).iter() {
             let machine = &mut self.deployment.lab[id];
             if let Some(status) = machine.exit_status() {
                 let line = machine.last_log_line();

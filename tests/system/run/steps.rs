@@ -1,7 +1,7 @@
 //! Performs each kind of step as the manual describes it.
 
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, future};
 
 use tokio::time::sleep;
@@ -13,7 +13,7 @@ use crate::clients::keys::{HOT, all_prefixes, batches};
 use crate::clients::messages::{CompactionRequest, CompactionResponse};
 use crate::lab::machine::{DATA, FEW_DESCRIPTORS};
 use crate::plan::machine_set::{MachineId, MachineSet};
-use crate::plan::script::{BackupTool, Condition, Prefix, Shutdown, Step};
+use crate::plan::script::{BackupTool, Condition, Prefix, Procedure, Shutdown, Step};
 use crate::plan::state::State;
 use crate::{Result, ensure, eventually};
 
@@ -39,6 +39,14 @@ impl Run {
             Step::Restore(index) => self.restore(index).await?,
             Step::Force(id) => self.force(id).await?,
             Step::TakeOver(set) => self.take_over(set, &next).await?,
+            Step::Supervise(set) | Step::Undo(set) => self.replace(set, &next).await?,
+            Step::Interrupt { procedure, how, victims, ms } => {
+                self.start_takeover(procedure).await?;
+                sleep(Duration::from_millis(ms)).await;
+                self.shut_down(how, victims).await?;
+                self.start(victims).await;
+                self.wait_for_takeover(&next).await?;
+            }
             Step::GoBack => self.go_back().await?,
             Step::Impose(condition, set) => self.set(condition, set, true),
             Step::Heal(condition) => self.set(condition, self.state.under(condition), false),
@@ -229,13 +237,52 @@ impl Run {
     }
 
     async fn take_over(&mut self, machines: MachineSet, next: &State) -> Result {
+        self.replace(machines, next).await?;
+        self.wait_for_takeover(next).await
+    }
+
+    /// Restarts machines with the programs that they have in the next state.
+    async fn replace(&mut self, machines: MachineSet, next: &State) -> Result {
         self.shut_down(Shutdown::Stop, machines).await?;
         self.deployment.on_etcd = next.on_etcd;
+        self.deployment.supervised = next.supervised;
         self.start(machines).await;
-        // An unfinished takeover needs particular members, so the next step waits for its end.
+        Ok(())
+    }
+
+    /// Replaces all etcd members, and returns when the takeover starts.
+    async fn start_takeover(&mut self, procedure: Procedure) -> Result {
+        let State { on_etcd, supervised, running, .. } = self.state;
+        let mut next = self.state.after(Step::TakeOver(on_etcd));
+        if procedure == Procedure::Standby {
+            return self.replace(on_etcd, &next).await;
+        }
+        next.supervised = on_etcd;
+        let first = on_etcd.iter().next().unwrap();
+        let stops = |run: &Run| {
+            let log = fs::read_to_string(run.deployment.lab[first].dir.with_extension("log"));
+            let log = log.unwrap_or_default();
+            log.matches("stopping etcd for").chain(log.matches("stopped etcd, because")).count()
+        };
+        let (before, started) = (stops(self), Instant::now());
+        self.replace(on_etcd - (supervised & running), &next).await?;
+        // The interval of `eventually` would soon be longer than a takeover.
+        while stops(self) == before || self.deployment.lab[first].has_child() {
+            ensure!(started.elapsed() < crate::TIMEOUT, "{first} does not stop etcd");
+            sleep(Duration::from_millis(25)).await;
+        }
+        Ok(())
+    }
+
+    /// An unfinished takeover needs particular members, so the next step waits for its end.
+    async fn wait_for_takeover(&self, next: &State) -> Result {
         for id in (next.serving() - next.on_etcd).iter() {
-            self.at(id, "serves after the takeover", async |it| self.clients.probe(it).await)
-                .await?;
+            let node_dir = self.deployment.lab[id].dir.join(DATA).join("member/quicraft");
+            self.at(id, "serves after the takeover", async |connection| {
+                ensure!(node_dir.exists(), "it still has etcd's data");
+                self.clients.probe(connection).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -248,6 +295,7 @@ impl Run {
             self.deployment.offline(id, &format!("migrate to-etcd {DATA}")).await?;
         }
         self.deployment.on_etcd = members;
+        self.deployment.supervised = MachineSet::NONE;
         self.start(members).await;
         for id in members.iter() {
             self.at(id, "serves with etcd", async |it| self.clients.probe(it).await).await?;
