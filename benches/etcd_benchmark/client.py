@@ -10,7 +10,7 @@ import collections
 import struct
 import urllib.parse
 
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
 INITIAL_WINDOW_SIZE = 4
 WINDOW, FRAME_BYTES = 1 << 30, 1 << 14
@@ -92,10 +92,11 @@ class Connection(asyncio.Protocol):
     def __init__(self, url):
         self.url, self.token, self.streams, self.last_id = url, None, {}, -1
         self.window = self.initial_window = 65535
+        self.is_draining = False
         self.input, self.received, self.has_input = bytearray(), 0, asyncio.Event()
 
     def stream(self, method):
-        if self.transport.is_closing():
+        if self.is_draining or self.transport.is_closing():
             raise ConnectionError("the connection was closed")
         package = "v3lockpb" if method.startswith("Lock/") else "etcdserverpb"
         headers = {":method": "POST", ":scheme": self.url.scheme, ":authority": self.url.netloc}
@@ -146,6 +147,8 @@ class Connection(asyncio.Protocol):
             self.write(SETTINGS, ACK, 0, b"")
         elif kind == PING and not flags & ACK:
             self.write(PING, ACK, 0, payload)
+        elif kind == GOAWAY:
+            self.is_draining = True
         elif kind == WINDOW_UPDATE and id == 0:
             self.window += int.from_bytes(payload, "big")
         elif kind == WINDOW_UPDATE and stream:
