@@ -10,7 +10,7 @@
 //! - A joining node creates `member` only after the cluster has admitted it.
 
 mod fence;
-mod owner;
+pub(super) mod owner;
 mod released;
 pub(super) mod separate_wal;
 

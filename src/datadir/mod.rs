@@ -24,6 +24,7 @@ mod state;
 use std::path::{Path, PathBuf};
 
 pub use self::etcd::EtcdDir;
+pub use self::etcd::owner::DirOwner;
 pub use self::etcd::separate_wal::move_wal;
 pub use self::files::lock;
 pub use self::joined::Joined;
@@ -34,7 +35,7 @@ pub use self::markers::{
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
 pub use self::outdated::{is_outdated, mark_outdated, rejoin_endpoint};
-pub use self::replace::{install_forced, set_aside, stage_forced};
+pub use self::replace::{install_forced, install_rewritten, set_aside, stage_forced};
 pub use self::state::{DirState, inspect};
 use crate::disk::{self, Disk};
 

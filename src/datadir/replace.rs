@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::etcd::separate_wal::remove_moved_wal;
 use super::files::{self, remove, rename};
 use super::{
-    FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced, snapshots_dir,
-    wal_dir,
+    FORCED, FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced,
+    snapshots_dir, wal_dir,
 };
 use crate::disk::{self, Disk, OsDisk, Reserve};
 
@@ -82,6 +82,17 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
     }
     rename(&wal_dir(&staging), &wal_dir(node_dir))?;
     remove(&staging)
+}
+
+/// Like [`install_forced`], for new data that has the same content, so the old data is not kept.
+///
+/// # Errors
+/// I/O errors.
+pub fn install_rewritten(node_dir: &Path) -> disk::Result<()> {
+    let old = set_aside(&OsDisk, node_dir)?;
+    install_forced(node_dir)?;
+    remove(&node_dir.join(FORCED))?;
+    old.map_or(Ok(()), |old| remove_moved_wal(&wal_dir(&old)).and_then(|()| remove(&old)))
 }
 
 /// Number of `lost-N` directories to keep.

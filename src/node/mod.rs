@@ -60,7 +60,9 @@ pub use layout::snapshots_dir;
 pub use members::MembersVersion;
 pub use open::create::{admission_of, check, init, init_learner, is_superseded};
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
-pub use open::restore::{NewCluster, State, restore, restore_in_term, restore_state};
+pub use open::restore::{
+    NewCluster, State, adopt_origin, restore, restore_at, restore_in_term, restore_state,
+};
 pub use open::salvage::{Salvaged, check_truncation, salvage, salvage_intact, truncate_log};
 pub use open::stopped::StoppedNode;
 pub use open::{OpenOptions, Opened, Opening, data_id, open};

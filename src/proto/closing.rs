@@ -35,4 +35,7 @@ pub enum Closing {
     Joining = 13,
     /// The two nodes have data of different clusters that list the same members.
     Foreign = 14,
+    /// The nodes were restored from the same state at different times. The close reason is a
+    /// [`super::restore::OriginOffer`].
+    OtherRestore = 15,
 }

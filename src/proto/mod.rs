@@ -47,6 +47,7 @@ pub mod peer;
 pub mod queue;
 pub mod range;
 pub mod report;
+pub mod restore;
 pub mod select;
 pub mod size;
 pub mod standby;

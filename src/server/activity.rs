@@ -66,6 +66,8 @@ pub struct Activity {
     last_turn_ms: AtomicU64,
     /// The last index applied during [`Phase::Replaying`].
     replayed: AtomicU64,
+    /// The highest rank of a restore whose origin this process has adopted.
+    pub(super) restore_rank: AtomicU64,
     /// Number of WAL repairs started.
     pub repairs: Counter,
     state: Mutex<State>,
@@ -138,6 +140,7 @@ impl Default for Activity {
             is_in_long_transfer: false.into(),
             last_turn_ms: now.into(),
             replayed: 0.into(),
+            restore_rank: 0.into(),
             repairs: Counter::default(),
             state: Mutex::new(state),
         }

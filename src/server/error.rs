@@ -67,6 +67,9 @@ pub enum Error {
          --rejoin` to replace it with a new member"
     )]
     Superseded { by: String },
+    /// The node restarts with the origin of a member that was restored from the same state.
+    #[error("the restored members continue at revision {}; restarting", .0.origin.revision())]
+    OtherRestore(crate::proto::restore::OriginOffer),
     /// The leader has proof that this node lost entries which it acknowledged.
     #[error(
         "this node has lost entry {index}, which it acknowledged to {by}: its data directory was \

@@ -11,6 +11,7 @@ pub(super) mod reservation;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use self::certificates::OldCa;
 use super::bootstrap::initial_members;
@@ -19,7 +20,7 @@ use super::error::{Error, Result};
 use super::first_start::{self, write_first_files};
 use super::native_peers::has_leader;
 use super::plan::{Action, Intent};
-use super::successor::{OldNodes, plan_successor};
+use super::successor::{OldNodes, first_revision, plan_successor, unix_us};
 use crate::config::ConfigArgs;
 use crate::datadir;
 use crate::migration::ImportSummary;
@@ -119,19 +120,27 @@ impl NodeRestore {
     }
 }
 
-/// Performs [`Intent::InitFromBackup`] with the state of another cluster, read from `file`.
-/// Returns the first revision, after skipping `skipped` revisions.
+/// Performs [`Intent::InitFromBackup`] with a backup of another cluster, read from `file`. Returns
+/// the first revision, which is taken from the clock unless a number of revisions is `skipped`.
 pub fn init_from_backup(
     settings: &Settings,
-    state: State,
+    backup: Backup,
     file: &Path,
-    skipped: u64,
+    skipped: Option<u64>,
 ) -> Result<Revision> {
     let _lock = datadir::lock(&settings.data)?;
     decide(&settings.data, &Intent::InitFromBackup)?;
-    let options = server::load_options(settings)?;
-    recorded(&settings.data, &format!("snapshot restore {}", file.display()), || {
-        Ok(node::restore(&options, initial_members(settings), state, skipped)?)
+    let arguments = format!("snapshot restore {}", file.display());
+    recorded(&settings.data, &arguments, || into_member(settings, backup, skipped))
+}
+
+/// Creates the data of one initial member, independently of the other members.
+fn into_member(settings: &Settings, backup: Backup, skipped: Option<u64>) -> Result<Revision> {
+    let (options, members) = (server::load_options(settings)?, initial_members(settings));
+    let first = first_revision(backup.highest_revision, unix_us(SystemTime::now()));
+    Ok(match skipped {
+        Some(skipped) => node::restore(&options, members, backup.state, skipped)?,
+        None => node::restore_at(&options, members, backup.state, first)?,
     })
 }
 

@@ -69,11 +69,11 @@ pub(super) fn plan_successor(
 }
 
 /// The first revision of a successor to a cluster that is known to have reached `old`.
-fn first_revision(old: Revision, now_us: u64) -> Revision {
+pub(super) fn first_revision(old: Revision, now_us: u64) -> Revision {
     if now_us > old.0 { Revision(now_us) } else { old.plus(SKIPPED_IF_CLOCK_IS_BEHIND) }
 }
 
-fn unix_us(time: SystemTime) -> u64 {
+pub(super) fn unix_us(time: SystemTime) -> u64 {
     let since = unix_time(time);
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }

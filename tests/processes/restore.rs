@@ -112,7 +112,7 @@ async fn an_etcd_snapshot_is_restored_and_converted_back() {
     let count = client.get("count").await.unwrap().unwrap();
     assert_eq!((&count.bytes[..], count.revision), (&b"4"[..], 15));
     let revision = client.put("count", "5").await.unwrap();
-    assert_eq!(revision, 15 + 1_000_000_000 + 1);
+    assert!(revision > 15 + 1_000_000_000, "{revision}");
     text(&cluster.cli(&["snapshot", "save", "new.snap"]));
     text(&cluster.cli(&["snapshot", "convert", "new.snap", "etcd.db"]));
     let converted = inspect(&cluster, "etcd.db");

@@ -10,6 +10,7 @@ mod target;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +22,7 @@ use serde_json::json;
 pub(crate) use self::sources::PointFlags;
 use self::sources::dir_of;
 use super::health;
-use crate::backup::Location;
+use crate::backup::{Location, format_time};
 use crate::cli::console::source::is_stdin;
 use crate::cli::console::{
     ClientFlags, Exit, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
@@ -29,9 +30,11 @@ use crate::cli::console::{
 };
 use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
+use crate::datadir::DirOwner;
 use crate::disk::PacedWriter;
 use crate::node;
 use crate::pki::{self, CA_CERT_FILE};
+use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::server::{self, Settings};
 use crate::startup::{self, Backup, Reservation};
@@ -107,8 +110,9 @@ pub(crate) struct RestoreArgs {
     /// Snapshot to restore, or - for standard input
     #[arg(value_name = "FILE|-")]
     pub(crate) file: PathBuf,
-    /// Number of revisions to skip, so that none is reused. Must exceed the number that the old
-    /// cluster wrote after the snapshot, and be the same on all nodes
+    /// Number of revisions to skip. With the default, revisions continue at the Unix time in
+    /// microseconds, so that none is reused. Any other number is skipped exactly: it must be the
+    /// same on all nodes, and cover all revisions since the snapshot, including earlier restores
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
     pub(crate) skip_revisions: u64,
@@ -154,7 +158,7 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
         SnapshotCommand::Inspect { file, skip_hash_check, output } => {
             inspect(&file, &PointFlags { skip_hash_check, ..PointFlags::default() }, output)
         }
-        SnapshotCommand::Restore(args) => restore(*args),
+        SnapshotCommand::Restore(args) => restore(&args),
         SnapshotCommand::Convert { file, to, overwrite } => etcd::convert(&file, &to, overwrite),
     }
 }
@@ -270,27 +274,62 @@ async fn download_once(
     Ok(writer.finish().await?)
 }
 
-fn restore(args: RestoreArgs) -> Result {
-    let RestoreArgs { file, skip_revisions, point, node, etcd } = args;
+fn restore(args: &RestoreArgs) -> Result {
+    let RestoreArgs { file, node, etcd, .. } = args;
     if etcd.data_dir.is_some() {
         return Err(Failure::usage("--data-dir requires a binary with the etcd feature"));
     }
     let settings = node.config_args().load()?.settings;
-    let reservation = Reservation::of_node(&settings.data);
-    let backup = open(&file, &point, &settings, &reservation)?;
-    let note = suspension_note(&backup.about);
-    let status = || format!("restoring {}", settings.data.display());
-    let restore = || startup::init_from_backup(&settings, backup.state, &file, skip_revisions);
-    let revision = with_progress(status, restore)
-        .inspect_err(|error| reservation.on_error(error))
-        .map_err(|error| restore_failure(error, &file, &settings))?;
+    let reserve = || Reservation::of_node(&settings.data);
+    let init = |backup, skipped| startup::init_from_backup(&settings, backup, file, skipped);
+    let explain = |error| restore_failure(error, file, &settings);
+    let first = restore_member(args, &settings, &settings.data, reserve, init, explain)?.end;
     let text = format!(
-        "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
+        "initialized {} from {} at revision {first}; start the node with `quicraft node`",
         settings.data.display(),
         file.display()
     );
-    note.iter().for_each(eprint_line);
     print_line(text).map_err(Failure::after_change)
+}
+
+/// Opens the backup, and has `init` create one member in the directory `data`. Returns the range
+/// from the restored revision to the member's first revision.
+pub(crate) fn restore_member(
+    args: &RestoreArgs,
+    settings: &Settings,
+    data: &Path,
+    reserve: impl FnOnce() -> Reservation,
+    init: impl FnOnce(Backup, Option<u64>) -> startup::Result<Revision>,
+    explain: impl FnOnce(startup::Error) -> Failure,
+) -> Result<Range<Revision>> {
+    let skipped = Some(args.skip_revisions).filter(|count| *count != SKIP_REVISIONS_DEFAULT);
+    let owner = DirOwner::of(data);
+    let reservation = reserve();
+    let restored = open(&args.file, &args.point, settings, &reservation).and_then(|backup| {
+        let (about, status) = (backup.about.clone(), || format!("restoring {}", data.display()));
+        let first = with_progress(status, || init(backup, skipped));
+        Ok((about, first.inspect_err(|error| reservation.on_error(error)).map_err(explain)?))
+    });
+    // A failed restore also creates files.
+    let given = owner.map(DirOwner::give_files).transpose();
+    let (about, first) = restored?;
+    given.map_err(Failure::refused)?;
+    eprint_line(restored_note(&about));
+    if skipped.is_none() && settings.members.len() > 1 {
+        eprint_line(
+            "Each member proposes the time of its restore as the first revision. The members \
+             agree on one proposal when they start.",
+        );
+    }
+    suspension_note(&about).iter().for_each(eprint_line);
+    Ok(about.revision..first)
+}
+
+/// Describes the state that was restored.
+pub(crate) fn restored_note(about: &Preview) -> String {
+    let time = about.label.as_ref().map(|it| format!(", as of {}", format_time(it.taken_ms)));
+    let keys = counted(about.keys, "key");
+    format!("Restored {keys} at revision {}{}.", about.revision, time.unwrap_or_default())
 }
 
 /// Explains that a cluster which starts from this state does not follow its backup schedule.
@@ -415,7 +454,7 @@ pub(crate) fn time_text(unix_ms: u64) -> String {
 
 /// The end of the year 9999, after which a time has no RFC 3339 form.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
-/// Default for `--skip-revisions`: more than three hours of writes at 90,000 per second.
+/// Default for `--skip-revisions`, which selects the clock. It is skipped if the clock is behind.
 const SKIP_REVISIONS_DEFAULT: u64 = 1_000_000_000;
 /// Maximum number of download attempts. Each attempt gets a new snapshot, so it cannot resume the
 /// previous one.

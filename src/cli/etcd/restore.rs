@@ -1,20 +1,21 @@
 //! `quicraft snapshot restore --data-dir`: restores a member with the flags of `etcdutl`.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::Path;
 
 use super::cluster;
 use super::options::Options;
 use super::sources::{self, CommandLine};
 use crate::cli::admin::snapshot::{self, EtcdMemberFlags, RestoreArgs};
-use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, print_line, with_progress};
+use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, print_line};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::pki::generate_token;
 use crate::server::{EtcdMemberSettings, Settings};
 use crate::startup::{self, Intent, Reservation};
 
 pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
-    let RestoreArgs { file, skip_revisions, point, node, etcd } = args;
+    let RestoreArgs { file, point, node, etcd, .. } = args;
     let mut config = node.config_args();
     // etcd allows more names than the `name` setting does.
     let name = config.flags.extract_if(.., |(key, _)| *key == "name").next().map(|(_, name)| name);
@@ -33,17 +34,12 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         etcd_member: Some(EtcdMemberSettings { dir: dir.node_dir(), ..Default::default() }),
         ..config.load_without_file()?.settings
     };
-    let reservation = Reservation::of_etcd_member(&dir);
-    let backup = snapshot::open(file, point, &settings, &reservation)?;
-    let (note, restored) = (snapshot::suspension_note(&backup.about), backup.about.revision);
-    let state = backup.state;
-    let restore =
-        || startup::init_etcd_from_backup(&dir, member, &settings, state, file, *skip_revisions);
-    let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)
-        .inspect_err(|error| reservation.on_error(error))?;
-    if let Some(note) = note {
-        eprint_line(note);
-    }
+    let reserve = || Reservation::of_etcd_member(&dir);
+    let init = |backup, skipped| {
+        startup::init_etcd_from_backup(&dir, member, &settings, backup, file, skipped)
+    };
+    let Range { start: restored, end: first } =
+        snapshot::restore_member(args, &settings, data_dir, reserve, init, Failure::from)?;
     let text = format!(
         "restored revision {restored} into {}; the cluster continues at revision {first}. Start \
          the member with its usual flags",

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::backup::format_time;
 use crate::cli::admin::snapshot::{self, PointFlags};
 use crate::cli::console::start_errors::init_failure;
-use crate::cli::console::{Failure, Result, eprint_line, human_bytes, keys, with_progress};
+use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
 use crate::server::Settings;
@@ -130,14 +129,8 @@ pub(super) fn reported(
     for id in dropped_cas {
         eprint_line(format_args!("Carried forward: the dropped CA {id} is removed from ca.crt"));
     }
-    let taken = about.label.as_ref().map(|label| format_time(label.taken_ms));
-    eprint_line(format_args!(
-        "Restored {} at revision {}{}. Revisions continue at {}.",
-        keys(about.keys),
-        about.revision,
-        taken.map_or_else(String::new, |time| format!(", as of {time}")),
-        rebase.revision
-    ));
+    let restored = snapshot::restored_note(&about);
+    eprint_line(format_args!("{restored} Revisions continue at {}.", rebase.revision));
     eprint_line(ca_note(&about, rebase.keeps_ca, has_old_ca));
     snapshot::suspension_note(&about).iter().for_each(eprint_line);
     Ok(())

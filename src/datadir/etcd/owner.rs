@@ -1,12 +1,13 @@
-//! Keeps a member's files usable by its service account after root has converted them.
+//! Keeps a member's files usable by its service account after root has converted or restored them.
 
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::Path;
+use std::path::{self, Path, PathBuf};
 
 use super::EtcdDir;
-use crate::{datadir, disk};
+use crate::datadir::{self, RESTORED, RESTORING, SNAPSHOTS, WAL};
+use crate::disk;
 
 impl EtcdDir {
     /// Gives the files that root has created in `member` to the user who ran the node.
@@ -22,6 +23,33 @@ impl EtcdDir {
             }
             Some(_) | None => Ok(()),
         }
+    }
+}
+
+/// The user who owns the destination of a restore, or the directory in which it is created.
+pub struct DirOwner {
+    owner: Metadata,
+    /// The paths that the restore may create.
+    created: Vec<PathBuf>,
+}
+
+impl DirOwner {
+    /// Returns `None` unless this process runs as root and the owner is another user.
+    pub fn of(data: &Path) -> Option<DirOwner> {
+        let data = path::absolute(data).ok().filter(|_| rustix::process::geteuid().is_root())?;
+        let owner = data.ancestors().find_map(|dir| fs::metadata(dir).ok())?;
+        let created = match data.ancestors().take_while(|dir| !dir.exists()).last() {
+            Some(missing) => vec![missing.to_owned()],
+            None => ["member", WAL, SNAPSHOTS, RESTORING, RESTORED].map(|it| data.join(it)).into(),
+        };
+        (owner.uid() != 0).then_some(DirOwner { owner, created })
+    }
+
+    /// Gives the files that the restore has created to the owner.
+    pub fn give_files(self) -> disk::Result<()> {
+        self.created.iter().filter(|path| path.exists()).try_for_each(|path| {
+            give(path, &self.owner).map_err(|error| disk::Error::from_io("chown", path, error))
+        })
     }
 }
 

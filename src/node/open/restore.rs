@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::create::create_directory;
-use super::{OpenOptions, check_level, snapshots_dir};
+use super::{OpenOptions, check_level, identity, snapshot_membership, snapshots_dir};
 use crate::datadir;
 use crate::node::Error;
 use crate::proto::command::Revision;
+use crate::proto::restore::RestoreOrigin;
 use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
 use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Pace, Rebase, Recovery, Store};
@@ -154,19 +155,72 @@ pub fn restore_in_term(
 pub fn restore(
     options: &OpenOptions,
     members: BTreeMap<NodeId, String>,
-    mut state: State,
+    state: State,
     skipped: u64,
+) -> Result<Revision, Error> {
+    let first = Revision(state.preview()?.revision.0.saturating_add(skipped));
+    let origin = origin(state.digest()?, skipped);
+    restore_member(options, members, state, first, origin)
+}
+
+/// Like [`restore`], for members that each propose a `first` revision, and agree on one of them
+/// with [`adopt_origin`].
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_at(
+    options: &OpenOptions,
+    members: BTreeMap<NodeId, String>,
+    state: State,
+    first: Revision,
+) -> Result<Revision, Error> {
+    let origin = RestoreOrigin::new(state.digest()?, first);
+    restore_member(options, members, state, first, origin.to_bytes())
+}
+
+fn restore_member(
+    options: &OpenOptions,
+    members: BTreeMap<NodeId, String>,
+    mut state: State,
+    first: Revision,
+    origin: [u8; 16],
 ) -> Result<Revision, Error> {
     let found = state.preview()?;
     if found.cluster == options.identity.cluster {
         return Err(Error::SameCluster);
     }
     let recovery = Some(Recovery::restore(found.revision.0));
-    let rebase =
-        Rebase { recovery, ..Rebase::to(Revision(found.revision.0.saturating_add(skipped))) };
-    let origin = origin(state.digest()?, skipped);
+    let rebase = Rebase { recovery, ..Rebase::to(first) };
     let new = NewCluster { members, origin, last_member_id: found.last_member_id, rebase };
     restore_state(options, &mut state, &new)
+}
+
+/// Replaces the data of a stopped member that has committed nothing since [`restore_at`] with the
+/// data of a restore at `origin`. The member keeps its term, its vote and its data directory ID.
+///
+/// # Errors
+/// Snapshot and I/O errors.
+pub fn adopt_origin(options: OpenOptions, origin: RestoreOrigin) -> Result<(), Error> {
+    let (data, identity) = (options.dir.clone(), identity(&options)?);
+    let hard_state = wal::verify(&options.disk, &datadir::wal_dir(&data))?.hard_state;
+    let _lock = datadir::lock_wal(&*options.disk, &data)?;
+    let from = snapshots_dir(&options.disk, &data);
+    let (_, path) = from.list()?.into_iter().next().ok_or_else(|| Error::Empty(data.clone()))?;
+    let recovery = from.preview(&path)?.users.audit.unreported.clone();
+    let rebase = Rebase { recovery, ..Rebase::to(origin.revision()) };
+    let mut membership = snapshot_membership(&options, &from.meta(&path)?)?;
+    membership.bootstrap.origin = origin.to_bytes();
+
+    let staged = OpenOptions { dir: datadir::stage_forced(&data)?, identity, ..options };
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(&staged)?;
+    let meta = |old| SnapshotMeta { membership: membership.encode(), ..old };
+    let to = snapshots_dir(&staged.disk, &staged.dir);
+    let SnapshotInfo { index, term, .. } = to.restore_from(&from, &path, Some(&rebase), meta)?;
+    log.reset(index, term);
+    log.save_hard_state(HardState { commit_index: index, ..hard_state });
+    writer.write_and_sync(log.take_pending())?;
+    drop((log, writer));
+    Ok(datadir::install_rewritten(&data)?)
 }
 
 /// A value that identifies what a cluster was restored from. Nodes that were restored from

@@ -29,6 +29,7 @@ use crate::server::peers::first_member::FirstMemberProbe;
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
+use crate::server::peers::restored;
 use crate::server::peers::{discovery, snapshots};
 use crate::server::{Error, Phase, Service};
 use crate::task;
@@ -157,8 +158,10 @@ impl Driver {
         if let Some(error) = reports.failure {
             return Err(Error::Log(error));
         }
-        if let Some(reason) = self.service.membership.take_shutdown_reason() {
-            return Err(reason);
+        match self.service.membership.take_shutdown_reason() {
+            Some(Error::OtherRestore(it)) if !restored::accept(&self.service, &self.node, it) => {}
+            Some(reason) => return Err(reason),
+            None => {}
         }
         if let Some(index) = reports.restart_from {
             return Err(Error::SnapshotNeedsRestart { index });

@@ -22,7 +22,7 @@ pub enum RunOutcome {
     Stopped,
     /// Restart immediately: the data directory was repaired or recreated, or corruption was found.
     Restart,
-    /// Restart immediately to load a received snapshot.
+    /// Restart immediately to load a received or rewritten snapshot.
     WithSnapshot,
     /// Restart immediately to repeat a repair that ran out of disk space.
     RetryRepair,

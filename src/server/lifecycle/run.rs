@@ -33,7 +33,7 @@ use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{accept, addresses, intake};
 use crate::server::service::{audit, dictionaries, seen_writer, urls};
-use crate::server::settings::setup::{move_wal, open_options, own_member};
+use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::snapshot;
 use crate::task::{self, Boxed};
@@ -122,7 +122,15 @@ pub async fn run(
     };
     drop(background);
     close(&service, ports, overview).await;
-    result
+    result.or_else(|error| maybe_adopt_origin(error, settings))
+}
+
+/// Rewrites a restored member's data for another origin, if that is why the node has stopped.
+fn maybe_adopt_origin(error: Error, settings: &Settings) -> Result<RunOutcome, Error> {
+    let Error::OtherRestore(offer) = error else { return Err(error) };
+    tracing::info!("{error}");
+    node::adopt_origin(load_options(settings)?, offer.origin)?;
+    Ok(RunOutcome::WithSnapshot)
 }
 
 /// Releases what the next run needs: the store's memory and the ports.

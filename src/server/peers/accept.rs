@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use super::intake::Receiver;
 use super::streams::Frames;
 use super::{
-    addresses, discovery, etcd_members, fetch, forwarded, relay, remaining_etcd, reports, top,
+    addresses, discovery, etcd_members, fetch, forwarded, relay, remaining_etcd, reports, restored,
+    top,
 };
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
@@ -209,6 +210,9 @@ impl PeerListener {
         mut reader: FrameReader,
         frames: Vec<Frame>,
     ) {
+        if let Some(offer) = restored::on_hello(&self.service, &peer.hello).await {
+            return connection.close(Closing::OtherRestore.into(), offer.encode().as_bytes());
+        }
         let membership = &self.service.membership;
         let mut admission = membership.admission.subscribe();
         let known = admission.borrow_and_update().clone();

@@ -30,6 +30,7 @@ use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{PeerExtensions, PeerHello};
+use crate::proto::restore::OriginOffer;
 use crate::quic::fallback::{self, PathMonitor};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
@@ -234,6 +235,10 @@ impl Dialler {
         } else if closed.error_code == Closing::TooOld.into() {
             let why = text::sanitize_fragment(&String::from_utf8_lossy(&closed.reason));
             membership.shut_down(server::Error::TooOld { by, why });
+        } else if closed.error_code == Closing::OtherRestore.into()
+            && let Some(offer) = OriginOffer::decode(&closed.reason)
+        {
+            super::restored::on_offer(&self.context.service, offer);
         }
     }
 

@@ -9,6 +9,7 @@
 //! node that is not running as a member yet. `top` measures the load on all members.
 //! `first_member` keeps a removed first member from serving a second cluster. `schemes` decides
 //! which peer URLs require a certificate. `lost_values` replaces values in corrupt files.
+//! `restored` lets members that were restored independently agree on their first revision.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -25,6 +26,7 @@ pub(super) mod lost_values;
 mod relay;
 mod remaining_etcd;
 mod reports;
+pub(super) mod restored;
 mod schemes;
 pub(super) mod snapshots;
 pub(super) mod standby;

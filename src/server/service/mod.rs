@@ -38,6 +38,7 @@ pub(super) mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -60,7 +61,7 @@ use crate::enrollment::{Issuer, Listeners};
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
 use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, Stats};
-use crate::pki::{Certificate, Credentials, Identity, Problem};
+use crate::pki::{Certificate, Credentials, Identity, Problem, Role};
 use crate::proto;
 use crate::proto::client::{
     Consistency, FrontendStats, HelloReply, MemberInfo, Refusal, Status, Watch,
@@ -320,6 +321,13 @@ impl Service {
         self.has_caught_up.store(true, Ordering::Release);
         self.activity.finish_takeover();
         Ok(())
+    }
+
+    /// Whether a quorum confirms the leader now. A leader stays known for a while without one.
+    pub(in crate::server) async fn has_quorum(&self) -> bool {
+        let caller = self.caller(Identity::client(&self.status().cluster, "probe", Role::Admin));
+        let until = Instant::now() + QUORUM_TIMEOUT;
+        self.membership.leader().is_some() && self.catch_up(&caller, until).await.is_ok()
     }
 
     /// Whether this node has caught up at least once since it started. Until then, its store may be
@@ -766,6 +774,7 @@ const SESSIONS_TRIED: usize = 3;
 const PINNED_MS: u64 = 3000;
 /// The same limit for a read that can resume later, or whose client has stopped reading.
 const PINNED_STALLED_MS: u64 = 500;
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -1,43 +1,43 @@
 //! Restores a backup as the data directory of a member that starts with etcd's flags.
 //!
-//! The members are restored independently of each other, so the new cluster's identity is derived
+//! The members are restored independently of each other, so the new cluster's name is derived
 //! from the restored state. Members with different states therefore reject each other, as do the
 //! members of the old cluster, although all of them have the same certificates.
 
 use std::path::Path;
 
+use super::{Backup, into_member};
 use crate::datadir::{self, EtcdDir, MemberFile};
+use crate::pki;
 use crate::proto::command::Revision;
-use crate::server::{self, Settings};
-use crate::startup::bootstrap::initial_members;
+use crate::server::Settings;
 use crate::startup::directory::decide;
 use crate::startup::error::Result;
 use crate::startup::plan::Intent;
-use crate::{node, pki};
 
 /// Performs [`Intent::InitEtcdFromBackup`]. `member` describes the cluster that the same flags
-/// would bootstrap. Returns the first revision, after skipping `skipped` revisions.
+/// would bootstrap. Returns the first revision, as [`super::init_from_backup`] does.
 pub fn init_etcd_from_backup(
     dir: &EtcdDir,
     mut member: MemberFile,
     settings: &Settings,
-    state: node::State,
+    backup: Backup,
     file: &Path,
-    skipped: u64,
+    skipped: Option<u64>,
 ) -> Result<Revision> {
     dir.create()?;
     let _lock = datadir::lock(dir.root())?;
     decide(dir.root(), &Intent::InitEtcdFromBackup)?;
-    let digest = u128::from_be_bytes(state.digest()?);
-    let id = pki::cluster_id(&format!("{} {digest:x} {skipped}", member.cluster));
+    let digest = u128::from_be_bytes(backup.state.digest()?);
+    let gap = skipped.map_or_else(|| "clock".to_owned(), |count| count.to_string());
+    let id = pki::cluster_id(&format!("{} {digest:x} {gap}", member.cluster));
     let id = u128::from_be_bytes(id);
     member.cluster = format!("etcd-{:08x}-{:08x}", (id >> 32) as u32, id as u32);
     // The record outlasts a failure, because the member's usual flags would bootstrap an empty
     // store.
     datadir::start_restore(&dir.node_dir(), &format!("snapshot restore {}", file.display()))?;
     member.write(&dir.node_dir())?;
-    let options = server::load_options(settings)?;
-    let revision = node::restore(&options, initial_members(settings), state, skipped)?;
+    let revision = into_member(settings, backup, skipped)?;
     datadir::finish_restore(&dir.node_dir())?;
     dir.claim()?;
     Ok(revision)

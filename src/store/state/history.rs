@@ -47,6 +47,11 @@ impl History {
         }
     }
 
+    /// Makes `revision` the oldest one. It and all later revisions must have been skipped.
+    pub(crate) fn rewind(&mut self, revision: Revision) {
+        self.oldest = revision;
+    }
+
     /// Whether a `Clock` command at `now_ms` would record a timestamp for the revision `newest`.
     pub(crate) fn needs_mark(&self, newest: Revision, now_ms: u64) -> bool {
         self.marks.back().is_none_or(|&(time_ms, revision)| {

@@ -20,7 +20,7 @@ use super::*;
 use crate::harness::etcd_dir::EtcdDir;
 
 impl DropIn {
-    fn shell(&self, line: &str) -> String {
+    pub(super) fn shell(&self, line: &str) -> String {
         let mut command = Command::new("sh");
         let output =
             command.args(["-c", line, QUICRAFT]).current_dir(self.path("")).output().unwrap();

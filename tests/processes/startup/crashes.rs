@@ -228,11 +228,18 @@ async fn an_interrupted_conversion_to_etcd_keeps_all_writes() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_conversion_by_root_keeps_the_owner_of_the_files() {
+async fn a_conversion_or_restore_by_root_keeps_the_owner_of_the_files() {
     let machine = Machine::new();
     machine.write(ETCD).await;
     machine.shell("chown -R 1234:1234 data && quicraft migrate to-etcd data/n1");
     assert_eq!(machine.shell("find data ! -uid 1234"), "");
+    machine.shell(CERTIFICATES);
+    for restore in [ETCD_RESTORE, SNAPSHOT_RESTORE] {
+        for removed in ["data/n1/*", "data/n1"] {
+            machine.shell(&format!("rm -r {removed} && {restore}"));
+            assert_eq!(machine.shell("find data ! -uid 1234"), "");
+        }
+    }
 }
 
 #[tokio::test]

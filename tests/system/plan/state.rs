@@ -48,7 +48,6 @@ pub(crate) struct State {
 #[derive(Clone)]
 pub(crate) struct Backup {
     pub(crate) tool: BackupTool,
-    pub(crate) epoch: usize,
     pub(crate) access: Access,
 }
 
@@ -307,7 +306,7 @@ impl State {
             Step::Load => self.loads += 1,
             Step::Fill => self.fills += 1,
             Step::BackUp(tool) => {
-                self.backups.push(Backup { tool, epoch: self.epoch, access: self.access.clone() });
+                self.backups.push(Backup { tool, access: self.access.clone() });
             }
             Step::Restore(index) => self.rewind(self.members, self.backups[index].access.clone()),
             Step::Force(id) => self.rewind(id.into(), self.access_at[id.0].clone()),

@@ -23,6 +23,7 @@ use crate::store::image::shared::file::FileSource;
 use crate::store::image::shared::writer::SharedWriter;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::records;
+use crate::store::keys::stamps::StampWriter;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
@@ -31,6 +32,7 @@ use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 pub struct Rebase {
     /// The new cluster's first revision. If it is above the old revision, the log index advances
     /// equally and all older revisions are compacted, so that no client can resume from them.
+    /// [`Dir::restore_from`] also accepts a lower revision that an earlier rebase has skipped.
     pub revision: Revision,
     /// The wall-clock time to which the replicated clock jumps, in Unix milliseconds.
     pub now_ms: Option<u64>,
@@ -261,6 +263,13 @@ fn read_rebased(
         return input.header().map(|header| (input, header, Sections::default()));
     };
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
+    if rebase.revision < store.revision {
+        store.applied.0 = store.applied.0.saturating_sub(store.revision.0 - rebase.revision.0);
+        store.revision = rebase.revision;
+        store.history.rewind(rebase.revision);
+        // Skipped revisions have no author.
+        store.space.stamps = StampWriter::new();
+    }
     store.rebase(rebase);
     let state = FrozenState::of(&store).encode();
     header.sections = state.table().chain(header.split_sections().1.iter().copied()).collect();

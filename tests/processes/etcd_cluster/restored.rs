@@ -1,0 +1,65 @@
+//! Members that are restored independently of each other, several times from the same backup.
+
+use super::*;
+
+#[tokio::test]
+async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first() {
+    let mut original = new_member("original", "http");
+    original.launch(&[]);
+    original.put("kept", "").await;
+    original.shell(&format!(
+        "$0 snapshot save b.snap --timeout 60s --endpoints http://{}",
+        original.client
+    ));
+    original.kill9();
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let flags = format!("{} {}", original.path("b.snap").display(), initial_cluster(&all));
+    let restore = |member: &mut DropIn| -> u64 {
+        member.kill9();
+        let command = format!("snapshot restore {flags} --data-dir data --name {}", member.name);
+        let output = member.shell(&format!("rm -rf data && $0 {command}"));
+        let (_, rest) = output.split_once("continues at revision ").unwrap();
+        rest.split_once('.').unwrap().0.parse().unwrap()
+    };
+    let [a, b, c] = &mut all;
+    for member in [&mut *a, b] {
+        restore(member);
+        member.launch(&[]);
+    }
+    let used = a.put("undone", "").await;
+    assert!(b.has("undone").await);
+    a.kill9();
+
+    // The first cluster would regain its quorum with `c`, which has never started in it.
+    let mut first = 0;
+    for member in [&mut *c, a] {
+        first = restore(member);
+        member.launch(&[]);
+        member.logs("rejected node b").await;
+    }
+    assert!(a.put("new", "").await > first && first > used);
+    assert!(c.has("kept").await && !c.has("undone").await);
+
+    // A member that is restored last lowers its revision to that of the running cluster.
+    let proposed = restore(b);
+    b.launch(&[]);
+    assert!(b.has("new").await && b.put("last", "").await < proposed);
+    assert!(!b.path("data/member/quicraft/lost-1").exists());
+}
+
+#[tokio::test]
+async fn a_restored_member_that_starts_late_restores_the_quorum() {
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
+    for member in &all {
+        let flags = format!("--data-dir data --name {} {}", member.name, initial_cluster(&all));
+        member.shell(&format!("$0 snapshot restore '{backup}' {flags}"));
+    }
+    let [a, b, late] = &mut all;
+    a.launch(&[]);
+    b.launch(&[]);
+    b.put("early", "").await;
+    a.kill9();
+    late.launch(&[]);
+    assert!(late.has("early").await && late.has("count").await);
+}
