@@ -147,6 +147,7 @@ impl EtcdDir {
     /// earlier operations have left. Nothing is written if that has been done before.
     pub fn claim(&self) -> disk::Result<()> {
         self.install_placeholders()?;
+        remove(&self.standby_file())?;
         remove(&self.staged_etcd())?;
         remove(&self.joining_dir())
     }

@@ -75,7 +75,7 @@ impl Snapshot {
         Ok(Snapshot::with_rows(reader, at, leases, users, rows))
     }
 
-    /// Like [`Snapshot::new`], with additional rows.
+    /// Like [`Snapshot::new`], with additional rows, which take precedence.
     pub(super) fn with_rows(
         reader: Reader,
         at: Revision,
@@ -98,8 +98,7 @@ impl Snapshot {
         leases.sort_unstable_by_key(|lease| lease.id);
         let history = History { oldest: reader.oldest().min(newest), newest, reader };
         if history.oldest != Revision::default() {
-            let oldest = RevisionKey { revision: history.oldest, sub: 0, is_tombstone: false };
-            rows.extend(OLDEST.map(|key| ((META, key.into()), oldest.encode())));
+            rows = compaction_rows(history.oldest).into_iter().chain(rows).collect();
         }
         let mut snapshot = Snapshot { history, leases, users, rows, layout: Layout::default() };
         let layout = snapshot.database(io::sink(), |value| Ok(vec![0; value.len()]));
@@ -224,6 +223,12 @@ impl Snapshot {
         let mut rows = self.rows.iter().filter(|((name, _), _)| *name == bucket);
         rows.try_for_each(|((_, key), value)| file.put(key, value))
     }
+}
+
+/// The rows that record a history compaction at `revision`.
+pub(super) fn compaction_rows(revision: Revision) -> Rows {
+    let position = RevisionKey { revision, sub: 0, is_tombstone: false };
+    OLDEST.map(|key| ((META, key.into()), position.encode())).into()
 }
 
 /// Supplies the bytes of a value. The layout of the file depends only on their number.

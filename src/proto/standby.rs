@@ -20,6 +20,16 @@ pub struct StandbyQuery {
     pub peer_urls: String,
 }
 
+/// The last entry of an etcd log. It follows a [`StandbyQuery`] in a second frame, which older
+/// versions neither send nor read. The order is that of Raft 5.4.1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// The term of the entry.
+    pub term: u64,
+    /// The index of the entry.
+    pub index: u64,
+}
+
 /// The state of a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyReport {
@@ -59,13 +69,13 @@ pub struct StandbyContent {
 /// A node's response to a standby whose data does not precede the node's cluster.
 pub const NOT_SUCCESSOR: &str = "has not taken over this etcd cluster";
 
-/// The durable progress of a standby, which only ever advances.
+/// The durable progress of a standby, which advances until `migrate to-etcd` resets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StandbyStage {
     /// etcd can be started on the data directory again.
     #[default]
     Unfenced,
-    /// etcd can never run on the data directory again.
+    /// etcd cannot run on the data directory.
     Fenced,
     /// The fenced member has given its only vote to this member.
     Voted(u64),
@@ -121,11 +131,22 @@ pub struct Successor {
 pub struct TakeoverOrigin {
     /// The last entry that was taken over.
     pub last_index: u64,
-    /// A random number that distinguishes takeovers of the same data.
+    /// Distinguishes takeovers of the same data. The low half is random. The high half is the term
+    /// of the last entry, or also random if a release without feature level 12 has taken over.
     pub nonce: u64,
 }
 
 impl TakeoverOrigin {
+    /// The origin of a takeover of the log that ends at `last`.
+    pub fn new(last: LogEnd, random: u32) -> TakeoverOrigin {
+        TakeoverOrigin { last_index: last.index, nonce: last.term << 32 | u64::from(random) }
+    }
+
+    /// The end of the log that was taken over.
+    pub fn log_end(self) -> LogEnd {
+        LogEnd { term: self.nonce >> 32, index: self.last_index }
+    }
+
     /// Decodes an origin. The result is valid only if the cluster has the derived name.
     pub fn from_bytes(origin: [u8; 16]) -> TakeoverOrigin {
         let origin = u128::from_le_bytes(origin);

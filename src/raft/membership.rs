@@ -178,6 +178,12 @@ impl Membership {
         self.is_bootstrapping() && !self.bootstrap.has_origin()
     }
 
+    /// For a cluster that takes over from etcd: whether only the source is bound, and needs other
+    /// voters. A leader binds them as soon as it has committed an entry.
+    pub fn is_unconfirmed_takeover(&self) -> bool {
+        self.data.len() == 1 && self.voters.len() > 1
+    }
+
     /// Whether this is an initial member that no leader has bound to a data directory yet.
     pub fn is_unstarted(&self, id: NodeId) -> bool {
         !self.data.contains_key(&id)

@@ -180,22 +180,36 @@ impl EtcdStart {
     }
 }
 
-/// Replaces the data of a stopped member with the same data in etcd's format. `build` reads the
-/// node directory, and durably writes the content of etcd's `member` directory to its second
-/// argument. Returns `None` if the directory already has etcd's format.
-pub fn to_etcd<T>(data: &Path, build: impl FnOnce(&Path, &Path) -> Result<T>) -> Result<Option<T>> {
+/// The result of [`to_etcd`].
+pub enum Rollback<T> {
+    /// The directory already had etcd's format.
+    Unchanged,
+    /// The member had not completed the takeover, and has etcd's own files again.
+    Cancelled,
+    Converted(T),
+}
+
+/// Replaces the data of a stopped member with the same data in etcd's format. `build` durably
+/// writes the content of etcd's `member` directory to its second argument, or returns `None` to
+/// cancel the takeover.
+pub fn to_etcd<T>(
+    data: &Path,
+    build: impl FnOnce(&EtcdDir, &Path) -> Result<Option<T>>,
+) -> Result<Rollback<T>> {
     let dir = EtcdDir::new(data);
     let _lock = datadir::lock(data)?;
     dir.finish_moving_wal()?;
+    let cancel = || Ok(dir.unfence().map(|()| Rollback::Cancelled)?);
     match decide(data, &Intent::ToEtcd) {
         Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => {
-            let missing = format!("{} is missing", dir.database().display());
-            return if dir.database().exists() { Ok(None) } else { Err(Error::Refused(missing)) };
+            let missing = Error::Refused(format!("{} is missing", dir.database().display()));
+            return dir.database().exists().then_some(Rollback::Unchanged).ok_or(missing);
         }
+        Ok(Action::Unfence) => return cancel(),
         planned => planned?,
     };
     let _stopped = datadir::lock_wal(&ReadDisk::default(), &dir.node_dir())?;
-    let built = build(&dir.node_dir(), &dir.stage_etcd()?)?;
+    let Some(built) = build(&dir, &dir.stage_etcd()?)? else { return cancel() };
     dir.install_etcd()?;
-    Ok(Some(built))
+    Ok(Rollback::Converted(built))
 }

@@ -42,7 +42,7 @@ pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
 pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
 pub use self::error::{Error, Result};
-pub use self::etcd::{EtcdStart, to_etcd};
+pub use self::etcd::{EtcdStart, Rollback, to_etcd};
 pub use self::first_start::{CLUSTER_NAME, certificate_hosts, create_first_node, with_port};
 pub use self::force::{Forced, force_new_cluster};
 pub use self::listeners::listen_ip;

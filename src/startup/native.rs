@@ -33,6 +33,7 @@ pub async fn prepare(
         | Action::Restore
         | Action::Force
         | Action::TakeOver
+        | Action::Unfence
         | Action::Finish(_) => {
             let text = format!("another process changed {} during the start", data.display());
             return Err(Error::Refused(text));
@@ -64,7 +65,9 @@ pub fn check(settings: &Settings, intent: &Intent) -> Vec<Result<String>> {
             Action::Bootstrap | Action::BootstrapOrJoin | Action::Join | Action::Restore => {
                 "not created yet"
             }
-            Action::Open | Action::Verify | Action::Force | Action::TakeOver => "already exists",
+            Action::Open | Action::Verify | Action::Force | Action::TakeOver | Action::Unfence => {
+                "already exists"
+            }
             Action::Replace => "to be replaced",
             Action::Finish(_) => "an interrupted operation is completed at startup",
         };

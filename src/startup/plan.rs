@@ -60,6 +60,8 @@ pub enum Action {
     Force,
     /// Import etcd's data. If etcd has other members, first wait for a majority in standby.
     TakeOver,
+    /// Cancel a takeover, and put etcd's files back.
+    Unfence,
     /// Complete an operation that needs no further input, and then plan again.
     Finish(Completion),
 }
@@ -133,6 +135,7 @@ pub fn plan(state: &DirState, intent: &Intent) -> Result<Action, Obstacle> {
         (Node(node), _) => plan_node(node, intent),
 
         (Etcd | Fenced, Intent::Etcd { .. }) => Ok(Action::TakeOver),
+        (Fenced, Intent::ToEtcd) => Ok(Action::Unfence),
         // Other members may rely on the fence and on the vote.
         (Fenced, _) => Err(Obstacle::Fenced),
         // The backup may be etcd's own database, which stays in place.

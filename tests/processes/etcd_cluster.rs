@@ -2,6 +2,7 @@
 //! another CA, and membership changes through the etcd API.
 
 mod restored;
+mod rollback;
 mod standby;
 mod wiped;
 

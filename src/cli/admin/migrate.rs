@@ -66,7 +66,8 @@ pub(crate) enum MigrateCommand {
     ///
     /// Keys, history, leases, users and member IDs are preserved, even if the member was killed.
     /// Stop all members, run this command for each, and start etcd with the same flags. If the
-    /// command is interrupted, run it again. It does not connect to a cluster.
+    /// command is interrupted, run it again. It does not connect to a cluster. A member that has
+    /// not completed its takeover gets etcd's own files back.
     ToEtcd {
         /// The member's --data-dir
         data_dir: PathBuf,

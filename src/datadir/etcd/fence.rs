@@ -4,9 +4,9 @@
 //! etcd's files are then in `member/etcd.outdated`, and are still the member's only data. The file
 //! is empty, or contains the ID of the member for which the standby has voted.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::{DATABASE, EtcdDir, SEGMENT, is_placeholder};
+use super::{DATABASE, EtcdDir, SEGMENT, duplicate, is_placeholder};
 use crate::datadir::Error;
 use crate::datadir::files::{self, TEXT_BYTES_MAX};
 use crate::disk::{self, OsDisk, ReadDisk, parent};
@@ -20,7 +20,7 @@ impl EtcdDir {
         Ok(self.standby_file().exists() && is_placeholder(&self.database())?)
     }
 
-    /// Keeps etcd from ever starting on the directory, or completes an interrupted call.
+    /// Keeps etcd from starting on the directory, or completes an interrupted call.
     pub fn fence(&self) -> disk::Result<()> {
         if self.is_fenced()? {
             // An interrupted import may occupy the space that the next one needs.
@@ -33,6 +33,39 @@ impl EtcdDir {
         // A killed process may have left renames that are visible, but not durable.
         let dirs = [self.member(), parent(&self.database()).to_owned()];
         dirs.iter().try_for_each(|dir| disk::Disk::sync_dir(&OsDisk, dir))
+    }
+
+    /// Whether the files from before the takeover still exist.
+    pub fn has_outdated_etcd(&self) -> bool {
+        self.outdated_etcd().join(DATABASE).exists()
+    }
+
+    /// Puts etcd's own files back in a fenced directory, or after [`EtcdDir::stage_etcd`] in one
+    /// whose node has accepted no write. The directory is fenced until the database is in place.
+    pub fn unfence(&self) -> disk::Result<()> {
+        if !self.is_fenced()? {
+            files::remove(&self.staged_etcd())?;
+            files::write(&OsDisk, &self.standby_file(), "")?;
+            files::rename(&self.node_dir(), &self.outdated_node())?;
+        }
+        self.fence()?;
+        let (member, kept) = (self.member(), self.outdated_etcd());
+        let put_back = |file: &Path| {
+            // A partial copy under the real name would replace the original at the next fence.
+            let copy = member.join(file).with_extension("tmp");
+            duplicate(&kept.join(file), &copy)?;
+            files::rename(&copy, &member.join(file))
+        };
+        files::remove(&member.join(SEGMENT))?;
+        let database = Path::new(DATABASE);
+        for dir in [parent(Path::new(SEGMENT)), parent(database)] {
+            let names = files::entries(&kept.join(dir))?;
+            let all = names.iter().filter(|name| !name.ends_with(".tmp")).map(|it| dir.join(it));
+            all.filter(|file| file != database).try_for_each(|file| put_back(&file))?;
+        }
+        put_back(database)?;
+        files::remove(&self.standby_file())?;
+        files::remove(&kept)
     }
 
     /// The current paths of etcd's database and WAL directory before a takeover.

@@ -13,12 +13,14 @@ impl EtcdDir {
     /// Gives the files that root has created in `member` to the user who ran the node.
     pub fn restore_owner(&self) -> disk::Result<()> {
         let wals = [self.node_dir(), self.outdated_node()].map(|dir| datadir::wal_dir(&dir));
-        match wals.iter().find_map(|wal| fs::metadata(wal).ok()) {
+        let member = self.member();
+        match wals.iter().chain([&member]).find_map(|dir| fs::metadata(dir).ok()) {
             Some(owner) if owner.uid() != 0 && rustix::process::geteuid().is_root() => {
-                let member = self.member();
-                // The segment is outside `member` if the member has a `--wal-dir`.
-                let segment = Some(member.join(super::SEGMENT)).filter(|path| path.exists());
-                let given = segment.iter().chain([&member]).try_for_each(|it| give(it, &owner));
+                // The segments are outside `member` if the member has a `--wal-dir`.
+                let names = super::entries(&self.etcd_wal())?.into_iter();
+                let segments =
+                    names.filter(|it| it.ends_with(".wal")).map(|it| self.etcd_wal().join(it));
+                let given = segments.chain([self.member()]).try_for_each(|it| give(&it, &owner));
                 given.map_err(|e| disk::Error::from_io("chown", &member, e))
             }
             Some(_) | None => Ok(()),

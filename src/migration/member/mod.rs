@@ -26,6 +26,7 @@ use super::records::{
 };
 use super::replay::{Imported, LoadOptions, Replay};
 use crate::disk::{Disk, parent};
+use crate::proto::standby::LogEnd;
 use crate::raft::{INDEX_MAX, Index};
 
 /// The open database and WAL of an etcd member.
@@ -75,6 +76,10 @@ struct Backend {
 }
 
 impl MemberState {
+    pub fn log_end(&self) -> LogEnd {
+        LogEnd { term: self.last_term, index: self.last_index }
+    }
+
     /// The members after the entry `index`, which is at least `applied_index`.
     pub fn members_at(&self, index: u64) -> &[EtcdMember] {
         self.changes.iter().rfind(|it| it.index <= index).map_or(&self.members, |it| &it.members)

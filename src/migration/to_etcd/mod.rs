@@ -24,7 +24,7 @@ use self::entries::Translator;
 use self::raft_files::Segment;
 use super::error::Error;
 use super::raft_records::Position;
-use super::save::Snapshot;
+use super::save::{Snapshot, compaction_rows};
 use crate::datadir::EtcdDir;
 use crate::disk::{self, Disk, NewFile, OsDisk, PacedWriter, write_new};
 use crate::proto::lease::{LeaseId, LeaseInfo};
@@ -37,10 +37,12 @@ pub struct MemberWriter {
     committed: Position,
     translator: Translator,
     segment: Segment,
+    bytes: u64,
 }
 
 impl MemberWriter {
     /// Durably writes a committed state, whose last entry has the term `term`, into `dir`.
+    /// `has_unconverted`: other members still have the files that etcd wrote before the takeover.
     ///
     /// # Errors
     /// Disk errors.
@@ -49,6 +51,7 @@ impl MemberWriter {
         cluster: &EtcdCluster,
         store: &Store,
         term: Term,
+        has_unconverted: bool,
     ) -> Result<MemberWriter, Error> {
         let translator = Translator::new(store);
         // etcd rejects a database without a term.
@@ -65,7 +68,12 @@ impl MemberWriter {
             left_ms: lease.ttl_s.saturating_mul(1000),
             keys: 0,
         });
-        let (users, rows) = (Arc::clone(store.users()), cluster.rows(index, term));
+        let (users, mut rows) = (Arc::clone(store.users()), cluster.rows(index, term));
+        if has_unconverted && (1..store.revision().0).contains(&store.oldest().0) {
+            // etcd's hashes cover the sub-revisions of compacted history, which the store does not
+            // keep. etcd compares them only between members with the same compaction revision.
+            rows.extend(compaction_rows(store.oldest().next()));
+        }
         let database =
             Snapshot::with_rows(store.reader(), store.revision(), leases.collect(), users, rows);
         let written = NewFile::create(path.clone(), MODE, true).and_then(|file| {
@@ -77,7 +85,7 @@ impl MemberWriter {
             Err(source) => Error::Write { path, source },
         })?;
         let segment = Segment::new(cluster, committed);
-        Ok(MemberWriter { segment_path, committed, translator, segment })
+        Ok(MemberWriter { segment_path, committed, translator, segment, bytes: database.bytes() })
     }
 
     /// Appends the uncommitted entry that `store` has just applied.
@@ -93,12 +101,13 @@ impl MemberWriter {
     }
 
     /// Durably writes the WAL, with the member's current term and the member that it voted for.
+    /// Returns the size of the database and of the entries that etcd may still apply to it.
     ///
     /// # Errors
     /// Disk errors.
-    pub fn finish(self, term: Term, vote: Option<u64>) -> Result<(), Error> {
+    pub fn finish(self, term: Term, vote: Option<u64>) -> Result<u64, Error> {
         let wal = self.segment.finish(term.0.max(self.committed.term), vote, self.committed.index);
-        write(&self.segment_path, &wal)
+        write(&self.segment_path, &wal).map(|()| self.bytes + wal.len() as u64)
     }
 }
 

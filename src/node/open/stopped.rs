@@ -12,7 +12,7 @@ use super::salvage::{apply, offline_snapshots};
 use crate::datadir;
 use crate::disk::Disk;
 use crate::node::{Error, recorded};
-use crate::raft::{HardState, Membership, NodeId, Term};
+use crate::raft::{HardState, Index, Membership, NodeId, Term};
 use crate::store::{Options, Store};
 use crate::wal::{self, EntryMeta};
 
@@ -23,6 +23,8 @@ pub struct StoppedNode {
     /// The term of the last entry that `store` includes.
     pub applied_term: Term,
     pub hard_state: HardState,
+    /// The last entry that the newest snapshot includes.
+    pub snapshot_index: Index,
     /// The committed membership, followed by those in later entries.
     pub memberships: Vec<Membership>,
     uncommitted: VecDeque<(EntryMeta, Vec<u8>)>,
@@ -66,6 +68,7 @@ impl StoppedNode {
             store,
             applied_term,
             hard_state: report.hard_state,
+            snapshot_index,
             memberships: memberships.collect(),
             uncommitted,
             dir: dir.to_owned(),

@@ -67,7 +67,8 @@ fn refuse(connection: &Connection, code: Closing, why: &str, service: &Service) 
 async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) -> Option<()> {
     let source = connection.remote_address().ip();
     let (send, receive) = connection.accept_bi().await.ok()?;
-    let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok();
+    let mut frames = Frames::of(receive, REQUEST_BYTES_MAX);
+    let frame = frames.next().await.ok();
     let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
     let response = match proto::decode(&frame.body, "start request").ok()? {
         StartRequest::Bootstrap { .. } | StartRequest::Restore
@@ -87,7 +88,9 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
         StartRequest::EtcdIds => StartResponse::EtcdIds(service.assigned_ids().cloned()),
         StartRequest::Standby(query) | StartRequest::StandbyContent(query) => {
-            super::successor::successor(service, query)
+            let end = frames.next().await.map(|frame| proto::decode(&frame.body, "log end"));
+            let end = end.ok().transpose().ok()?.unwrap_or_default();
+            super::successor::successor(service, query, end).await
         }
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>

@@ -14,6 +14,7 @@ use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{MEMBERS_BYTES_MAX, StartRequest, StartResponse};
+use crate::proto::standby::LogEnd;
 use crate::quic::{self, EtcdPeers, Purpose};
 use crate::server::settings::setup::{etcd_peers, load_credentials};
 use crate::server::{Error, Settings};
@@ -24,6 +25,8 @@ pub(crate) struct StartClient {
     pub(crate) cluster: String,
     peers: EtcdPeers,
     endpoint: Endpoint,
+    /// The end of the etcd log, if the sender is a standby.
+    log_end: Option<LogEnd>,
 }
 
 impl StartClient {
@@ -40,7 +43,11 @@ impl StartClient {
     ) -> Result<StartClient, Error> {
         let peers = etcd_peers(settings, credentials)?.expect("the node has peer URLs");
         let cluster = credentials.identity().cluster.clone();
-        Ok(StartClient { cluster, peers, endpoint: quic::client_endpoint()? })
+        Ok(StartClient { cluster, peers, endpoint: quic::client_endpoint()?, log_end: None })
+    }
+
+    pub(crate) fn with_log_end(self, log_end: LogEnd) -> StartClient {
+        StartClient { log_end: Some(log_end), ..self }
     }
 
     /// Like [`StartClient::send`], but dials again after each timeout.
@@ -64,7 +71,8 @@ impl StartClient {
     ) -> Result<StartResponse, quic::Error> {
         let lists = [urls.to_owned()];
         let connection = self.peers.dial(&self.endpoint, &lists, Purpose::Start).await?;
-        let request = framed(FrameKind::StartRequest, request);
+        let mut request = framed(FrameKind::StartRequest, request);
+        request.extend(self.log_end.iter().flat_map(|end| framed(FrameKind::StartRequest, end)));
         let response = streams::request(&connection, &request, MEMBERS_BYTES_MAX).await;
         connection.close(Closing::Done.into(), b"asked");
         Ok(proto::decode(&response?.body, "start response")?)

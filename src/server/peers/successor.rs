@@ -1,7 +1,7 @@
 //! The response of a running node to a standby's query.
 
 use crate::proto::peer::StartResponse;
-use crate::proto::standby::{NOT_SUCCESSOR, StandbyQuery, Successor, TakeoverOrigin};
+use crate::proto::standby::{LogEnd, NOT_SUCCESSOR, StandbyQuery, Successor, TakeoverOrigin};
 use crate::raft::NodeId;
 use crate::server::Service;
 
@@ -13,7 +13,11 @@ pub(super) fn is_successor(service: &Service) -> bool {
 }
 
 /// Reports this node's cluster to a standby, if it has taken over the standby's etcd cluster.
-pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse {
+pub(super) async fn successor(
+    service: &Service,
+    query: StandbyQuery,
+    end: LogEnd,
+) -> StartResponse {
     let admission = service.membership.admission.borrow().clone();
     let membership = &admission.committed().membership;
     if membership.bootstrap.members.is_empty() {
@@ -23,7 +27,18 @@ pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse
     let cluster = service.credentials().identity().cluster.clone();
     // A later commit proves that the cluster has returned to etcd without this node.
     if cluster != origin.cluster_name(query.cluster) || query.commit_index > origin.last_index {
+        let ids = service.etcd_ids();
+        let has_joined = ids.cluster == query.cluster
+            && membership.data.keys().any(|id| ids.member(id.0) == query.member);
+        if has_joined && service.has_quorum().await {
+            return StartResponse::Rejected("only this member was converted to etcd".to_owned());
+        }
         return StartResponse::Unavailable(NOT_SUCCESSOR.to_owned());
+    }
+    // Until a majority has joined, the other members can return to etcd and accept writes. One
+    // member of each majority then has a later log than the source.
+    if membership.is_unconfirmed_takeover() && end > origin.log_end() {
+        return StartResponse::Unavailable("has started to take over an older log".to_owned());
     }
     let Some(ids) = service.replicated_ids() else {
         return StartResponse::Unavailable("is loading its data".to_owned());

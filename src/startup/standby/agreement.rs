@@ -13,7 +13,9 @@
 //! 3. A fenced standby that has not voted, and whose direct and indirect voters form a quorum with
 //!    it, is the source. It **takes over** its whole log, and never votes.
 //!
-//! Each step is durable before another member can see it, and is never undone.
+//! Each step is durable before another member can see it. Only `migrate to-etcd` undoes the steps,
+//! until the new cluster has committed an entry. A source that remains from such an attempt admits
+//! no member with a later log, so it gets a quorum only if it has all of etcd's later commits.
 //!
 //! # Safety
 //!

@@ -80,7 +80,7 @@ impl Standby {
         let peer_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
         let query =
             StandbyQuery { cluster: cluster_id, member: member_id, commit_index, peer_urls };
-        let mut peers = Peers::start(settings, &credentials, query)?;
+        let mut peers = Peers::start(settings, &credentials, query, state.log_end())?;
         rollout_warning(state).iter().for_each(|warning| warn!("{warning}"));
         let is_learner =
             state.members_at(commit_index).iter().any(|it| it.id == member_id && it.is_learner);

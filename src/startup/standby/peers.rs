@@ -13,7 +13,7 @@ use crate::lock::Mutex;
 use crate::pki::Credentials;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::proto::peer::{StartRequest, StartResponse};
-use crate::proto::standby::{StandbyQuery, StandbyReport, StandbyStage};
+use crate::proto::standby::{LogEnd, StandbyQuery, StandbyReport, StandbyStage};
 use crate::quic;
 use crate::server::{Settings, StandbyPort, StartClient};
 use crate::startup::error::Result;
@@ -44,10 +44,11 @@ impl Peers {
         settings: &Settings,
         credentials: &Credentials,
         query: StandbyQuery,
+        log_end: LogEnd,
     ) -> Result<Peers> {
         let port = StandbyPort::bind(settings, credentials)?;
         let shared = Arc::new(Shared {
-            client: StartClient::with_credentials(settings, credentials)?,
+            client: StartClient::with_credentials(settings, credentials)?.with_log_end(log_end),
             query,
             report: Mutex::default(),
             responses: watch::Sender::default(),

@@ -34,7 +34,7 @@ pub(super) fn create(
     let own = members.iter().find(|(_, member)| member.id == state.member_id);
     let (&id, _) = own.expect("the source is a member");
     let (data, nonce) = (server::generate_data_id()?, server::generate_data_id()?.0);
-    let origin = TakeoverOrigin { last_index: state.last_index, nonce };
+    let origin = TakeoverOrigin::new(state.log_end(), nonce as u32);
     let membership = Membership { data: [(id, data)].into(), ..membership(&members, origin) };
     let successor = Successor {
         cluster: origin.cluster_name(state.cluster_id),

@@ -136,7 +136,7 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     b.is_rejected().await;
 }
 
-fn listed<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> Vec<(String, String)> {
+pub(super) fn listed<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> Vec<(String, String)> {
     members.into_iter().map(|it| (it.name.clone(), it.peer_url.clone())).collect()
 }
 

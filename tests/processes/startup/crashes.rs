@@ -227,6 +227,13 @@ async fn an_interrupted_conversion_to_etcd_keeps_all_writes() {
 }
 
 #[tokio::test]
+async fn an_interrupted_cancellation_of_a_takeover_keeps_etcds_data() {
+    let machine = machine_with(ETCD_DATA);
+    datadir::EtcdDir::new(&machine.path("data/n1")).fence().unwrap();
+    interrupt(&machine, "quicraft migrate to-etcd data/n1", Backup).await;
+}
+
+#[tokio::test]
 #[ignore = "needs root"]
 async fn a_conversion_or_restore_by_root_keeps_the_owner_of_the_files() {
     let machine = Machine::new();

@@ -79,10 +79,7 @@ async fn perform(machine: &Machine, step: &Step) {
             let outcome = machine.start(&format!("KILL_WHEN=data/n1/{file} {line}")).await;
             assert_eq!(outcome, Outcome::Killed, "{line}: {}", machine.log());
         }
-        Fence => {
-            datadir::EtcdDir::new(&machine.path("data/n1")).fence().unwrap();
-            machine.shell("quicraft migrate to-etcd data/n1 2>&1 | grep 'takeover has started'");
-        }
+        Fence => datadir::EtcdDir::new(&machine.path("data/n1")).fence().unwrap(),
         MarkOutdated => {
             let dir = datadir::node_dir(&machine.path("data/n1"));
             let owner = wal::identity(&OsDisk, &datadir::wal_dir(&dir)).unwrap();

@@ -6,69 +6,135 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::cli::console::{Failure, Output, Result, counted, eprint_line};
+use crate::cli::console::{Failure, Output, Result, counted, eprint_line, human_bytes};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::disk::{Disk, ReadDisk};
 use crate::migration::{self, EtcdCluster, EtcdMember, MemberWriter};
 use crate::node::StoppedNode;
 use crate::pki;
 use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::standby::TakeoverOrigin;
 use crate::raft::{Membership, NodeId};
-use crate::startup;
+use crate::startup::{self, Rollback};
+use crate::store::{ClusterMetadata, Store};
 
 /// The state of a converted member after its last entry.
 struct Summary {
     revision: u64,
     keys: u64,
     members: usize,
+    /// The size of the data as etcd counts it.
+    bytes: u64,
+    metadata: Arc<ClusterMetadata>,
 }
 
 pub(super) fn run(data: &Path, output: &Output) -> Result {
-    let refused =
-        |why| startup::Error::Refused(format!("cannot convert {}: {why}", data.display()));
-    let converted =
-        startup::to_etcd(data, |node_dir, staging| convert(node_dir, staging).map_err(refused));
+    let name = data.display();
+    let refused = |why| startup::Error::Refused(format!("cannot convert {name}: {why}"));
+    let result = startup::to_etcd(data, |dir, staging| convert(dir, staging).map_err(refused));
     // A refused conversion also creates files.
     let restored = EtcdDir::new(data).restore_owner();
-    let summary = converted?;
+    let rollback = result?;
     restored.map_err(Failure::refused)?;
-    let text = || match summary {
-        None => format!("{} already has etcd's format", data.display()),
-        Some(Summary { revision, keys, members }) => format!(
-            "converted {} at revision {revision} with {}. {} etcd with the same flags",
-            data.display(),
-            counted(keys, "key"),
-            if members == 1 { "Start" } else { "Convert the other members too, then start" },
+    let mut json = json!({ "phase": "finished", "revision": null, "keys": null });
+    let text = match rollback {
+        Rollback::Unchanged => format!("{name} already has etcd's format"),
+        Rollback::Cancelled => format!(
+            "cancelled the takeover of {name}, which has etcd's own files again. Run this command \
+             on the other members too. Then start etcd on any converted members first, and on one \
+             further member at a time"
         ),
+        Rollback::Converted(Summary { revision, keys, members, bytes, metadata }) => {
+            let quota = (bytes + bytes / 2).next_multiple_of(QUOTA_STEP_BYTES);
+            eprint_line(format_args!(
+                "etcd counts this data as {}. Unless its quota is higher (the default is 2 GiB), \
+                 start etcd with --quota-backend-bytes={quota}",
+                human_bytes(bytes)
+            ));
+            unenforced(&metadata).for_each(|it| eprint_line(format_args!("warning: {it}")));
+            json["revision"] = revision.into();
+            json["keys"] = keys.into();
+            json["quota_bytes"] = quota.into();
+            format!(
+                "converted {name} at revision {revision} with {}. {} etcd with the same flags",
+                counted(keys, "key"),
+                if members == 1 { "Start" } else { "Convert the other members too, then start" },
+            )
+        }
     };
-    let (revision, keys) = summary.as_ref().map(|it| (it.revision, it.keys)).unzip();
-    let json = || json!({ "phase": "finished", "revision": revision, "keys": keys });
-    output.line(text, json).map_err(Failure::after_change)
+    output.line(|| text, || json).map_err(Failure::after_change)
 }
 
-/// Writes the data in `node_dir` to `staging` as the content of etcd's `member` directory.
-fn convert(node_dir: &Path, staging: &Path) -> Result<Summary, String> {
+/// Describes the settings in use that have no effect in etcd.
+fn unenforced(metadata: &ClusterMetadata) -> impl Iterator<Item = &'static str> {
+    let ClusterMetadata { confinements, enrollment, read_only, alarms, .. } = metadata;
+    let all = [
+        confinements.has_clients().then_some(
+            "the confinements of clients end with this conversion. etcd restricts a client to its \
+             prefixes only while authentication is enabled",
+        ),
+        (!enrollment.revocations.is_empty()).then_some(
+            "etcd accepts the revoked certificates, unless --client-crl-file lists them",
+        ),
+        (!read_only.is_empty())
+            .then_some("etcd lets read-only clients write, unless their etcd roles forbid it"),
+        (!alarms.is_empty()).then_some("the alarms are cleared"),
+        metadata.backup_schedule().map(|_| "etcd does not take the scheduled backups"),
+    ];
+    all.into_iter().flatten()
+}
+
+/// Writes the node's data to `staging` as the content of etcd's `member` directory. Returns `None`
+/// if etcd must continue with its own files instead.
+fn convert(dir: &EtcdDir, staging: &Path) -> Result<Option<Summary>, String> {
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
-    let file = MemberFile::read(node_dir).map_err(|error| error.to_string())?;
-    let mut node = StoppedNode::read(&disk, node_dir).map_err(with_advice)?;
+    let file = MemberFile::read(&dir.node_dir()).map_err(|error| error.to_string())?;
+    let read = || StoppedNode::read(&disk, &dir.node_dir()).map_err(with_advice);
+    let mut node = read()?;
     let ids = node.store.users().etcd_ids.as_deref().or(file.etcd_ids.as_ref()).cloned();
     let ids = ids.unwrap_or_else(|| EtcdIds::derived(pki::cluster_id(&file.cluster)));
+    let is_takeover = node.memberships.iter().all(|it| {
+        TakeoverOrigin::from_bytes(it.bootstrap.origin).cluster_name(ids.cluster) == file.cluster
+    });
+    // A member that has replaced itself since the takeover has another ID.
+    let has_own_files = dir.has_outdated_etcd() && ids.members.contains_key(&node.id.0);
+    // The members without the source's snapshot may be a majority, which would continue etcd's log.
+    // Converted data would then contradict that log, and etcd could not discard it.
+    let is_unconfirmed = node.memberships.iter().all(Membership::is_unconfirmed_takeover)
+        && node.store.applied_index() == node.snapshot_index;
+    if is_takeover && has_own_files && is_unconfirmed {
+        if !has_received_writes(node)? {
+            return Ok(None);
+        }
+        node = read()?;
+    }
     let cluster = settled_cluster(&node, &file, &ids)?;
-    let mut writer = MemberWriter::create(staging, &cluster, &node.store, node.applied_term)
-        .map_err(|error| error.to_string())?;
+    let has_unstarted = |it: &Membership| it.members().into_iter().any(|id| it.is_unstarted(id));
+    let has_unconverted = is_takeover && node.memberships.iter().any(has_unstarted);
+    let mut writer =
+        MemberWriter::create(staging, &cluster, &node.store, node.applied_term, has_unconverted)
+            .map_err(|error| error.to_string())?;
     while node.apply_next().map_err(with_advice)? {
         writer.append(&node.store, node.applied_term).map_err(with_advice)?;
     }
     let vote = node.hard_state.voted_for.map(|id| ids.member(id.0));
-    writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?;
-    if node.store.users().confinements.has_clients() {
-        eprint_line(
-            "warning: the confinements of clients end with this conversion. etcd \
-             restricts a client to its prefixes only while authentication is enabled",
-        );
-    }
-    let members = cluster.voters.len() + cluster.learners.len();
-    Ok(Summary { revision: node.store.revision().0, keys: node.store.keys(), members })
+    Ok(Some(Summary {
+        revision: node.store.revision().0,
+        keys: node.store.keys(),
+        members: cluster.voters.len() + cluster.learners.len(),
+        bytes: writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?,
+        metadata: Arc::clone(node.store.users()),
+    }))
+}
+
+/// Whether a member of an unconfirmed takeover has a write from the source. The source's own copy
+/// does not matter, because an acknowledged write is also on another member.
+fn has_received_writes(mut node: StoppedNode) -> Result<bool, String> {
+    let content = |it: &Store| (it.revision(), it.leases(), it.users().revision);
+    let before = content(&node.store);
+    let is_source = node.memberships.iter().any(|it| it.data.contains_key(&node.id));
+    while !is_source && content(&node.store) == before && node.apply_next().map_err(with_advice)? {}
+    Ok(content(&node.store) != before)
 }
 
 /// The node's cluster, provided that no uncommitted entry changes it.
@@ -125,3 +191,6 @@ fn with_advice(cause: impl Display) -> String {
          migrate.md#migrate-back-to-etcd`"
     )
 }
+
+/// The suggested quota is a multiple of this size.
+const QUOTA_STEP_BYTES: u64 = 16 << 20;

@@ -1,0 +1,91 @@
+//! The return to etcd from each stage of a takeover.
+
+use super::standby::listed;
+use super::*;
+use crate::harness::etcd_dir::{EtcdDir, put_request};
+
+/// Members with etcd's data, and a copy of it in `etcd`.
+fn stopped_etcd<const N: usize>() -> ([DropIn; N], EtcdDir) {
+    let all: [_; N] = std::array::from_fn(|i| new_member(&format!("m{i}"), "http"));
+    let data = EtcdDir { members: listed(&all), ..EtcdDir::stopped() };
+    for (own, member) in all.iter().enumerate() {
+        EtcdDir { own, ..data.clone() }.write(&member.data());
+        member.shell("cp -a data etcd");
+    }
+    (all, data)
+}
+
+/// Starts a member that has voted for `source`, and that fails when it tries to join.
+async fn start_failing_voter(member: &mut DropIn, source: u64) {
+    let dir = quicraft::datadir::EtcdDir::new(&member.data());
+    dir.fence().unwrap();
+    dir.record_vote(source).unwrap();
+    member.launch(&[]);
+    member.logs("last term").await;
+    fs::write(member.path("data/member/quicraft.removed"), "").unwrap();
+}
+
+fn cancel(member: &mut DropIn) {
+    member.kill9();
+    let output = member.shell("rm -f data/member/quicraft.removed && $0 migrate to-etcd data");
+    assert!(output.starts_with("cancelled the takeover"), "{output}");
+    member.shell("diff -r -x quicraft.outdated data etcd");
+}
+
+#[tokio::test]
+async fn the_source_and_its_voters_get_etcds_files_back_before_the_first_election() {
+    let ([mut fenced, mut joined, mut source, ..], _) = stopped_etcd::<5>();
+    start_failing_voter(&mut fenced, 3).await;
+    source.launch(&[]);
+    source.logs("members in standby").await;
+    joined.launch(&[]);
+    joined.logs("joined the cluster").await;
+    [&mut fenced, &mut joined, &mut source].into_iter().for_each(cancel);
+}
+
+#[tokio::test]
+async fn a_leftover_source_does_not_discard_later_writes_of_etcd() {
+    let ([mut voter, mut source, _absent], mut data) = stopped_etcd();
+    start_failing_voter(&mut voter, 2).await;
+    source.launch(&[]);
+    voter.exit().await;
+    cancel(&mut voter);
+    // etcd has acknowledged this write, but the member does not know that it is committed.
+    data.requests.push(put_request());
+    data.write(&voter.data());
+    voter.launch(&[]);
+    voter.logs("members in standby").await;
+    until("the refusal", async || voter.status("").contains("an older log").then_some(())).await;
+    cancel(&mut source);
+    source.launch(&[]);
+    assert_eq!(source.call("kv/range", json!({"key": "YQ=="})).await["kvs"][0]["version"], "3");
+}
+
+#[tokio::test]
+async fn a_converted_member_is_refused_while_the_other_members_have_a_quorum() {
+    let (mut all, _) = stopped_etcd::<3>();
+    all.iter_mut().for_each(|member| member.launch(&[]));
+    for member in &all {
+        member.put("key", "").await;
+    }
+    let [converted, ..] = &mut all;
+    converted.has("key").await;
+    converted.stop(Signal::TERM).await;
+    let output = converted.shell("$0 migrate to-etcd data 2>&1");
+    assert!(output.contains("--quota-backend-bytes=16777216"), "{output}");
+    converted.launch(&[]);
+    converted.is_rejected().await;
+}
+
+#[tokio::test]
+async fn converted_and_unconverted_members_have_different_compaction_revisions() {
+    let ([mut a, mut b, _unconverted], _) = stopped_etcd();
+    a.launch(&[]);
+    b.launch(&[]);
+    a.put("key", "").await;
+    a.has("key").await;
+    a.stop(Signal::TERM).await;
+    a.shell("$0 migrate to-etcd data");
+    let output = a.shell("$0 snapshot inspect --skip-hash-check data/member/snap/db -o json");
+    assert_eq!(output.parse::<Value>().unwrap()["oldest_revision"], 4, "{output}");
+}
