@@ -33,6 +33,12 @@ pub enum Error {
     File { path: PathBuf, reason: String },
     #[error("it belongs to etcd {0}, and only etcd 3.4 to 3.7 are supported")]
     Version(String),
+    #[error(
+        "the result of log entry {index} depends on etcd's patch version: set \
+         QUICRAFT_ETCD_VERSION to the version that ran, such as 3.6.11, or start etcd again and \
+         stop it with SIGTERM"
+    )]
+    PatchVersion { index: Index },
     #[error("its keys and history need more than {} of memory", text::human_bytes(*.0))]
     Memory(u64),
     /// An entry that may be uncommitted has no exact equivalent in etcd.

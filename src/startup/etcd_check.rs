@@ -39,6 +39,9 @@ pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
     open(&ReadDisk::default(), database, &wal).map_err(|error| error.to_string())
 }
 
+/// The version of the etcd that is taken over, whose files lack the patch version.
+pub const VERSION_VARIABLE: &str = "QUICRAFT_ETCD_VERSION";
+
 /// Only memory limits a load, so that writes after the check cannot make it fail on the quota.
 fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
     LoadOptions {
@@ -62,6 +65,7 @@ pub fn check(
                     serve. Move those clients to the v3 API, and then remove --enable-v2"
             .to_owned());
     }
+    files.set_version(&std::env::var(VERSION_VARIABLE).unwrap_or_default());
     let loaded = files.load(files.state.last_index, &load_options(settings, scratch));
     let mut imported = loaded.map_err(|error| match error {
         migration::Error::Memory(_) => format!("{error}. {MEMORY_ADVICE}"),

@@ -53,6 +53,7 @@ fn the_replay_equals_the_recovery_of_each_etcd_version() {
         let [db, wal, recovered] =
             ["member/snap/db", "member/wal", "recovered.db"].map(|it| dir.path().join(it));
         let files = EtcdFiles::open(&OsDisk, &db, &wal).unwrap();
+        files.set_version("3.6.17");
         let state = &files.state;
         assert!(state.last_index > state.applied_index + 200 && state.minor_version == Some(minor));
         let ids = EtcdIds::of_bootstrap(
@@ -66,6 +67,26 @@ fn the_replay_equals_the_recovery_of_each_etcd_version() {
             content(&expected)
         );
         assert!(files.load(state.last_index, &LoadOptions { bytes_max: 1, ..OPTIONS }).is_err());
+    }
+}
+
+#[test]
+fn an_entry_that_depends_on_the_patch_version_is_never_dropped_by_a_guess() {
+    let no_space = entry(0, 2, 2, &bytes(10, &[number(1, 1), number(3, 1)].concat()));
+    let inner = bytes(2, &bytes(2, &bytes(1, b"a")));
+    let nested = entry(0, 2, 3, &bytes(6, &bytes(2, &bytes(4, &inner))));
+    let records = [add_member(1, 1, "x"), no_space, nested, add_member(2, 4, "y")];
+    for (version, count, expected) in [
+        ("3.6.13", 3, Some(("a", 0))),
+        ("v3.6.14-0", 3, Some(("", 0))),
+        ("3.5.14", 3, None),
+        ("", 4, Some(("a", 1))),
+    ] {
+        let wal = segment(&records[..count]);
+        let files = open(&[("db", &database("3.6.0", 0)), (SEGMENT, &wal)]).unwrap();
+        files.set_version(version);
+        let found = files.load(3, &OPTIONS).ok().map(|it| (keys(&it.store), it.warnings.len()));
+        assert_eq!(found, expected.map(|(keys, count)| (keys.to_owned(), count)), "{version}");
     }
 }
 

@@ -9,6 +9,7 @@ mod log;
 mod wal;
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -32,6 +33,7 @@ use crate::raft::{INDEX_MAX, Index};
 /// The open database and WAL of an etcd member.
 pub struct EtcdFiles {
     pub state: MemberState,
+    patch_version: OnceLock<u64>,
     backend: Backend,
     log: Log,
     /// Whether clients have written through the v2 API.
@@ -148,7 +150,8 @@ impl EtcdFiles {
             has_run: !log.is_initial(),
             ..MemberState::default()
         };
-        EtcdFiles { state, backend, log, has_v2_keys: false }.with_members(base, cluster)
+        EtcdFiles { state, patch_version: OnceLock::new(), backend, log, has_v2_keys: false }
+            .with_members(base, cluster)
     }
 
     /// Completes the state, given the cluster after the entry `base`.
@@ -187,6 +190,16 @@ impl EtcdFiles {
         }
     }
 
+    /// Records the version of etcd, such as `3.6.11`, unless one is known or it contradicts the
+    /// minor version in the files.
+    pub fn set_version(&self, version: &str) {
+        let prefix = format!("3.{}.", self.state.minor_version.unwrap_or(MINOR_VERSION_MAX));
+        let patch = version.trim_start_matches('v').strip_prefix(&prefix);
+        if let Some(patch) = patch.and_then(|it| it.split('-').next()?.parse().ok()) {
+            self.patch_version.get_or_init(|| patch);
+        }
+    }
+
     /// Loads the database, and applies the entries that it lacks up to the index `through`.
     ///
     /// # Errors
@@ -200,6 +213,7 @@ impl EtcdFiles {
         let minor_version = state.minor_version.unwrap_or(MINOR_VERSION_MAX);
         let replay = Replay::new(&backend.database, minor_version, options);
         let mut replay = replay.map_err(|error| error.in_file(&backend.path))?;
+        replay.patch_version = self.patch_version.get().copied();
         let database_revision = replay.revision().cast_unsigned();
         let mut committed_revision = database_revision;
         log.visit(&log.data_entries, backend.applied, through, |entry| {
@@ -209,12 +223,20 @@ impl EtcdFiles {
             }
             Ok(())
         })?;
+        let ambiguous = replay.ambiguous.filter(|_| !backend.database.is_live);
+        // With peers, the entry may first appear at the restart that leaves etcd without a quorum.
+        if let Some(index) = ambiguous.filter(|_| !state.has_peers()) {
+            return Err(Error::PatchVersion { index });
+        }
         if state.has_run {
             // A leader without a quorum answers keep-alives for up to two election timeouts.
             replay.renew_leases(2 * options.election_timeout_ms * u64::from(state.has_peers()));
         }
         let mut imported =
             replay.finish(Index(if state.has_run { through.max(backend.applied) } else { 0 }));
+        imported.warnings.extend(ambiguous.map(|index| {
+            format!("applying log entry {index}, which recent releases of etcd 3.6 reject")
+        }));
         if self.has_v2_keys {
             imported.warnings.push("the keys of etcd's v2 API are not taken over".to_owned());
         }

@@ -7,7 +7,8 @@
 //!
 //! etcd's files record only the minor version. Where its patch releases differ, no write to a key
 //! without write permission is applied, and the other checks follow the earlier releases of 3.4 and
-//! 3.5, so that no acknowledged write is dropped.
+//! 3.5, so that no acknowledged write is dropped. For 3.6, they follow the patch version if it is
+//! known. Otherwise they follow 3.6.0, and the first entry that depends on the choice is reported.
 
 mod accounts;
 mod keys;
@@ -71,6 +72,9 @@ pub(super) struct Replay {
     /// The compaction revision; -1 before the first compaction.
     compacted: i64,
     minor_version: u64,
+    pub(super) patch_version: Option<u64>,
+    /// The first entry that was applied, although the unknown patch release may have rejected it.
+    pub(super) ambiguous: Option<Index>,
     ttl_s_min: u64,
 }
 
@@ -108,6 +112,8 @@ impl Replay {
             alarms,
             compacted: oldest.map_or(-1, |oldest| oldest.0.cast_signed()),
             minor_version,
+            patch_version: None,
+            ambiguous: None,
             ttl_s_min: (election_timeout_ms * 3 / 2).div_ceil(1000),
         })
     }
@@ -141,9 +147,16 @@ impl Replay {
             Some(Request::Delete(delete)) => Operation::Delete(delete),
             Some(Request::Transaction(txn)) => Operation::Transaction(self.as_recovered(txn)),
         };
-        let lacks_space = self.has_alarm(NOSPACE) && self.needs_space(&operation, 0);
-        if lacks_space || !self.permits(&header, &operation, false) {
+        let accepts = |patch| {
+            let version = (self.minor_version, patch);
+            !(self.has_alarm(NOSPACE) && needs_space(&operation, 0, version))
+                && self.permits(&header, &operation, false, version)
+        };
+        if !accepts(self.patch_version.unwrap_or(0)) {
             return Ok(());
+        }
+        if self.patch_version.is_none() && !accepts(u64::MAX) {
+            self.ambiguous.get_or_insert(Index(entry.index));
         }
         self.execute(&operation)
     }
@@ -156,16 +169,6 @@ impl Replay {
             }
         }
         txn
-    }
-
-    fn needs_space(&self, operation: &Operation, depth: usize) -> bool {
-        match operation {
-            Operation::Put(_) => true,
-            Operation::Transaction(txn) if depth == 0 || self.minor_version >= 6 => {
-                txn.operations().any(|it| self.needs_space(it, depth + 1))
-            }
-            _ => false,
-        }
     }
 
     fn grant(&mut self, grant: &Grant) -> Result<(), Error> {
@@ -228,6 +231,23 @@ impl Replay {
     }
 }
 
+fn needs_space(operation: &Operation, depth: usize, version: Version) -> bool {
+    match operation {
+        Operation::Put(_) => true,
+        Operation::Transaction(txn) if depth == 0 || version >= COUNTS_NESTED_PUTS => {
+            txn.operations().any(|it| needs_space(it, depth + 1, version))
+        }
+        _ => false,
+    }
+}
+
+/// The minor and the patch version of etcd 3.
+type Version = (u64, u64);
+
+/// The first release that authorizes the lease and `prev_kv` of a put in a transaction.
+const CHECKS_TRANSACTION_PUTS: Version = (6, 11);
+/// The first release that rejects a put in a nested transaction during a NOSPACE alarm.
+const COUNTS_NESTED_PUTS: Version = (6, 14);
 /// The kinds of alarms.
 const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;

@@ -1,6 +1,6 @@
 //! Authorizes a request as etcd does when it applies the entry.
 
-use super::Replay;
+use super::{CHECKS_TRANSACTION_PUTS, Replay, Version};
 use crate::migration::records::{READ, WRITE};
 use crate::migration::requests::{Header, Operation};
 use crate::proto::lease::LeaseId;
@@ -18,12 +18,20 @@ impl Replay {
     }
 
     /// A transaction needs the permissions for both of its branches.
-    pub(super) fn permits(&self, header: &Header, operation: &Operation, is_in_txn: bool) -> bool {
+    pub(super) fn permits(
+        &self,
+        header: &Header,
+        operation: &Operation,
+        is_in_txn: bool,
+        version: Version,
+    ) -> bool {
         let reads = |key, end| self.permits_range(header, READ, key, end);
         let writes = |key, end| self.permits_range(header, WRITE, key, end);
         match operation {
             Operation::Range(range) => reads(&range.key, &range.range_end),
-            Operation::Put(put) if is_in_txn && self.minor_version < 6 => writes(&put.key, &[]),
+            Operation::Put(put) if is_in_txn && version < CHECKS_TRANSACTION_PUTS => {
+                writes(&put.key, &[])
+            }
             Operation::Put(put) => {
                 writes(&put.key, &[])
                     && (!put.prev_kv || reads(&put.key, &[]))
@@ -34,7 +42,7 @@ impl Replay {
             }
             Operation::Transaction(txn) => {
                 txn.compare.iter().all(|it| reads(&it.key, &it.range_end))
-                    && txn.operations().all(|it| self.permits(header, it, true))
+                    && txn.operations().all(|it| self.permits(header, it, true, version))
             }
         }
     }
