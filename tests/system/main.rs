@@ -30,7 +30,6 @@ use tokio::sync::SetOnce;
 
 use crate::lab::Lab;
 use crate::plan::generator::generate;
-use crate::plan::known_faults::KnownFault;
 use crate::plan::script::Script;
 
 const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
@@ -50,9 +49,6 @@ struct Arguments {
     /// Start new seeds for this time, such as 2h
     #[arg(long, conflicts_with = "print")]
     duration: Option<humantime::Duration>,
-    /// Also generate the steps that trigger these known faults, or all of them
-    #[arg(long, num_args = 0.., value_name = "FAULT", value_parser = parse_fault)]
-    enable: Option<Vec<KnownFault>>,
     /// The number of concurrent runs
     #[arg(long, default_value = "3")]
     jobs: std::num::NonZeroUsize,
@@ -74,11 +70,6 @@ struct Programs {
     /// The etcd client
     #[arg(long, env = "ETCDCTL", default_value = "etcdctl", value_parser = find_program)]
     etcdctl: PathBuf,
-}
-
-fn parse_fault(name: &str) -> Result<KnownFault, String> {
-    let names: Vec<_> = KnownFault::ALL.iter().map(KnownFault::to_string).collect();
-    name.parse().map_err(|()| format!("the known faults are {}", names.join(", ")))
 }
 
 fn find_program(name: &str) -> Result<PathBuf, &'static str> {
@@ -125,14 +116,8 @@ fn select_scripts(arguments: &Arguments) -> Result<impl Iterator<Item = (String,
     }
     let end = Instant::now() + arguments.duration.map_or(Duration::ZERO, Into::into);
     let new_seeds = (UNIX_EPOCH.elapsed()?.as_secs()..).take_while(move |_| Instant::now() < end);
-    let enabled = match arguments.enable.as_deref() {
-        Some([]) => KnownFault::ALL.to_vec(),
-        named => named.unwrap_or_default().to_vec(),
-    };
-    let generated = seeds
-        .into_iter()
-        .chain(new_seeds)
-        .map(move |seed| (format!("seed {seed}"), generate(seed, &enabled)));
+    let generated =
+        seeds.into_iter().chain(new_seeds).map(|seed| (format!("seed {seed}"), generate(seed)));
     Ok(saved.into_iter().chain(generated))
 }
 

@@ -3,7 +3,6 @@
 //! Each seed uses only a few themes, so that their steps meet often (swarm testing, Groce et al.
 //! 2012). Every script ends with the steps by which an operator would recover the cluster.
 
-use super::known_faults::KnownFault;
 use super::machine_set::{MachineId, MachineSet};
 use super::script::Condition::{self, *};
 use super::script::{
@@ -38,7 +37,7 @@ const CONDITIONS: [&[Condition]; 5] = [
     &[FewDescriptors, IdleClients],
 ];
 
-pub(crate) fn generate(seed: u64, enabled: &[KnownFault]) -> Script {
+pub(crate) fn generate(seed: u64) -> Script {
     let mut rng = Rng::new(seed);
     let setup = Setup {
         mode: *rng.pick(&[
@@ -57,11 +56,7 @@ pub(crate) fn generate(seed: u64, enabled: &[KnownFault]) -> Script {
         conditions: [*rng.pick(&CONDITIONS), *rng.pick(&CONDITIONS)].concat(),
         last_set: MachineSet::NONE,
         rng,
-        plan: Plan {
-            state: State::new(setup),
-            steps: Vec::new(),
-            avoided: KnownFault::ALL.iter().copied().filter(|it| !enabled.contains(it)).collect(),
-        },
+        plan: Plan { state: State::new(setup), steps: Vec::new() },
     };
     for _ in 0..STEPS {
         generator.add_step(&themes);
@@ -231,15 +226,12 @@ impl Generator {
 struct Plan {
     state: State,
     steps: Vec<Step>,
-    avoided: Vec<KnownFault>,
 }
 
 impl Plan {
-    /// Appends a step if it is allowed, and triggers no avoided fault.
+    /// Appends a step if it is allowed.
     fn push(&mut self, step: Step) -> Option<()> {
-        let is_possible = self.state.allows(step)
-            && !self.avoided.iter().any(|fault| fault.is_triggered_by(step, &self.state));
-        is_possible.then(|| {
+        self.state.allows(step).then(|| {
             self.state = self.state.after(step);
             self.steps.push(step);
         })

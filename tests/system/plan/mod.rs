@@ -3,7 +3,6 @@
 
 pub(crate) mod access;
 pub(crate) mod generator;
-pub(crate) mod known_faults;
 pub(crate) mod machine_set;
 pub(crate) mod script;
 pub(crate) mod state;
