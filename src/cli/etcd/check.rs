@@ -45,7 +45,7 @@ pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
     values.check_treatments()?;
     let mut options = Options::new(&values)?;
     let translation = settings::translate(&values, &options, &environment)?;
-    let mut config = Config::load(None, |_| None, &translation.keys, None)?;
+    let mut config = Config::for_etcd_flags(&translation.keys)?;
     translation.extras.apply(&mut config);
 
     let dir = EtcdDir::new(&options.data_dir);

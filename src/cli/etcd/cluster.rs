@@ -81,7 +81,7 @@ pub(super) fn supervisor_config(
     options: &Options,
     keys: &[(&'static str, String)],
 ) -> Result<Config> {
-    let config = Config::load(None, |_| None, keys, None).map_err(in_terms_of_flags)?;
+    let config = Config::for_etcd_flags(keys).map_err(in_terms_of_flags)?;
     with_member(options, config, options.name.clone(), Vec::new(), None)
 }
 

@@ -32,7 +32,6 @@ macro_rules! keywords {
         }
     };
 }
-pub(super) use keywords;
 
 keywords! {
     /// How the cluster is created.
