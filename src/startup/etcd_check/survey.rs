@@ -100,7 +100,8 @@ impl Survey {
         }
         Err(format!(
             "the certificate with which this member dials its peers is valid neither for {} nor \
-             for its address. Reissue it, or set --peer-skip-client-san-verification on all members",
+             for its address. Reissue it, or set --peer-skip-client-san-verification on all \
+             members",
             sanitize_line(&urls)
         ))
     }
@@ -248,8 +249,8 @@ impl Survey {
             PeerPort::Unreachable => Some(format!("{name} is unreachable, and was not checked")),
             PeerPort::Etcd(_) => Some(format!(
                 "a standby cannot forward clients to {name} at {}, and is not ready unless it can \
-                 use another member. If {name} has a leader, check its --advertise-client-urls, and \
-                 that it accepts this member's server or peer certificate",
+                 use another member. If {name} has a leader, check its --advertise-client-urls, \
+                 and that it accepts this member's server or peer certificate",
                 sanitize_line(&member.client_urls.join(","))
             )),
             PeerPort::Rejected(_) | PeerPort::Other => None,

@@ -42,7 +42,7 @@ pub(super) fn create(
         own: membership.contacts[&id].clone(),
         members: membership.contacts.values().cloned().collect(),
     };
-    // Health checks find the members by these URLs, and must also report those that have not joined.
+    // Health checks find the members by these URLs, and must report those that have not joined.
     let mut metadata = ClusterMetadata::clone(imported.store.users());
     for (id, member) in &members {
         metadata.urls.extend(server::url_entry(origin.to_bytes(), id.0, &member.client_urls));
