@@ -11,6 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::time::timeout;
+
 use self::survey::{LocalMember, Survey};
 use crate::api;
 use crate::datadir::EtcdDir;
@@ -41,6 +45,34 @@ pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
 
 /// The version of the etcd that is taken over, whose files lack the patch version.
 pub const VERSION_VARIABLE: &str = "QUICRAFT_ETCD_VERSION";
+
+/// Takes a missing patch version from the members that run etcd. Returns a warning if none of them
+/// responds, or if their versions differ.
+pub async fn query_version(files: &EtcdFiles, settings: &Settings) -> Option<String> {
+    files.set_version(&std::env::var(VERSION_VARIABLE).unwrap_or_default());
+    if !files.needs_version() || !files.state.has_peers() {
+        return None;
+    }
+    let mut requests = Vec::new();
+    for (_, url) in hashes::running_members(files, settings, VERSION_TIMEOUT).await {
+        requests.push(timeout(VERSION_TIMEOUT, async move {
+            let response = hashes::get(&url, settings, "/version", String::new()).await?;
+            let body: Value = serde_json::from_slice(&response.body).ok()?;
+            body["etcdserver"].as_str().map(str::to_owned)
+        }));
+    }
+    let mut versions: Vec<_> = join_all(requests).await.into_iter().flatten().flatten().collect();
+    versions.dedup();
+    if let [version] = &versions[..] {
+        files.set_version(version);
+    }
+    files.needs_version().then(|| {
+        format!(
+            "the members report no common patch version of etcd 3.6, which the takeover may need: \
+             set {VERSION_VARIABLE} on all of them"
+        )
+    })
+}
 
 /// Only memory limits a load, so that writes after the check cannot make it fail on the quota.
 fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
@@ -182,6 +214,8 @@ pub(super) fn check_disk(
 /// The cluster name in a certificate that is never presented.
 const CLUSTER: &str = "etcd-00000000-00000000";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A machine that is down delays the takeover by this time.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_ADVICE: &str =
     "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd";
 const QUOTA_ADVICE: &str = "Raise --quota-backend-bytes, or run `etcdctl compaction` on etcd";

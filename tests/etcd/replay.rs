@@ -71,7 +71,7 @@ fn the_replay_equals_the_recovery_of_each_etcd_version() {
 }
 
 #[test]
-fn an_entry_that_depends_on_the_patch_version_is_never_dropped_by_a_guess() {
+fn an_entry_that_depends_on_the_patch_version_is_never_replayed_by_a_guess() {
     let no_space = entry(0, 2, 2, &bytes(10, &[number(1, 1), number(3, 1)].concat()));
     let inner = bytes(2, &bytes(2, &bytes(1, b"a")));
     let nested = entry(0, 2, 3, &bytes(6, &bytes(2, &bytes(4, &inner))));
@@ -80,7 +80,7 @@ fn an_entry_that_depends_on_the_patch_version_is_never_dropped_by_a_guess() {
         ("3.6.13", 3, Some(("a", 0))),
         ("v3.6.14-0", 3, Some(("", 0))),
         ("3.5.14", 3, None),
-        ("", 4, Some(("a", 1))),
+        ("", 4, None),
     ] {
         let wal = segment(&records[..count]);
         let files = open(&[("db", &database("3.6.0", 0)), (SEGMENT, &wal)]).unwrap();

@@ -24,6 +24,7 @@ pub struct EtcdDir {
     /// How many of the requests the database includes.
     pub applied: u64,
     pub has_corrupt_alarm: bool,
+    pub cluster_version: Option<&'static str>,
 }
 
 impl EtcdDir {
@@ -36,6 +37,7 @@ impl EtcdDir {
             requests: Vec::new(),
             applied: 0,
             has_corrupt_alarm: false,
+            cluster_version: None,
         }
     }
 
@@ -44,6 +46,14 @@ impl EtcdDir {
         let members = [("default".to_owned(), "http://localhost:2380".to_owned())];
         let requests = vec![Vec::new(), put_request(), put_request()];
         EtcdDir { requests, applied: 3, ..EtcdDir::restored(&members, 0) }
+    }
+
+    /// Makes this a member of etcd 3.6 whose WAL ends with a put of `nested` that 3.6.14 rejects.
+    pub fn with_nested_put(mut self) -> EtcdDir {
+        let no_space = bytes(10, &[number(1, 1), number(3, 1)].concat());
+        let inner = bytes(2, &bytes(2, &bytes(1, b"nested")));
+        self.requests.extend([no_space, bytes(6, &bytes(2, &bytes(4, &inner)))]);
+        EtcdDir { cluster_version: Some("3.6.0"), ..self }
     }
 
     /// Creates or replaces `member` in `dir`.
@@ -70,6 +80,10 @@ impl EtcdDir {
         }
         file.bucket(b"authUsers")?;
         file.put(b"ann", &[bytes(1, b"ann"), bytes(2, b"hash")].concat())?;
+        if let Some(version) = self.cluster_version {
+            file.bucket(b"cluster")?;
+            file.put(b"clusterVersion", version.as_bytes())?;
+        }
         file.bucket(b"key")?;
         let puts = [
             ((2, 0), "a", "old", [2, 1, 0]),

@@ -4,6 +4,7 @@
 mod restored;
 mod rollback;
 mod standby;
+mod supervisor;
 mod wiped;
 
 use std::fs::{self};
@@ -40,7 +41,7 @@ impl DropIn {
         command.args(["--log-format=console", "--heartbeat-interval=50", "--election-timeout=300"]);
         // These tests are about the leader's own check, which needs no waiting.
         command.arg("--strict-reconfig-check=false");
-        self.spawn(command.args(&self.flags).args(flags));
+        self.spawn(command.args(&self.flags).args(flags).envs(self.env.clone()));
     }
 
     /// Calls a membership method that must fail, and returns the error. Unlike `try_call`, it does

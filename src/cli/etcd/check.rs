@@ -55,11 +55,12 @@ pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
     let files = Arc::new(files);
     cluster::adopt_members(&mut options, &files.state).map_err(refused)?;
     let mut config = cluster::preview(&options, config)?;
+    let runtime = runtime()?;
+    config.warnings.extend(runtime.block_on(etcd_check::query_version(&files, &config.settings)));
     let imported =
         etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
     // A node raises its limit on open files in the same way.
     check_files(0).map_err(Failure::usage)?;
-    let runtime = runtime()?;
     let checked = runtime.block_on(etcd_check::check_cluster(&files, &config.settings, &imported));
     runtime.shutdown_background();
     config.warnings.extend(checked.map_err(refused)?);

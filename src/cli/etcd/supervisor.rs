@@ -85,6 +85,11 @@ pub(super) fn maybe_supervise(
         Stage::Join => return Ok(None),
     };
     let _lock = datadir::lock(&data_dir).map_err(|error| Failure::new(1, error))?;
+    let has_etcd_log = matches!(datadir::inspect(&data_dir), Ok(DirState::Etcd | DirState::Fenced));
+    if has_etcd_log && env::var_os(etcd_check::VERSION_VARIABLE).is_none() {
+        // The checks and all later stages inherit the variable.
+        execute_with(etcd_check::VERSION_VARIABLE, &child::version(&binary).unwrap_or_default());
+    }
     if !can_run_etcd(&data_dir) {
         return Ok(None);
     }
@@ -168,14 +173,19 @@ fn finish(outcome: Outcome, failures: u32) -> ! {
 }
 
 fn enter(stage: Stage) -> ! {
+    let stage = serde_json::to_string(&stage).expect("a stage contains only numbers");
+    execute_with(STAGE_VARIABLE, &stage)
+}
+
+/// Executes this program again, with one more environment variable.
+fn execute_with(variable: &str, value: &str) -> ! {
     diagnostics::finish();
     // The link still works if the binary has been replaced, but makes the process name "exe".
     let program = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut words = env::args_os();
     command.arg0(words.next().unwrap_or_default()).args(words);
-    let stage = serde_json::to_string(&stage).expect("a stage contains only numbers");
-    let error = command.env(STAGE_VARIABLE, stage).exec();
+    let error = command.env(variable, value).exec();
     eprint_line(format_args!("error: cannot execute {}: {error}", command.get_program().display()));
     process::exit(1)
 }

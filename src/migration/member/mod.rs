@@ -200,6 +200,11 @@ impl EtcdFiles {
         }
     }
 
+    /// Whether a load may fail without [`EtcdFiles::set_version`].
+    pub fn needs_version(&self) -> bool {
+        self.state.minor_version == Some(6) && self.patch_version.get().is_none()
+    }
+
     /// Loads the database, and applies the entries that it lacks up to the index `through`.
     ///
     /// # Errors
@@ -223,9 +228,7 @@ impl EtcdFiles {
             }
             Ok(())
         })?;
-        let ambiguous = replay.ambiguous.filter(|_| !backend.database.is_live);
-        // With peers, the entry may first appear at the restart that leaves etcd without a quorum.
-        if let Some(index) = ambiguous.filter(|_| !state.has_peers()) {
+        if let Some(index) = replay.ambiguous.filter(|_| !backend.database.is_live) {
             return Err(Error::PatchVersion { index });
         }
         if state.has_run {
@@ -234,9 +237,6 @@ impl EtcdFiles {
         }
         let mut imported =
             replay.finish(Index(if state.has_run { through.max(backend.applied) } else { 0 }));
-        imported.warnings.extend(ambiguous.map(|index| {
-            format!("applying log entry {index}, which recent releases of etcd 3.6 reject")
-        }));
         if self.has_v2_keys {
             imported.warnings.push("the keys of etcd's v2 API are not taken over".to_owned());
         }

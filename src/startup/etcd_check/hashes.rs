@@ -113,7 +113,12 @@ async fn request(url: &EtcdUrl, settings: &Settings, revision: u64) -> Option<(u
     Some((if revision == 0 { latest } else { revision }, serde_json::from_value(body).ok()?))
 }
 
-async fn get(url: &EtcdUrl, settings: &Settings, path: &str, body: String) -> Option<Response> {
+pub(super) async fn get(
+    url: &EtcdUrl,
+    settings: &Settings,
+    path: &str,
+    body: String,
+) -> Option<Response> {
     let connection = etcd_peer_port::connect(url, settings, true).await.ok()?;
     etcd_peer_port::get(connection, url, path, body).await
 }

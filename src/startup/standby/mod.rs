@@ -36,7 +36,7 @@ use self::checks::Checks;
 use self::comparison::Verdict;
 use self::peers::{Peers, Responses, report_in};
 use super::error::{Error, Result};
-use super::etcd_check::{hashes, rollout_warning, survey};
+use super::etcd_check::{hashes, query_version, rollout_warning, survey};
 use super::takeover::{Takeover, memberships, refusal};
 use crate::api::standby::{OwnMember, Proxy};
 use crate::datadir::MemberFile;
@@ -173,6 +173,9 @@ impl Standby {
         // A fenced member cannot return to etcd, so a refusal would preserve nothing.
         let is_fenced = dir.is_fenced()?;
         limits.etcd.has_v2_flag &= !is_fenced;
+        if let Some(warning) = query_version(files, settings).await {
+            warn!("{warning}");
+        }
         let load = blocking(move || takeover.check(&limits));
         if is_fenced {
             return load.await;

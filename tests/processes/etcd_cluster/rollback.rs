@@ -5,7 +5,7 @@ use super::*;
 use crate::harness::etcd_dir::{EtcdDir, put_request};
 
 /// Members with etcd's data, and a copy of it in `etcd`.
-fn stopped_etcd<const N: usize>() -> ([DropIn; N], EtcdDir) {
+pub(super) fn stopped_etcd<const N: usize>() -> ([DropIn; N], EtcdDir) {
     let all: [_; N] = std::array::from_fn(|i| new_member(&format!("m{i}"), "http"));
     let data = EtcdDir { members: listed(&all), ..EtcdDir::stopped() };
     for (own, member) in all.iter().enumerate() {
@@ -16,7 +16,7 @@ fn stopped_etcd<const N: usize>() -> ([DropIn; N], EtcdDir) {
 }
 
 /// Starts a member that has voted for `source`, and that fails when it tries to join.
-async fn start_failing_voter(member: &mut DropIn, source: u64) {
+pub(super) async fn start_failing_voter(member: &mut DropIn, source: u64) {
     let dir = quicraft::datadir::EtcdDir::new(&member.data());
     dir.fence().unwrap();
     dir.record_vote(source).unwrap();
@@ -25,7 +25,7 @@ async fn start_failing_voter(member: &mut DropIn, source: u64) {
     fs::write(member.path("data/member/quicraft.removed"), "").unwrap();
 }
 
-fn cancel(member: &mut DropIn) {
+pub(super) fn cancel(member: &mut DropIn) {
     member.kill9();
     let output = member.shell("rm -f data/member/quicraft.removed && $0 migrate to-etcd data");
     assert!(output.starts_with("cancelled the takeover"), "{output}");

@@ -1,5 +1,6 @@
 //! The etcd process of a supervisor. It never outlives the supervisor.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus};
@@ -68,6 +69,14 @@ impl Etcd {
         restore_signals();
         Ok(timeout(Duration::from_millis(1), self.next_signal()).await.ok())
     }
+}
+
+/// The version that an etcd binary reports.
+pub(super) fn version(binary: &OsStr) -> Option<String> {
+    // etcd rejects a flag whose variable is also set.
+    let output = Command::new(binary).arg("--version").env_remove("ETCD_VERSION").output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    text.lines().find_map(|line| line.strip_prefix("etcd Version: ")).map(str::to_owned)
 }
 
 /// Makes SIGTERM and SIGINT terminate the process, so that no signal is lost before an `exec`.

@@ -1,0 +1,27 @@
+//! The decisions of a supervisor, with a script in place of etcd.
+
+use super::rollback::stopped_etcd;
+use super::*;
+
+/// Starts a supervisor whose etcd only reports its version.
+fn supervise(member: &mut DropIn, version: &str) {
+    let script = format!(
+        "#!/bin/sh\n[ \"$1\" = --version ] || exec sleep 3600\necho etcd Version: {version}\n"
+    );
+    // A file that this process has written can be busy, because other tests fork.
+    fs::write(member.path("script"), script).unwrap();
+    member.shell("install script binary");
+    member.env.push(("QUICRAFT_ETCD_BINARY", member.path("binary").display().to_string()));
+    member.launch(&[]);
+}
+
+#[tokio::test]
+async fn the_log_is_replayed_by_the_version_of_the_binary() {
+    for (version, is_applied) in [("3.6.13", true), ("3.6.14", false)] {
+        let ([mut member], data) = stopped_etcd();
+        data.with_nested_put().write(&member.data());
+        supervise(&mut member, version);
+        member.logs("ready to serve").await;
+        assert_eq!(member.has("nested").await, is_applied, "{version}");
+    }
+}
