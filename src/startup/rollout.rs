@@ -33,15 +33,6 @@ use crate::proto::standby::{Readiness, StandbyQuery, StandbyStage};
 use crate::server::{self, Settings, StandbyPort, StartClient};
 use crate::text;
 
-/// Why a supervisor stops etcd.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
-    /// The members attempt a takeover.
-    Attempt,
-    /// The cluster has been taken over without this member.
-    Join,
-}
-
 /// One supervisor's part in the rollout.
 pub(crate) struct Rollout {
     settings: Settings,
@@ -88,12 +79,12 @@ impl Rollout {
     }
 
     /// Completes when etcd must be stopped.
-    pub(crate) async fn decide(&mut self) -> Decision {
+    pub(crate) async fn decide(&mut self) {
         loop {
             self.checks.advance(false).await;
             match self.checks.state.clone() {
                 Some(state) => match self.meet(state).await {
-                    Ok(decision) => return decision,
+                    Ok(()) => return,
                     Err(error) => self.log(&format!("cannot open the peer port: {error}")),
                 },
                 None => self.log(&describe(&self.checks.readiness(), &Round(Vec::new()))),
@@ -103,10 +94,13 @@ impl Rollout {
     }
 
     /// Whether a member reports within this many rounds that it has taken over the cluster.
-    pub(crate) async fn is_taken_over(&self, rounds: usize) -> bool {
+    pub(crate) async fn is_taken_over(&mut self, rounds: usize) -> bool {
+        // A source that remains from a cancelled takeover would admit an outdated log position.
+        self.checks.read_state().await;
         let connect = |it| StartClient::with_credentials(&self.settings, &it).ok();
         let client = credentials().ok().and_then(connect);
         let (Some(state), Some(client)) = (&self.checks.state, client) else { return false };
+        let client = client.with_log_end(state.log_end());
         for _ in 0..rounds {
             if Round::poll(&client, state).await.has(&PeerState::TakenOver) {
                 return true;
@@ -116,9 +110,9 @@ impl Rollout {
         false
     }
 
-    async fn meet(&mut self, mut state: MemberState) -> Result<Decision> {
+    async fn meet(&mut self, mut state: MemberState) -> Result {
         let credentials = credentials()?;
-        let client = StartClient::with_credentials(&self.settings, &credentials)?;
+        let mut client = StartClient::with_credentials(&self.settings, &credentials)?;
         let port = StandbyPort::bind_udp(&self.settings, &credentials)?;
         let report = Arc::new(Mutex::new(Report::Waiting(Readiness::Checking)));
         let (published, cluster, member) = (Arc::clone(&report), state.cluster_id, state.member_id);
@@ -130,9 +124,12 @@ impl Rollout {
             StartResponse::Supervisor { member, readiness: published.lock().readiness() }
         }));
         loop {
+            client = client.with_log_end(state.log_end());
             let round = Round::poll(&client, &state).await;
-            if round.has(&PeerState::TakenOver) {
-                return Ok(Decision::Join);
+            let is_due = self.started.elapsed() >= self.backoff / URGENT_BACKOFF_DIVISOR;
+            if is_due && round.has(&PeerState::TakenOver) && self.is_taken_over(1).await {
+                info!("stopping etcd, because Quicraft has taken over the cluster");
+                return Ok(());
             }
             let own = self.readiness(&round, &state).await;
             if let Some(at) = round.stop_time(&own, &state) {
@@ -140,7 +137,7 @@ impl Rollout {
                 info!("the members are ready; stopping etcd for the takeover");
                 sleep_until(at).await;
                 server.shutdown().await;
-                return Ok(Decision::Attempt);
+                return Ok(());
             }
             self.log(&describe(&own, &round));
             *report.lock() = Report::Waiting(own);
@@ -152,7 +149,8 @@ impl Rollout {
 
     async fn readiness(&mut self, round: &Round, state: &MemberState) -> Readiness {
         let has_started = round.has_takeover_started(state);
-        let backoff = if has_started { self.backoff / 10 } else { self.backoff };
+        let backoff =
+            if has_started { self.backoff / URGENT_BACKOFF_DIVISOR } else { self.backoff };
         let is_due = self.started.elapsed() >= backoff;
         let is_near = round.has_enough(state, |it| it.is_ready() || *it == PeerState::Checking);
         self.checks.advance(is_due && is_near).await;
@@ -308,6 +306,8 @@ fn credentials() -> Result<Credentials> {
 
 /// Long enough for several queries of each other member. etcd serves in the meantime.
 const COUNTDOWN: Duration = Duration::from_secs(1);
+/// Shortens the backoff when etcd may have no quorum.
+const URGENT_BACKOFF_DIVISOR: u32 = 10;
 const PRESENT_INTERVAL: Duration = Duration::from_millis(200);
 /// A member that runs only etcd may log each attempt.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(1);

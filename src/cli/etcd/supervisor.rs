@@ -35,7 +35,7 @@ use crate::datadir::{self, DirState, EtcdDir};
 use crate::diagnostics::{self, EtcdLogging, NodeInfo};
 use crate::migration::MemberState;
 use crate::server::Phase;
-use crate::startup::{Decision, Inspector, Rollout, RunStandby, etcd_check};
+use crate::startup::{Inspector, Rollout, RunStandby, etcd_check};
 
 /// What the process does with a directory that etcd can use. `failures` counts earlier attempts.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -44,13 +44,16 @@ enum Stage {
     Supervise { failures: u32 },
     /// Runs a standby, and returns to etcd unless the directory is fenced in time.
     Attempt { failures: u32 },
-    /// Joins the cluster that has taken over.
+    /// Joins the cluster that has taken over, after etcd has exited.
     Join,
 }
 
 /// How the supervision of etcd has ended.
 enum Outcome {
-    Decision(Decision),
+    /// etcd was stopped, to take over or to join.
+    Attempt,
+    /// etcd has exited, and the cluster has been taken over.
+    Join,
     Exit(ExitStatus),
     Signal(Signal),
 }
@@ -127,10 +130,10 @@ async fn supervise(command: &mut Command, mut rollout: Rollout) -> io::Result<Ou
             Event::Exit(status) => Outcome::Exit(status),
             Event::Signal(signal) => Outcome::Signal(signal),
         },
-        decision = rollout.decide() => Outcome::Decision(decision),
+        () = rollout.decide() => Outcome::Attempt,
     };
-    let decision = match outcome {
-        Outcome::Decision(decision) => decision,
+    let next = match outcome {
+        Outcome::Attempt | Outcome::Join => outcome,
         Outcome::Signal(_) => loop {
             if let Event::Exit(status) = etcd.next_event().await? {
                 return Ok(Outcome::Exit(status));
@@ -146,17 +149,17 @@ async fn supervise(command: &mut Command, mut rollout: Rollout) -> io::Result<Ou
             if !is_taken_over {
                 return Ok(outcome);
             }
-            Decision::Join
+            Outcome::Join
         }
     };
-    Ok(etcd.kill().await?.map_or(Outcome::Decision(decision), Outcome::Signal))
+    Ok(etcd.kill().await?.map_or(next, Outcome::Signal))
 }
 
 /// Enters the next stage, or exits as etcd has.
 fn finish(outcome: Outcome, failures: u32) -> ! {
     let status = match outcome {
-        Outcome::Decision(Decision::Attempt) => enter(Stage::Attempt { failures }),
-        Outcome::Decision(Decision::Join) => {
+        Outcome::Attempt => enter(Stage::Attempt { failures }),
+        Outcome::Join => {
             info!("stopped etcd, because Quicraft has taken over the cluster");
             enter(Stage::Join)
         }

@@ -71,6 +71,13 @@ impl Checks {
         }
     }
 
+    /// Updates the state without a check.
+    pub(super) async fn read_state(&mut self) {
+        let inspector = Arc::clone(&self.inspector);
+        let state = task::spawn_blocking(move || inspector.state()).await;
+        self.state = state.ok().flatten().or(self.state.take());
+    }
+
     /// How long a passed check allows a takeover.
     fn validity(&self) -> Duration {
         VALIDITY_MIN.max(5 * self.duration)

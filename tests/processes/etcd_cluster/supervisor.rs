@@ -1,7 +1,8 @@
 //! The decisions of a supervisor, with a script in place of etcd.
 
-use super::rollback::stopped_etcd;
+use super::rollback::{cancel, start_failing_voter, stopped_etcd};
 use super::*;
+use crate::harness::etcd_dir::put_request;
 
 /// Starts a supervisor whose etcd only reports its version.
 fn supervise(member: &mut DropIn, version: &str) {
@@ -24,4 +25,22 @@ async fn the_log_is_replayed_by_the_version_of_the_binary() {
         member.logs("ready to serve").await;
         assert_eq!(member.has("nested").await, is_applied, "{version}");
     }
+}
+
+#[tokio::test]
+async fn a_leftover_source_does_not_stop_an_etcd_with_later_writes() {
+    let ([mut member, mut source, _absent], mut data) = stopped_etcd();
+    start_failing_voter(&mut member, 2).await;
+    source.launch(&[]);
+    member.exit().await;
+    cancel(&mut member);
+    source.signal(Signal::STOP);
+    supervise(&mut member, "3.7.0");
+    member.logs("until all members can be taken over").await;
+    data.requests.push(put_request());
+    data.write(&member.path("etcd"));
+    member.shell("mv etcd/member/wal/* data/member/wal");
+    source.signal(Signal::CONT);
+    member.logs("an older log").await;
+    assert!(!member.log().contains("has taken over the cluster"), "{}", member.log());
 }
