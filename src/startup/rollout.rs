@@ -60,6 +60,8 @@ enum PeerState {
     StoppingAt(Instant),
     Unfenced,
     Fenced,
+    /// Fenced, and able to support only this member, which is not known to be ready.
+    Voted(u64),
     TakenOver,
 }
 
@@ -204,7 +206,8 @@ impl PeerState {
             },
             StartResponse::Standby(report) if report.member == id => match report.stage {
                 StandbyStage::Unfenced => PeerState::Unfenced,
-                StandbyStage::Fenced | StandbyStage::Voted(_) => PeerState::Fenced,
+                StandbyStage::Fenced => PeerState::Fenced,
+                StandbyStage::Voted(candidate) => PeerState::Voted(candidate),
             },
             // The standby explains a rejection.
             StartResponse::Successor(_) | StartResponse::Rejected(_) => PeerState::TakenOver,
@@ -238,7 +241,22 @@ impl Round {
             };
             (other.clone(), state)
         });
-        Round(join_all(queries).await)
+        Round(join_all(queries).await).resolve_votes(member)
+    }
+
+    /// Counts a voter as ready if its chain of votes ends at the member `own` or at a ready one.
+    fn resolve_votes(mut self, own: u64) -> Round {
+        let ready = self.0.iter().filter(|(_, state)| state.is_ready());
+        let mut candidates: Vec<_> = ready.map(|(member, _)| member.id).chain([own]).collect();
+        while let Some(candidate) = candidates.pop() {
+            for (member, state) in &mut self.0 {
+                if *state == PeerState::Voted(candidate) {
+                    *state = PeerState::Fenced;
+                    candidates.push(member.id);
+                }
+            }
+        }
+        self
     }
 
     fn has(&self, wanted: &PeerState) -> bool {
@@ -247,7 +265,8 @@ impl Round {
 
     /// Whether etcd has lost its quorum to standbys, or may never regain it because of a fence.
     fn has_takeover_started(&self, state: &MemberState) -> bool {
-        self.has(&PeerState::Fenced) || !self.is_minority(state, |it| *it == PeerState::Unfenced)
+        self.0.iter().any(|(_, it)| matches!(it, PeerState::Fenced | PeerState::Voted(_)))
+            || !self.is_minority(state, |it| *it == PeerState::Unfenced)
     }
 
     /// Whether all other members meet a condition. Once the takeover has started, a majority with
@@ -291,6 +310,7 @@ fn describe(own: &Readiness, round: &Round) -> String {
             PeerState::Absent(why) => {
                 format!("{name} does not run Quicraft, or is unreachable over UDP ({why})")
             }
+            PeerState::Voted(id) => format!("{name} has voted for {id:x}, which is not ready"),
             _ => continue,
         }));
     }

@@ -44,3 +44,14 @@ async fn a_leftover_source_does_not_stop_an_etcd_with_later_writes() {
     member.logs("an older log").await;
     assert!(!member.log().contains("has taken over the cluster"), "{}", member.log());
 }
+
+#[tokio::test]
+async fn a_voter_counts_only_if_its_candidate_is_ready() {
+    let ([mut voter, mut member, mut candidate], _) = stopped_etcd();
+    start_failing_voter(&mut voter, 3).await;
+    supervise(&mut member, "3.7.0");
+    member.logs("m0 has voted for 3, which is not ready").await;
+    member.kill9();
+    supervise(&mut candidate, "3.7.0");
+    candidate.logs("stopping etcd for the takeover").await;
+}
