@@ -88,8 +88,11 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
         StartRequest::EtcdIds => StartResponse::EtcdIds(service.assigned_ids().cloned()),
         StartRequest::Standby(query) | StartRequest::StandbyContent(query) => {
-            let end = frames.next().await.map(|frame| proto::decode(&frame.body, "log end"));
-            let end = end.ok().transpose().ok()?.unwrap_or_default();
+            // Only a standby of an earlier release ends the stream here.
+            let mut rest = Vec::new();
+            frames.next_batch(&mut rest).await.ok()?;
+            let end = rest.first().map(|frame| proto::decode(&frame.body, "log end"));
+            let end = end.transpose().ok()?.unwrap_or_default();
             super::successor::successor(service, query, end).await
         }
         StartRequest::Join { rejoins: Some(cluster), .. }
