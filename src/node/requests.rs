@@ -189,6 +189,12 @@ impl Node {
             }
         }
         writes.extend(self.take_renewals());
+        // A member can cancel a takeover until its log has the entry that confirms it. Writes must
+        // follow that entry, so that no member of their quorum can discard them.
+        if self.raft.role() == RoleKind::Leader && self.raft.membership().is_unconfirmed_takeover()
+        {
+            self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
+        }
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due()
             || self.raise_level_command(false).is_some()

@@ -89,3 +89,17 @@ async fn converted_and_unconverted_members_have_different_compaction_revisions()
     let output = a.shell("$0 snapshot inspect --skip-hash-check data/member/snap/db -o json");
     assert_eq!(output.parse::<Value>().unwrap()["oldest_revision"], 4, "{output}");
 }
+
+#[tokio::test]
+async fn the_quorum_of_the_first_write_is_converted() {
+    let ([mut voter, mut source, _absent], _) = stopped_etcd();
+    voter.launch(&[]);
+    source.launch(&[]);
+    source.put("first", "").await;
+    source.kill9();
+    voter.kill9();
+    for member in [source, voter] {
+        let output = member.shell("$0 migrate to-etcd data");
+        assert!(output.starts_with("converted"), "{output}");
+    }
+}

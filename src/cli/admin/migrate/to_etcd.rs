@@ -127,8 +127,9 @@ fn convert(dir: &EtcdDir, staging: &Path) -> Result<Option<Summary>, String> {
     }))
 }
 
-/// Whether a member of an unconfirmed takeover has a write from the source. The source's own copy
-/// does not matter, because an acknowledged write is also on another member.
+/// Whether a member of an unconfirmed takeover has a change from the source: a lease expiry, or a
+/// write that an earlier release has accepted. The source's own copy does not matter, because a
+/// committed change is also on another member.
 fn has_received_writes(mut node: StoppedNode) -> Result<bool, String> {
     let content = |it: &Store| (it.revision(), it.leases(), it.users().revision);
     let before = content(&node.store);
