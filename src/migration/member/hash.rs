@@ -6,7 +6,7 @@ use prost::Message;
 use super::EtcdFiles;
 use crate::migration::error::Error;
 use crate::migration::load;
-use crate::migration::records::{KEYS, KeyValue, QUICRAFT, RevisionKey};
+use crate::migration::records::{KEYS, KeyValue, RevisionKey};
 use crate::proto::command::Revision;
 use crate::store::{Range, Reader};
 
@@ -52,18 +52,5 @@ impl EtcdFiles {
         })?;
         let compact_revision = compacted.map_or(-1, |it| it.0.cast_signed());
         Ok(is_defined.then(|| KeyHash { hash: crc.finalize() as u32, compact_revision }))
-    }
-
-    /// Whether Quicraft has written the database, whose rows may then be numbered differently from
-    /// those of another member with the same data.
-    pub fn is_converted(&self) -> bool {
-        let mut has_rows = false;
-        let read = self.backend.database.bolt().and_then(|database| {
-            database.rows(QUICRAFT.as_bytes(), |_| {
-                has_rows = true;
-                Ok::<_, Error>(())
-            })
-        });
-        read.is_ok() && has_rows
     }
 }

@@ -74,15 +74,12 @@ pub(crate) async fn compare(
     if different.is_empty() {
         return Ok(warnings);
     }
-    let mismatch =
-        format!("the data of {} differs from that of {}", settings.name, different.join(" and "));
-    if files.is_converted() {
-        warnings.push(format!("{mismatch} by etcd's hash, which an earlier rollback can cause"));
-        return Ok(warnings);
-    }
     Err(format!(
-        "{mismatch}. Run etcd on all members, find the corrupt one with `etcdctl endpoint hashkv \
-         --cluster`, and replace it with `etcdctl member remove` and `etcdctl member add`"
+        "the data of {} differs from that of {}. Run etcd on all members, find the corrupt one \
+         with `etcdctl endpoint hashkv --cluster`, and replace it with `etcdctl member remove` and \
+         `etcdctl member add`",
+        settings.name,
+        different.join(" and ")
     ))
 }
 
