@@ -7,6 +7,7 @@
 //! Only a node that has a leader responds in this way. A node that was left running when the
 //! majority returned to etcd has none.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use quinn::Endpoint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -45,24 +46,26 @@ async fn accept(endpoint: &Endpoint, peers: &EtcdPeers, service: &Arc<Service>) 
     let (mut plain, mut secure) = (port.http_connections(), port.tls_connections());
     let acceptor = TlsAcceptor::from(Arc::new(peers.tls.https_server()));
     let mut connections = JoinSet::new();
+    let mut open = VecDeque::<AbortHandle>::new();
     loop {
         let (stream, tls) = tokio::select! {
             stream = plain.recv() => (stream?, None),
             stream = secure.recv() => (stream?, Some(acceptor.clone())),
         };
         while connections.try_join_next().is_some() {}
-        // etcd repeats a request whose connection is dropped.
-        if connections.len() < CONNECTIONS_MAX {
-            let service = Arc::clone(service);
-            connections.spawn(timeout(TIMEOUT, async move {
-                let (stream, _descriptor) =
-                    (TcpStream::from_std(stream).ok()?, Descriptor::track());
-                match tls {
-                    Some(tls) => serve_http(tls.accept(stream).await.ok()?, service).await,
-                    None => serve_http(stream, service).await,
-                }
-            }));
+        open.retain(|it| !it.is_finished());
+        // Idle connections must not keep etcd out. etcd repeats a request that is dropped.
+        if open.len() == CONNECTIONS_MAX {
+            open.pop_front()?.abort();
         }
+        let service = Arc::clone(service);
+        open.push_back(connections.spawn(timeout(TIMEOUT, async move {
+            let (stream, _descriptor) = (TcpStream::from_std(stream).ok()?, Descriptor::track());
+            match tls {
+                Some(tls) => serve_http(tls.accept(stream).await.ok()?, service).await,
+                None => serve_http(stream, service).await,
+            }
+        })));
     }
 }
 
