@@ -38,7 +38,7 @@ pub(super) use self::output::{
     print_line, push_field, terminal_text,
 };
 pub(super) use self::progress::{retry_warnings, with_progress};
-pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals, terminate_by};
+pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals, block_stop_signals, terminate_by};
 pub(super) use self::stderr::eprint_line;
 pub(super) use self::table::{Column, table, terminal_width, wrap};
 pub(super) use self::target::{Target, write_text};

@@ -88,6 +88,19 @@ pub(crate) fn terminate_by(signal: Number) {
     }
 }
 
+/// Blocks or unblocks SIGTERM and SIGINT on this thread. They stay pending across an `exec`.
+pub(crate) fn block_stop_signals(is_blocked: bool) {
+    let how = if is_blocked { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
+    let mut set = std::mem::MaybeUninit::uninit();
+    // SAFETY: `sigemptyset` initializes the set before the other calls read it.
+    unsafe {
+        libc::sigemptyset(set.as_mut_ptr());
+        libc::sigaddset(set.as_mut_ptr(), libc::SIGTERM);
+        libc::sigaddset(set.as_mut_ptr(), libc::SIGINT);
+        libc::pthread_sigmask(how, set.as_ptr(), std::ptr::null_mut());
+    }
+}
+
 /// Whether this process ignores `signal`, according to `/proc/self/status`.
 fn is_ignored(signal: Number) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -29,7 +29,7 @@ use self::child::{Etcd, Event};
 use super::options::Options;
 use super::settings::{BINARY_VARIABLE, STAGE_VARIABLE};
 use super::{check, cluster};
-use crate::cli::console::{Failure, Result, eprint_line, terminate_by};
+use crate::cli::console::{Failure, Result, block_stop_signals, eprint_line, terminate_by};
 use crate::cli::host::{node, stop};
 use crate::datadir::{self, DirState, EtcdDir};
 use crate::diagnostics::{self, EtcdLogging, NodeInfo};
@@ -188,6 +188,8 @@ fn execute_with(variable: &str, value: &str) -> ! {
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut words = env::args_os();
     command.arg0(words.next().unwrap_or_default()).args(words);
+    // The first process of a container would ignore a signal until it has a handler again.
+    block_stop_signals(process::id() == 1);
     let error = command.env(variable, value).exec();
     eprint_line(format_args!("error: cannot execute {}: {error}", command.get_program().display()));
     process::exit(1)

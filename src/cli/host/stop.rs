@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::info;
 
-use crate::cli::console::{SIGNAL_DEBOUNCE, eprint_line};
+use crate::cli::console::{SIGNAL_DEBOUNCE, block_stop_signals, eprint_line};
 use crate::diagnostics;
 
 /// The signal that requested the shutdown.
@@ -43,6 +43,7 @@ pub(crate) fn shutdown(
         let _context = runtime.enter();
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
     };
+    block_stop_signals(false);
     let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
     let listen =
         move || runtime.block_on(listen(terminate, interrupt, on_stdin_end, is_running, stop));

@@ -13,7 +13,7 @@ use rustix::process::{
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use crate::cli::console::Signals;
+use crate::cli::console::{Signals, block_stop_signals};
 
 pub(super) struct Etcd {
     process: Child,
@@ -31,6 +31,7 @@ impl Etcd {
     /// Must be called on the main thread, because etcd is killed when the calling thread exits.
     pub(super) fn start(command: &mut Command) -> io::Result<Etcd> {
         let (signals, exits, parent) = (Signals::new()?, signal(SignalKind::child())?, getpid());
+        block_stop_signals(false);
         let before_exec = move || -> io::Result<()> {
             set_parent_process_death_signal(Some(Signal::KILL))?;
             if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
@@ -81,8 +82,15 @@ pub(super) fn version(binary: &OsStr) -> Option<String> {
 
 /// Makes SIGTERM and SIGINT terminate the process, so that no signal is lost before an `exec`.
 pub(super) fn restore_signals() {
+    extern "C" fn exit(_: libc::c_int) {
+        // SAFETY: `_exit` is async-signal-safe.
+        unsafe { libc::_exit(0) }
+    }
+    // The first process of a container ignores the signals that have no handler.
+    let handler = exit as *const () as libc::sighandler_t;
+    let action = if getpid().is_init() { handler } else { libc::SIG_DFL };
     for number in [libc::SIGTERM, libc::SIGINT] {
-        // SAFETY: restoring the default action involves no memory of this process.
-        unsafe { libc::signal(number, libc::SIG_DFL) };
+        // SAFETY: neither action involves any memory of this process.
+        unsafe { libc::signal(number, action) };
     }
 }
