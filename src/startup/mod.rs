@@ -52,7 +52,9 @@ pub(crate) use self::ownership::ownership_advice;
 pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
 pub use self::restore::etcd_member::init_etcd_from_backup;
 pub use self::restore::reservation::Reservation;
-pub use self::restore::{Backup, NodeRestore, Restored, init_from_backup, restore_local_cluster};
+pub use self::restore::{
+    Backup, NodeRestore, Restored, RevisionGap, init_from_backup, restore_local_cluster,
+};
 pub(crate) use self::rollout::{Inspector, Rollout};
 pub use self::run::{Launch, Prepare, RunStandby, run};
 pub use self::standby::{Step, next_step};

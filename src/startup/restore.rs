@@ -40,6 +40,15 @@ pub struct Backup {
     pub highest_revision: Revision,
 }
 
+/// How a member that is restored independently chooses its first revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RevisionGap {
+    /// Continues at the current time, but skips at least this many revisions.
+    AtLeast(u64),
+    /// Skips this many revisions, which may reuse those of an earlier restore.
+    Exactly(u64),
+}
+
 /// The result of a restore.
 pub struct Restored {
     /// The state in the backup.
@@ -121,26 +130,29 @@ impl NodeRestore {
 }
 
 /// Performs [`Intent::InitFromBackup`] with a backup of another cluster, read from `file`. Returns
-/// the first revision, which is taken from the clock unless a number of revisions is `skipped`.
+/// the first revision.
 pub fn init_from_backup(
     settings: &Settings,
     backup: Backup,
     file: &Path,
-    skipped: Option<u64>,
+    gap: RevisionGap,
 ) -> Result<Revision> {
     let _lock = datadir::lock(&settings.data)?;
     decide(&settings.data, &Intent::InitFromBackup)?;
     let arguments = format!("snapshot restore {}", file.display());
-    recorded(&settings.data, &arguments, || into_member(settings, backup, skipped))
+    recorded(&settings.data, &arguments, || into_member(settings, backup, gap))
 }
 
 /// Creates the data of one initial member, independently of the other members.
-fn into_member(settings: &Settings, backup: Backup, skipped: Option<u64>) -> Result<Revision> {
+fn into_member(settings: &Settings, backup: Backup, gap: RevisionGap) -> Result<Revision> {
     let (options, members) = (server::load_options(settings)?, initial_members(settings));
     let first = first_revision(backup.highest_revision, unix_us(SystemTime::now()));
-    Ok(match skipped {
-        Some(skipped) => node::restore(&options, members, backup.state, skipped)?,
-        None => node::restore_at(&options, members, backup.state, first)?,
+    Ok(match gap {
+        RevisionGap::Exactly(skipped) => node::restore(&options, members, backup.state, skipped)?,
+        RevisionGap::AtLeast(skipped) => {
+            let lowest = Revision(backup.about.revision.0.saturating_add(skipped));
+            node::restore_at(&options, members, backup.state, first.max(lowest))?
+        }
     })
 }
 

@@ -37,7 +37,7 @@ use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::server::{self, Settings};
-use crate::startup::{self, Backup, Reservation};
+use crate::startup::{self, Backup, Reservation, RevisionGap};
 use crate::store::Scratch;
 use crate::store::snapshot::{Description, Dir, Label, Preview};
 use crate::unix_time::unix_time;
@@ -111,8 +111,8 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "FILE|-")]
     pub(crate) file: PathBuf,
     /// Number of revisions to skip. With the default, revisions continue at the Unix time in
-    /// microseconds, so that none is reused. Any other number is skipped exactly: it must be the
-    /// same on all nodes, and cover all revisions since the snapshot, including earlier restores
+    /// microseconds, so that none is reused. A larger number is a minimum. A smaller number is
+    /// skipped exactly, and can reuse revisions. Use the same number on all nodes
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
     pub(crate) skip_revisions: u64,
@@ -274,6 +274,23 @@ async fn download_once(
     Ok(writer.finish().await?)
 }
 
+impl RestoreArgs {
+    fn gap(&self) -> RevisionGap {
+        match self.skip_revisions {
+            count @ ..SKIP_REVISIONS_DEFAULT => RevisionGap::Exactly(count),
+            // As a minimum, the default would put the backup of a recently restored cluster ahead
+            // of the clock, and two restores of that backup would get the same revisions.
+            SKIP_REVISIONS_DEFAULT => RevisionGap::AtLeast(0),
+            count => RevisionGap::AtLeast(count),
+        }
+    }
+
+    /// Whether the cluster may continue at the first revision of another member.
+    pub(crate) fn is_proposal(&self, settings: &Settings) -> bool {
+        matches!(self.gap(), RevisionGap::AtLeast(_)) && settings.members.len() > 1
+    }
+}
+
 fn restore(args: &RestoreArgs) -> Result {
     let RestoreArgs { file, node, etcd, .. } = args;
     if etcd.data_dir.is_some() {
@@ -281,7 +298,7 @@ fn restore(args: &RestoreArgs) -> Result {
     }
     let settings = node.config_args().load()?.settings;
     let reserve = || Reservation::of_node(&settings.data);
-    let init = |backup, skipped| startup::init_from_backup(&settings, backup, file, skipped);
+    let init = |backup, gap| startup::init_from_backup(&settings, backup, file, gap);
     let explain = |error| restore_failure(error, file, &settings);
     let first = restore_member(args, &settings, &settings.data, reserve, init, explain)?.end;
     let text = format!(
@@ -299,15 +316,15 @@ pub(crate) fn restore_member(
     settings: &Settings,
     data: &Path,
     reserve: impl FnOnce() -> Reservation,
-    init: impl FnOnce(Backup, Option<u64>) -> startup::Result<Revision>,
+    init: impl FnOnce(Backup, RevisionGap) -> startup::Result<Revision>,
     explain: impl FnOnce(startup::Error) -> Failure,
 ) -> Result<Range<Revision>> {
-    let skipped = Some(args.skip_revisions).filter(|count| *count != SKIP_REVISIONS_DEFAULT);
+    let gap = args.gap();
     let owner = DirOwner::of(data);
     let reservation = reserve();
     let restored = open(&args.file, &args.point, settings, &reservation).and_then(|backup| {
         let (about, status) = (backup.about.clone(), || format!("restoring {}", data.display()));
-        let first = with_progress(status, || init(backup, skipped));
+        let first = with_progress(status, || init(backup, gap));
         Ok((about, first.inspect_err(|error| reservation.on_error(error)).map_err(explain)?))
     });
     // A failed restore also creates files.
@@ -315,7 +332,13 @@ pub(crate) fn restore_member(
     let (about, first) = restored?;
     given.map_err(Failure::refused)?;
     eprint_line(restored_note(&about));
-    if skipped.is_none() && settings.members.len() > 1 {
+    if matches!(gap, RevisionGap::Exactly(1..)) {
+        eprint_line(format_args!(
+            "warning: if the old cluster or an earlier restore has reached revision {first}, open \
+             watches will miss writes. To avoid this, restore without --skip-revisions"
+        ));
+    }
+    if args.is_proposal(settings) {
         eprint_line(
             "Each member proposes the time of its restore as the first revision. The members \
              agree on one proposal when they start.",

@@ -35,9 +35,8 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         ..config.load_without_file()?.settings
     };
     let reserve = || Reservation::of_etcd_member(&dir);
-    let init = |backup, skipped| {
-        startup::init_etcd_from_backup(&dir, member, &settings, backup, file, skipped)
-    };
+    let init =
+        |backup, gap| startup::init_etcd_from_backup(&dir, member, &settings, backup, file, gap);
     let Range { start: restored, end: first } =
         snapshot::restore_member(args, &settings, data_dir, reserve, init, Failure::from)?;
     let text = format!(

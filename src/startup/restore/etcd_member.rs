@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use super::{Backup, into_member};
+use super::{Backup, RevisionGap, into_member};
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::pki;
 use crate::proto::command::Revision;
@@ -23,21 +23,24 @@ pub fn init_etcd_from_backup(
     settings: &Settings,
     backup: Backup,
     file: &Path,
-    skipped: Option<u64>,
+    gap: RevisionGap,
 ) -> Result<Revision> {
     dir.create()?;
     let _lock = datadir::lock(dir.root())?;
     decide(dir.root(), &Intent::InitEtcdFromBackup)?;
     let digest = u128::from_be_bytes(backup.state.digest()?);
-    let gap = skipped.map_or_else(|| "clock".to_owned(), |count| count.to_string());
-    let id = pki::cluster_id(&format!("{} {digest:x} {gap}", member.cluster));
+    let skipped = match gap {
+        RevisionGap::AtLeast(count) => format!("clock {count}"),
+        RevisionGap::Exactly(count) => count.to_string(),
+    };
+    let id = pki::cluster_id(&format!("{} {digest:x} {skipped}", member.cluster));
     let id = u128::from_be_bytes(id);
     member.cluster = format!("etcd-{:08x}-{:08x}", (id >> 32) as u32, id as u32);
     // The record outlasts a failure, because the member's usual flags would bootstrap an empty
     // store.
     datadir::start_restore(&dir.node_dir(), &format!("snapshot restore {}", file.display()))?;
     member.write(&dir.node_dir())?;
-    let revision = into_member(settings, backup, skipped)?;
+    let revision = into_member(settings, backup, gap)?;
     datadir::finish_restore(&dir.node_dir())?;
     dir.claim()?;
     Ok(revision)

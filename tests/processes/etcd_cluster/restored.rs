@@ -2,6 +2,13 @@
 
 use super::*;
 
+const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
+
+fn first_revision(output: &str) -> u64 {
+    let (_, rest) = output.split_once("continues at revision ").unwrap();
+    rest.split_once('.').unwrap().0.parse().unwrap()
+}
+
 #[tokio::test]
 async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first() {
     let mut original = new_member("original", "http");
@@ -17,9 +24,7 @@ async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first
     let restore = |member: &mut DropIn| -> u64 {
         member.kill9();
         let command = format!("snapshot restore {flags} --data-dir data --name {}", member.name);
-        let output = member.shell(&format!("rm -rf data && $0 {command}"));
-        let (_, rest) = output.split_once("continues at revision ").unwrap();
-        rest.split_once('.').unwrap().0.parse().unwrap()
+        first_revision(&member.shell(&format!("rm -rf data && $0 {command}")))
     };
     let [a, b, c] = &mut all;
     for member in [&mut *a, b] {
@@ -50,10 +55,9 @@ async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first
 #[tokio::test]
 async fn a_restored_member_that_starts_late_restores_the_quorum() {
     let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
-    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
     for member in &all {
         let flags = format!("--data-dir data --name {} {}", member.name, initial_cluster(&all));
-        member.shell(&format!("$0 snapshot restore '{backup}' {flags}"));
+        member.shell(&format!("$0 snapshot restore '{BACKUP}' {flags}"));
     }
     let [a, b, late] = &mut all;
     a.launch(&[]);
@@ -62,4 +66,15 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     a.kill9();
     late.launch(&[]);
     assert!(late.has("early").await && late.has("count").await);
+}
+
+#[test]
+fn a_doubled_gap_does_not_reuse_the_revisions_of_an_earlier_restore() {
+    let member = new_member("a", "http");
+    let restore = |flags: &str| {
+        let command = format!("$0 snapshot restore '{BACKUP}' --data-dir data {flags}");
+        first_revision(&member.shell(&format!("rm -rf data && {command}")))
+    };
+    assert!(restore("") < restore("--skip-revisions 2000000000"));
+    assert!(restore("--skip-revisions 5") < 1_000_000);
 }
