@@ -1,11 +1,11 @@
 //! The markers that keep `--restore` and `--force-new-cluster` from taking effect again when they
-//! are left in the command line of a service.
+//! are left in the command line of a service, and the time at which a restored cluster formed.
 
 use std::fs;
 use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
-use super::{FORCED, FORCED_STAGING, RESTORED, RESTORING, lock_wal};
+use super::{FORCED, FORCED_STAGING, FORMED, RESTORED, RESTORING, lock_wal};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 
 /// The record of a restore into a directory.
@@ -64,6 +64,21 @@ pub fn abandon_restore(dir: &Path, levels: usize) {
     // After an error, the restore counts as interrupted, and can be repeated.
     let _ = files::remove(&dir.join(RESTORING));
     let _ = dir.ancestors().take(levels).try_for_each(fs::remove_dir);
+}
+
+/// Records the Unix time at which restored members are forming their cluster.
+///
+/// # Errors
+/// I/O errors.
+pub fn mark_formed(node_dir: &Path, time_us: u64) -> disk::Result<()> {
+    files::write(&OsDisk, &node_dir.join(FORMED), &format!("{time_us}\n"))
+}
+
+/// The time from [`mark_formed`], unless it is missing or unreadable.
+pub fn formed_us(node_dir: &Path) -> Option<u64> {
+    let bytes =
+        files::read(&ReadDisk::default(), &node_dir.join(FORMED), TEXT_BYTES_MAX).ok()??;
+    str::from_utf8(&bytes).ok()?.trim_end().parse().ok()
 }
 
 /// Records that `--force-new-cluster` has taken effect.

@@ -29,8 +29,8 @@ pub use self::etcd::separate_wal::move_wal;
 pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
-    RestoreRecord, abandon_restore, allow_forcing, finish_restore, mark_forced,
-    reserve_for_restore, restore_record, start_restore,
+    RestoreRecord, abandon_restore, allow_forcing, finish_restore, formed_us, mark_forced,
+    mark_formed, reserve_for_restore, restore_record, start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
@@ -110,5 +110,6 @@ const MEMBER_FILE: &str = "etcd-member.toml";
 const OUTDATED: &str = "outdated";
 const RESTORING: &str = "restoring";
 const RESTORED: &str = "restored";
+const FORMED: &str = "formed";
 const FORCED: &str = "forced";
 const FORCED_STAGING: &str = "forced.new";

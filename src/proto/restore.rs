@@ -48,7 +48,7 @@ impl RestoreOrigin {
 pub struct OriginOffer {
     /// The sender's origin.
     pub origin: RestoreOrigin,
-    /// The time of the sender's restore or latest election in Unix microseconds, or
+    /// The time of the sender's restore or of its cluster's formation in Unix microseconds, or
     /// [`OriginOffer::COMMITTED`].
     pub rank: u64,
 }

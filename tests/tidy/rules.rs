@@ -368,6 +368,7 @@ pub(crate) const DATA_FILES: &[&str] = &[
     "outdated",
     "restoring",
     "restored",
+    "formed",
     "forced",
     "forced.new",
     "lost-*",

@@ -11,7 +11,7 @@ pub(super) mod path_probe;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
@@ -27,7 +27,6 @@ use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
 use crate::raft::{DataId, NodeId, PeerState, Term};
 use crate::server::error::Error;
-use crate::unix_time::unix_time;
 use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.
@@ -36,8 +35,6 @@ pub struct AdmissionState {
     pub(super) admission: watch::Sender<Arc<Admission>>,
     /// The leader and its term, if known.
     leader: Mutex<Option<(NodeId, Term)>>,
-    /// When a new leader last became known, in Unix microseconds.
-    elected_us: Mutex<u64>,
     /// Notified when a new leader becomes known.
     pub(super) leader_elected: Notify,
     /// The revoked certificates.
@@ -75,7 +72,6 @@ impl AdmissionState {
         AdmissionState {
             admission: watch::Sender::new(Arc::new(admission)),
             leader: Mutex::default(),
-            elected_us: Mutex::default(),
             leader_elected: Notify::new(),
             revocations: watch::Sender::default(),
             shutdown_reason: Mutex::default(),
@@ -93,13 +89,8 @@ impl AdmissionState {
     pub(super) fn set_leader(&self, leader: Option<(NodeId, Term)>) {
         let previous = std::mem::replace(&mut *self.leader.lock(), leader);
         if leader.is_some() && leader != previous {
-            *self.elected_us.lock() = unix_time(SystemTime::now()).as_micros() as u64;
             self.leader_elected.notify_waiters();
         }
-    }
-
-    pub(super) fn elected_us(&self) -> u64 {
-        *self.elected_us.lock()
     }
 
     /// Requests shutdown with this error. A peer's claim that this member is bound to another data

@@ -1,9 +1,10 @@
 //! Lets members that were restored independently agree on one origin and first revision.
 //!
 //! Each restore takes its first revision from the clock, so every member starts as a cluster of its
-//! own. A node offers its origin to a member with the same state if the node was restored after
-//! that member, or has had a quorum since. A member that accepts rewrites its snapshot, and
-//! restarts. A node that is left from an earlier restore meets neither condition.
+//! own. A node offers its origin to a member with the same state if the node was restored or formed
+//! its cluster after that member's restore, or has a quorum now. A member that accepts rewrites its
+//! snapshot, and restarts. A minority that is left from an earlier restore meets no condition. A
+//! past quorum does not suffice, because the old cluster may have run during the member's restore.
 //!
 //! # Invariants
 //!
@@ -14,19 +15,24 @@
 //! - The ranks that a process accepts increase, so members do not exchange origins indefinitely.
 
 use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 
+use crate::datadir;
 use crate::node::{Admission, Node};
-use crate::proto::audit::AuditQuery;
 use crate::proto::peer::PeerHello;
 use crate::proto::restore::{OriginOffer, RestoreOrigin};
 use crate::raft::Index;
 use crate::server::{Error, Service};
+use crate::unix_time::unix_time;
 
 /// Returns the origin on which this node and the sender of `hello` should agree, if they differ.
 pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<OriginOffer> {
     let admission = service.membership.admission.borrow().clone();
     let (origin, bootstrap) = (origin_of(&admission)?, hello.bootstrap.as_ref()?);
     let theirs = RestoreOrigin::from_bytes(bootstrap.origin)?;
+    if origin == theirs && admission.is_bootstrapping() {
+        record_formation(service);
+    }
     let may_join = origin.is_alternative(theirs)
         && admission.bootstrap()?.members == bootstrap.members
         && hello.tail.0.bindings.is_empty()
@@ -35,11 +41,10 @@ pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<Ori
         return None;
     }
     let restored_us = theirs.revision().0;
-    let rank = origin.revision().0.max(service.membership.elected_us());
+    let formed_us = datadir::formed_us(&service.node_dir).filter(|_| !admission.is_bootstrapping());
+    let rank = origin.revision().0.max(formed_us.unwrap_or(0));
     if !admission.bindings().is_empty() {
-        let is_current = rank > restored_us
-            || has_audit_record_after(service, restored_us)
-            || service.has_quorum().await;
+        let is_current = rank > restored_us || service.has_quorum().await;
         return is_current.then_some(OriginOffer { origin, rank: OriginOffer::COMMITTED });
     }
     if rank > restored_us {
@@ -74,9 +79,11 @@ fn origin_of(admission: &Admission) -> Option<RestoreOrigin> {
     RestoreOrigin::from_bytes(bootstrap.origin)
 }
 
-/// Unlike the time of an election, this evidence of a quorum survives a restart. The first leader
-/// records the restore.
-fn has_audit_record_after(service: &Service, time_us: u64) -> bool {
-    let query = AuditQuery { since_ms: time_us / 1000 + 1, ..AuditQuery::default() };
-    service.users().is_some_and(|users| !users.audit.page(&query).records.is_empty())
+/// Persists the time before any vote or entry is read from a peer, so that a member with entries
+/// knows it after every crash. Blocking is harmless, because the node has no cluster to serve yet.
+fn record_formation(service: &Service) {
+    let now_us = unix_time(SystemTime::now()).as_micros() as u64;
+    if let Err(error) = datadir::mark_formed(&service.node_dir, now_us) {
+        tracing::warn!("restored members that start late will need a running quorum: {error}");
+    }
 }

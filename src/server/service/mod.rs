@@ -106,6 +106,7 @@ pub struct Service {
     pub(crate) compressor: Compressor,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: SnapshotSource,
+    pub(crate) node_dir: std::path::PathBuf,
     /// The URLs that this node advertises to etcd clients.
     pub(crate) etcd_urls: Vec<String>,
     pub(crate) id_sources: etcd_ids::IdSources,

@@ -33,12 +33,14 @@ async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first
     }
     let used = a.put("undone", "").await;
     assert!(b.has("undone").await);
-    a.kill9();
 
-    // The first cluster would regain its quorum with `c`, which has never started in it.
-    let mut first = 0;
+    // The first cluster still has a leader after the restore of `c`, which has never started in it
+    // and would complete its quorum.
+    restore(c);
+    b.launch(&[]);
+    assert!(b.has("undone").await);
+    let first = restore(a);
     for member in [&mut *c, a] {
-        first = restore(member);
         member.launch(&[]);
         member.logs("rejected node b").await;
     }
@@ -64,6 +66,7 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     b.launch(&[]);
     b.put("early", "").await;
     a.kill9();
+    b.launch(&[]);
     late.launch(&[]);
     assert!(late.has("early").await && late.has("count").await);
 }
