@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use crate::node::Node;
-use crate::proto::command::Level;
+use crate::proto::command::{Level, Revision};
 use crate::proto::peer::PeerHello;
+use crate::proto::restore::RestoreOrigin;
 use crate::raft::{
     Bootstrap, DataId, Index, Membership, MembershipAt, NodeId, PeerMessage, PeerState, Roster,
 };
@@ -146,6 +147,14 @@ impl Admission {
     /// Whether this node is waiting to bootstrap an empty cluster. Never true during a repair.
     pub fn starts_empty(&self) -> bool {
         self.latest.starts_empty() && self.committed.index > Index(0)
+    }
+
+    /// Whether `revision` is a first revision on which the restored members have yet to agree.
+    pub fn is_proposal(&self, revision: Revision) -> bool {
+        let Bootstrap { members, origin } = &self.latest.bootstrap;
+        RestoreOrigin::from_bytes(*origin).is_some_and(|it| it.revision() == revision)
+            && members.len() > 1
+            && self.committed.membership.is_bootstrapping()
     }
 
     /// Whether the cluster runs without this initial member having started.

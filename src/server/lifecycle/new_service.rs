@@ -82,6 +82,7 @@ impl Service {
             turn_published: Default::default(),
             entries_published: Default::default(),
             membership,
+            mode: settings.mode(),
             node_dir: settings.data.clone(),
             configured_members: settings.members.clone(),
             keyring,

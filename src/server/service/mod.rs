@@ -70,6 +70,7 @@ use crate::proto::command::{Command, Level, Op, Outcome, Revision, SessionId};
 use crate::proto::handshake::TailWith;
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::KEY_BYTES_MAX;
+use crate::proto::mode::Mode;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, USER_SESSIONS};
 use crate::proto::range::End;
 use crate::proto::txn::range_is_valid;
@@ -106,6 +107,7 @@ pub struct Service {
     pub(crate) compressor: Compressor,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: SnapshotSource,
+    pub(crate) mode: Mode,
     pub(crate) node_dir: std::path::PathBuf,
     /// The URLs that this node advertises to etcd clients.
     pub(crate) etcd_urls: Vec<String>,
@@ -352,7 +354,16 @@ impl Service {
         if at <= Revision(1) && self.membership.admission.borrow().starts_empty() {
             return Err(Refusal::NotLeader { leader: None });
         }
+        if !self.has_caught_up() && self.may_lower_revision(at) {
+            return Err(Refusal::NotLeader { leader: None });
+        }
         Ok(ReadView { at, reader, users })
+    }
+
+    /// Whether this restored member may abandon the revision `at` for a lower one. That requires
+    /// etcd's flags, with which a majority bootstraps without the other members.
+    fn may_lower_revision(&self, at: Revision) -> bool {
+        self.mode == Mode::EtcdFlags && self.membership.admission.borrow().is_proposal(at)
     }
 
     /// Whether a long read must drop its store reader, because the node needs the memory of shards

@@ -63,6 +63,9 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     }
     let [a, b, late] = &mut all;
     a.launch(&[]);
+    // A local read would expose a revision that the member is going to abandon.
+    a.logs("ready: last log index").await;
+    a.shell(&format!("! $0 get count --local --timeout 500ms --endpoints http://{}", a.client));
     b.launch(&[]);
     b.put("early", "").await;
     a.kill9();
