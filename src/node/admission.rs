@@ -58,6 +58,12 @@ pub enum PeerRejection {
         /// This node's bootstrap configuration.
         own: String,
     },
+    /// The nodes continue the same backup at different revisions, and cannot agree on one.
+    #[error(
+        "it belongs to another restore of the same backup: restore or replace the member that is \
+         not part of the current cluster; see `quicraft manual restore.md#the-first-revision`"
+    )]
+    OtherRestore,
     /// The same initial members have formed two clusters, because one of them lost its data.
     #[error(
         "it belongs to another cluster with the same initial members, because a member was wiped \
@@ -288,6 +294,11 @@ impl Admission {
         if let (Some(own), Some(theirs)) = (self.bootstrap(), &hello.bootstrap)
             && own != theirs
         {
+            let origins =
+                RestoreOrigin::from_bytes(own.origin).zip(RestoreOrigin::from_bytes(theirs.origin));
+            if own.members == theirs.members && origins.is_some_and(|(a, b)| a.is_alternative(b)) {
+                return Err(PeerRejection::OtherRestore);
+            }
             let theirs = theirs.to_string();
             let own = own.to_string();
             return Err(PeerRejection::BootstrapMismatch { theirs, own });

@@ -120,7 +120,9 @@ impl World {
             PeerRejection::Fenced => "refused: fenced",
             PeerRejection::Misdirected => "refused: misdirected",
             PeerRejection::OtherData => "refused: other data directory",
-            PeerRejection::BootstrapMismatch { .. } => "refused: different initial members",
+            PeerRejection::BootstrapMismatch { .. } | PeerRejection::OtherRestore => {
+                "refused: different initial members"
+            }
             PeerRejection::Foreign => {
                 let mut running = self.hosts.iter().filter_map(|host| host.process.as_ref());
                 let is_removed = running.any(|it| it.node.core().membership().is_removed(hello.to));

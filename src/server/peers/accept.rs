@@ -327,7 +327,9 @@ impl PeerListener {
             PeerRejection::Removed => Closing::Removed,
             PeerRejection::Misdirected => Closing::Misdirected,
             PeerRejection::OtherData => Closing::OtherData,
-            PeerRejection::BootstrapMismatch { .. } => self.on_bootstrap_mismatch(&peer.hello),
+            PeerRejection::BootstrapMismatch { .. } | PeerRejection::OtherRestore => {
+                self.on_bootstrap_mismatch(&peer.hello)
+            }
             PeerRejection::Foreign => {
                 self.service.membership.record_foreign_peer(&peer.name);
                 Closing::Foreign

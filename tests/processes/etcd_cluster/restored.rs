@@ -43,6 +43,7 @@ async fn a_second_restore_has_unused_revisions_and_ignores_a_member_of_the_first
     for member in [&mut *c, a] {
         member.launch(&[]);
         member.logs("rejected node b").await;
+        member.logs("another restore of the same backup").await;
     }
     assert!(a.put("new", "").await > first && first > used);
     assert!(c.has("kept").await && !c.has("undone").await);
