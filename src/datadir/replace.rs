@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::etcd::separate_wal::remove_moved_wal;
 use super::files::{self, remove, rename};
 use super::{
-    FORCED, FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced,
-    snapshots_dir, wal_dir,
+    FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced, snapshots_dir,
+    wal_dir,
 };
 use crate::disk::{self, Disk, OsDisk, Reserve};
 
@@ -74,10 +74,19 @@ pub fn stage_forced(node_dir: &Path) -> disk::Result<PathBuf> {
 pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
     let staging = node_dir.join(FORCED_STAGING);
     if snapshots_dir(&staging).exists() {
-        set_aside(&OsDisk, node_dir)?;
+        let discarded = staging.join(DISCARDED);
+        if discarded.exists() {
+            if wal_dir(node_dir).exists() {
+                rename(&wal_dir(node_dir), &wal_dir(&discarded))?;
+            }
+            remove_moved_wal(&wal_dir(&discarded))?;
+            remove(&snapshots_dir(node_dir))?;
+        } else {
+            set_aside(&OsDisk, node_dir)?;
+            mark_forced(node_dir)?;
+        }
         remove(&node_dir.join(JOINED))?;
         remove(&node_dir.join(MEMBERSHIP))?;
-        mark_forced(node_dir)?;
         rename(&snapshots_dir(&staging), &snapshots_dir(node_dir))?;
     }
     rename(&wal_dir(&staging), &wal_dir(node_dir))?;
@@ -89,12 +98,12 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
 /// # Errors
 /// I/O errors.
 pub fn install_rewritten(node_dir: &Path) -> disk::Result<()> {
-    let old = set_aside(&OsDisk, node_dir)?;
-    install_forced(node_dir)?;
-    remove(&node_dir.join(FORCED))?;
-    old.map_or(Ok(()), |old| remove_moved_wal(&wal_dir(&old)).and_then(|()| remove(&old)))
+    files::create_dir(&node_dir.join(FORCED_STAGING).join(DISCARDED))?;
+    install_forced(node_dir)
 }
 
+/// Receives the old WAL in the staging directory. It exists only if the old data is not kept.
+const DISCARDED: &str = "discarded";
 /// Number of `lost-N` directories to keep.
 const LOST_DIRS_MAX: u64 = 2;
 

@@ -71,8 +71,14 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     b.put("early", "").await;
     a.kill9();
     b.launch(&[]);
+    // The state after a crash while a member installs its rewritten data.
+    late.shell(
+        "cd data/member/quicraft && mkdir -p forced.new/discarded && \
+         cp -a wal snapshots forced.new && mv wal forced.new/discarded",
+    );
     late.launch(&[]);
     assert!(late.has("early").await && late.has("count").await);
+    late.shell("cd data/member/quicraft && test ! -e lost-1 && test ! -e forced.new");
 }
 
 #[test]
