@@ -330,7 +330,11 @@ pub(crate) fn restore_member(
     // A failed restore also creates files.
     let given = owner.map(DirOwner::give_files).transpose();
     let (about, first) = restored?;
-    given.map_err(Failure::refused)?;
+    if let Err(error) = given {
+        eprint_line(format_args!(
+            "warning: {error}. If the member does not run as root, change the owner of its files"
+        ));
+    }
     eprint_line(restored_note(&about));
     if matches!(gap, RevisionGap::Exactly(1..)) {
         eprint_line(format_args!(

@@ -39,9 +39,14 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         |backup, gap| startup::init_etcd_from_backup(&dir, member, &settings, backup, file, gap);
     let Range { start: restored, end: first } =
         snapshot::restore_member(args, &settings, data_dir, reserve, init, Failure::from)?;
+    let caveat = if args.is_proposal(&settings) {
+        ". The members may agree on another member's revision instead"
+    } else {
+        ""
+    };
     let text = format!(
         "restored revision {restored} into {}; the cluster continues at revision {first}. Start \
-         the member with its usual flags",
+         the member with its usual flags{caveat}",
         data_dir.display()
     );
     print_line(text).map_err(Failure::after_change)
