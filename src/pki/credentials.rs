@@ -20,7 +20,7 @@ use x509_parser::time::ASN1Time;
 
 use super::files::{
     REVOCATION_LISTS, certificates_in, check_key_mode, parse_certificates, parse_lists, read,
-    replace_file,
+    replace_file_or_link,
 };
 use super::{CA_CERT_FILE, Certificate, Error, Identity, Problem, Subject, Trust};
 use crate::text;
@@ -381,7 +381,7 @@ pub(crate) fn replace(
     {
         let path = dir.join(file);
         if read(&path, "the file was deleted while in use")? != content {
-            replace_file(&path, 0o644, content)?;
+            replace_file_or_link(&path, 0o644, content)?;
         }
     }
     Ok(())

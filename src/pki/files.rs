@@ -96,18 +96,38 @@ pub(super) fn replace_file_like(
     let follow = |at: &PathBuf| Some(at.parent()?.join(fs::read_link(at).ok()?));
     let links = std::iter::successors(Some(path.to_owned()), follow);
     let at = links.take(LINKS_MAX).last().unwrap_or_default();
+    replace_entry(&at, model, mode, content).map_err(Error::io("replace", path))
+}
+
+/// Like [`replace_file`], but replaces a symbolic link itself if its target cannot be replaced, as
+/// in a mounted Secret or in another user's directory.
+pub(super) fn replace_file_or_link(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+    match replace_file(path, mode, content) {
+        Err(Error::Io { source, .. })
+            if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy)
+                && path.is_symlink() =>
+        {
+            replace_entry(path, path, mode, content).map_err(Error::io("replace", path))
+        }
+        result => result,
+    }
+}
+
+/// Atomically replaces the directory entry `at`, without following a link.
+fn replace_entry(at: &Path, model: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     // The name is random, because processes and containers may share the directory.
-    let new = at.with_file_name(format!(".quicraft-{:x}.tmp", RandomState::new().hash_one(path)));
+    let new = at.with_file_name(format!(".quicraft-{:x}.tmp", RandomState::new().hash_one(at)));
     let write = || {
         let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&new)?;
         inherit_access(&file, model, if mode & 0o077 == 0 { 0o640 } else { 0o777 })?;
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&new, &at)?;
+        fs::rename(&new, at)?;
         // A writable directory need not be readable.
         fs::File::open(at.with_file_name(".")).map_or(Ok(()), |dir| dir.sync_all())
     };
-    write().inspect_err(|_| drop(fs::remove_file(&new))).map_err(Error::io("replace", path))
+    write().inspect_err(|_| drop(fs::remove_file(&new)))
 }
 
 /// Gives a new file the owner, group and mode of the file `old` that it replaces, if there is one.

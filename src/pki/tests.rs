@@ -481,3 +481,19 @@ fn a_renewal_replaces_the_target_of_a_symbolic_link() {
     assert!(path("alice.crt").is_symlink());
     assert_eq!(fs::read_to_string(path("target")).unwrap(), renewed);
 }
+
+/// Root ignores the directory's mode, and replaces the target.
+#[test]
+fn a_renewal_succeeds_with_a_link_into_a_read_only_directory() {
+    let (dir, _) = cluster();
+    let path = |name: &str| dir.path().join(name);
+    let chmod = |mode| fs::set_permissions(path("ro"), fs::Permissions::from_mode(mode)).unwrap();
+    fs::create_dir(path("ro")).unwrap();
+    fs::rename(path("alice.crt"), path("ro/target")).unwrap();
+    std::os::unix::fs::symlink("ro/target", path("alice.crt")).unwrap();
+    chmod(0o500);
+    let renewed = fs::read_to_string(path("alice.crt")).unwrap() + "\n";
+    replace(dir.path(), "alice", &fs::read(path("ca.crt")).unwrap(), renewed.as_bytes()).unwrap();
+    assert_eq!(fs::read_to_string(path("alice.crt")).unwrap(), renewed);
+    chmod(0o700);
+}
