@@ -96,6 +96,7 @@ impl Router {
             });
             return Err(CERTIFICATE_USER);
         }
+        let is_json_user = link.requires_user && path.starts_with("/v3");
         let response = if status::is_status(path) {
             status::forward(link, request.map(Body::new), is_grpc, self.own).await
         } else if is_grpc {
@@ -107,7 +108,15 @@ impl Router {
         } else {
             link.send(request.map(Body::new)).await.map(|response| response.map(Body::new))
         };
-        response.map_err(|_| "has lost its connection to etcd")
+        let response = response.map_err(|_| "has lost its connection to etcd")?;
+        // etcd rejects the common name of the standby's certificate in plain text. The client's
+        // own errors are in JSON.
+        let kind = response.headers().get(http::header::CONTENT_TYPE);
+        let is_text = kind.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
+        if is_json_user && is_text && response.status() == StatusCode::BAD_REQUEST {
+            return Err("etcd does not accept its certificate for JSON requests");
+        }
+        Ok(response)
     }
 
     /// The first member that serves requests. Always preferring it keeps a client's serializable
