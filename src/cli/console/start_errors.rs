@@ -50,10 +50,19 @@ fn exit_code(intent: &Intent, obstacle: &Obstacle) -> Exit {
     }
 }
 
+/// Whether etcd's files are kept next to the node directory `member/quicraft`.
+fn has_outdated_etcd(dir: &Path) -> bool {
+    dir.ancestors().nth(2).is_some_and(|data_dir| EtcdDir::new(data_dir).has_outdated_etcd())
+}
+
 fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
     let has_etcd_flags = matches!(intent, Intent::Etcd { .. } | Intent::ToEtcd);
     let advice = match (obstacle, intent) {
         (Obstacle::NoData, Intent::ToEtcd) => "specify the member's --data-dir",
+        (Obstacle::NoData, Intent::Force) if has_outdated_etcd(dir) => {
+            "etcd's files are still there. If the takeover was interrupted, see `quicraft manual \
+             migrate.md#interrupted-takeover`. Otherwise, use another member or a backup"
+        }
         (Obstacle::NoData, Intent::Force) => {
             "force a new cluster on another member, or restore a backup"
         }

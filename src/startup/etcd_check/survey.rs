@@ -123,8 +123,8 @@ impl Survey {
                     has_remote && peer_urls(member).iter().all(EtcdUrl::is_loopback);
                 if is_local_only || self.is_misregistered(member, peer, client.is_some()) {
                     findings.obstacles.push(format!(
-                        "its peers cannot reach {} at {}. Correct the URL with `etcdctl member \
-                         update`",
+                        "its peers cannot reach {} at {}. Unless that member is restarting, \
+                         correct the URL with `etcdctl member update`",
                         name_of(member),
                         sanitize_line(&member.peer_urls.join(","))
                     ));
@@ -261,8 +261,8 @@ impl Survey {
         let etcd = &self.settings.etcd;
         let has_users = self.has_auth && etcd.has_certificate_users && etcd.external.ca.is_some();
         has_users.then(|| {
-            "a standby cannot forward clients that log in only with a certificate: give them the \
-             endpoints of all members"
+            "a standby cannot forward clients that log in only with a certificate, and may be \
+             unable to forward JSON clients: give them the endpoints of all members"
                 .to_owned()
         })
     }

@@ -66,9 +66,10 @@ pub(super) fn conflicts(
         .find(|(_, it)| matches!(it, StartResponse::Unavailable(why) if why == NOT_SUCCESSOR));
     let foreign = foreign.map(|((id, _), _)| {
         format!(
-            "{} runs a Quicraft cluster that this member cannot join with its data. To use that \
-             cluster, run `etcdctl member remove` and `etcdctl member add` for this member, and \
-             start it with an empty data directory. Otherwise, stop that cluster",
+            "{} runs a Quicraft cluster that this member cannot join with its data. If that member \
+             was wiped, or was left out of a return to etcd, stop it. Only if its cluster has a \
+             quorum and the current data, run `etcdctl member remove` and `etcdctl member add` for \
+             this member, and start it with an empty data directory",
             name_of(state, *id)
         )
     });
