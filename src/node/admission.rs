@@ -60,8 +60,9 @@ pub enum PeerRejection {
     },
     /// The nodes continue the same backup at different revisions, and cannot agree on one.
     #[error(
-        "it belongs to another restore of the same backup: restore or replace the member that is \
-         not part of the current cluster; see `quicraft manual restore.md#the-first-revision`"
+        "it belongs to another restore of the same backup. If this persists, restore or replace \
+         the member that is not part of the current cluster: see \
+         `quicraft manual restore.md#the-first-revision`"
     )]
     OtherRestore,
     /// The same initial members have formed two clusters, because one of them lost its data.
