@@ -79,7 +79,11 @@ async fn a_time_resolves_to_a_revision_or_is_rejected(mode: Bootstrap) {
     })
     .await;
     client.delete("k/a").await.unwrap();
-    assert_eq!(client.revision_ago(known.elapsed()).await, Ok(written));
+    // The time is relative to the request's arrival, so a delayed request can find the delete.
+    until("the revision before the delete", async || {
+        (client.revision_ago(known.elapsed()).await == Ok(written)).then_some(())
+    })
+    .await;
 
     let run = |at: &str| outcome(cluster.cli(&["undelete", "--prefix", "k/", "--at", at, "--yes"]));
     let (code, out, error) = run("10h");

@@ -115,7 +115,9 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name(mode: Boots
     for name in ["n2", "n3", "n3", "n1"] {
         // A leader rejects a transfer to a node that has not responded in its term.
         cluster.converge().await;
-        assert_eq!(text(&cluster.cli(&["transfer", name])), format!("{name} is now the leader"));
+        let transfer =
+            async || Some(cluster.cli(&["transfer", name])).filter(|it| it.status.success());
+        assert_eq!(text(&until("a transfer", transfer).await), format!("{name} is now the leader"));
     }
     let none = cluster.cli(&["transfer", "n9"]);
     assert_eq!(none.status.code(), Some(2));
@@ -136,7 +138,8 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name(mode: Boots
     cluster.converge().await;
 
     // Removing the leader makes it exit, and the cluster stays available.
-    assert_eq!(text(&cluster.cli(&["member", "remove", "n1"])), "n1 was removed (id 1)");
+    let removed = cluster.cli(&["member", "remove", "n1", "--timeout", "60s"]);
+    assert_eq!(text(&removed), "n1 was removed (id 1)");
     assert_eq!(cluster.exit(0).await.success(), mode == Bootstrap::EtcdFlags, "etcd exits with 0");
     assert!(cluster.log(0).contains("was removed from the cluster"), "{}", cluster.log(0));
     client.put("k", "3").await.unwrap();

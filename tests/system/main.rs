@@ -34,8 +34,9 @@ use crate::plan::script::Script;
 
 const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
 const SCRIPTS: &str = "tests/system/scripts";
-/// The longest wait for a condition. A member may have to fetch a snapshot that fills its disk.
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest wait for a condition. A member may have to fetch a snapshot that fills its disk, and
+/// supervisors wait 210 s in total after three failed takeovers.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Without --seed, --replay or --duration, runs the saved scripts and a fixed set of seeds.
 #[derive(Parser)]

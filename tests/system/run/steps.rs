@@ -262,7 +262,8 @@ impl Run {
         let stops = |run: &Run| {
             let log = fs::read_to_string(run.deployment.lab[first].dir.with_extension("log"));
             let log = log.unwrap_or_default();
-            log.matches("stopping etcd for").chain(log.matches("stopped etcd, because")).count()
+            let lines = ["stopping etcd for", "stopping etcd, because", "stopped etcd, because"];
+            lines.iter().flat_map(|line| log.matches(line)).count()
         };
         let (before, started) = (stops(self), Instant::now());
         self.replace(on_etcd - (supervised & running), &next).await?;
