@@ -136,6 +136,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         let revocations = [(all_nodes, Revocation { before_ms: 9, until_ms: u64::MAX })].into();
         let rebase = Rebase {
             revision: Revision(1 << 51),
+            may_rewind: false,
             now_ms: Some(77_000),
             keeps_ca,
             revocations,

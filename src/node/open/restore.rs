@@ -207,7 +207,7 @@ pub fn adopt_origin(options: OpenOptions, origin: RestoreOrigin) -> Result<(), E
     let from = snapshots_dir(&options.disk, &data);
     let (_, path) = from.list()?.into_iter().next().ok_or_else(|| Error::Empty(data.clone()))?;
     let recovery = from.preview(&path)?.users.audit.unreported.clone();
-    let rebase = Rebase { recovery, ..Rebase::to(origin.revision()) };
+    let rebase = Rebase { recovery, may_rewind: true, ..Rebase::to(origin.revision()) };
     let mut membership = snapshot_membership(&options, &from.meta(&path)?)?;
     membership.bootstrap.origin = origin.to_bytes();
 

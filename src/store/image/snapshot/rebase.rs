@@ -32,8 +32,10 @@ use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 pub struct Rebase {
     /// The new cluster's first revision. If it is above the old revision, the log index advances
     /// equally and all older revisions are compacted, so that no client can resume from them.
-    /// [`Dir::restore_from`] also accepts a lower revision that an earlier rebase has skipped.
     pub revision: Revision,
+    /// Whether [`Dir::restore_from`] returns to a lower `revision` instead of ignoring it. An
+    /// earlier rebase must have skipped that revision, with no write since.
+    pub may_rewind: bool,
     /// The wall-clock time to which the replicated clock jumps, in Unix milliseconds.
     pub now_ms: Option<u64>,
     /// Whether the new cluster has the same CA. If not, revocations, auth tokens and the known
@@ -52,6 +54,7 @@ impl Rebase {
     pub fn to(revision: Revision) -> Rebase {
         Rebase {
             revision,
+            may_rewind: false,
             now_ms: None,
             keeps_ca: false,
             revocations: Revocations::new(),
@@ -263,7 +266,7 @@ fn read_rebased(
         return input.header().map(|header| (input, header, Sections::default()));
     };
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
-    if rebase.revision < store.revision {
+    if rebase.may_rewind && rebase.revision < store.revision {
         store.applied.0 = store.applied.0.saturating_sub(store.revision.0 - rebase.revision.0);
         store.revision = rebase.revision;
         store.history.rewind(rebase.revision);
