@@ -31,7 +31,12 @@ impl Raft {
             peer.on_heard(self.config.election_ticks);
         }
         let (from, data) = (message.from, message.data);
+        let was_unbound = self.log.membership().is_unstarted(self.config.id);
         self.dispatch_message(message);
+        if was_unbound && !self.log.membership().is_unstarted(self.config.id) {
+            // The leader has ignored this member's reads until it was bound.
+            self.resend_reads(from);
+        }
         // A member can become the leader before its predecessor has bound it.
         self.maybe_bind(self.config.id, self.data());
         self.maybe_bind(from, data);
