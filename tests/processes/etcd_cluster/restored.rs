@@ -1,6 +1,9 @@
 //! Members that are restored independently of each other, several times from the same backup.
 
+use quicraft::client::{Client, EtcdCredentials};
+
 use super::*;
+use crate::harness::WAIT_TIMEOUT;
 
 const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
 
@@ -67,6 +70,9 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     // A local read would expose a revision that the member is going to abandon.
     a.logs("ready: last log index").await;
     a.shell(&format!("! $0 get count --local --timeout 500ms --endpoints http://{}", a.client));
+    // An open native connection must not keep the member from restarting with another revision.
+    let client = Client::builder().endpoints([a.client.to_string()]).timeout(WAIT_TIMEOUT);
+    let _connected = client.etcd_port(EtcdCredentials::default()).connect().await.unwrap();
     b.launch(&[]);
     b.put("early", "").await;
     a.kill9();

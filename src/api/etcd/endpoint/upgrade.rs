@@ -23,6 +23,7 @@ use crate::api::etcd::shared::Shared;
 use crate::api::http::full;
 use crate::auth::{Access, Verb};
 use crate::proto::UPGRADE_PROTOCOL;
+use crate::proto::closing::Closing;
 use crate::quic::Upgraded;
 use crate::server::{Action, Caller, Proof};
 use crate::store::ClusterMetadata;
@@ -58,6 +59,10 @@ impl Upgrade {
         let stream = TokioIo::new(self.stream.await.map_err(io::Error::other)?);
         let (upgraded, connection) =
             Upgraded::accept(stream, &shared.service.credentials()).await?;
+        // The connection's driver stops with this runtime, and cannot close it then. The streams on
+        // the node's runtime would keep the ports in use, which prevents an in-process restart.
+        let _close =
+            scopeguard::guard(connection.clone(), |it| it.close(Closing::Done.into(), b""));
         shared.native.serve(connection.clone(), Arc::clone(&self.caller));
         tokio::select! {
             () = upgraded.run(connection) => Ok(()),
