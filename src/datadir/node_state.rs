@@ -46,7 +46,7 @@ pub enum Operation {
 }
 
 impl NodeState {
-    /// Whether the directory is or was that of a member.
+    /// Whether the directory has ever belonged to a member.
     pub(super) fn has_had_data(&self) -> bool {
         use Operation::{Join, Restore};
         !matches!(self, NodeState::Empty | NodeState::Interrupted(Join | Restore))

@@ -80,6 +80,7 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
                 rename(&wal_dir(node_dir), &wal_dir(&discarded))?;
             }
             remove_moved_wal(&wal_dir(&discarded))?;
+            move_shared_files(&snapshots_dir(node_dir), &snapshots_dir(&staging))?;
             remove(&snapshots_dir(node_dir))?;
         } else {
             set_aside(&OsDisk, node_dir)?;
@@ -94,6 +95,7 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
 }
 
 /// Like [`install_forced`], for new data that has the same content, so the old data is not kept.
+/// The new snapshot takes over the shared files of the old one.
 ///
 /// # Errors
 /// I/O errors.
@@ -102,6 +104,14 @@ pub fn install_rewritten(node_dir: &Path) -> disk::Result<()> {
     install_forced(node_dir)
 }
 
+fn move_shared_files(from: &Path, to: &Path) -> disk::Result<()> {
+    let names = files::entries(from)?;
+    let mut shared = names.iter().filter(|name| name.ends_with(SHARED_FILE_SUFFIX));
+    shared.try_for_each(|name| OsDisk.rename(&from.join(name), &to.join(name)))?;
+    OsDisk.sync_dir(to)
+}
+
+const SHARED_FILE_SUFFIX: &str = ".values";
 /// Receives the old WAL in the staging directory. It exists only if the old data is not kept.
 const DISCARDED: &str = "discarded";
 /// Number of `lost-N` directories to keep.

@@ -39,7 +39,7 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
     }
     let dir = EtcdDir::new(data);
     let own = if dir.has_wal_in_root() { NodeState::Empty } else { node_state(data)? };
-    // An operator of etcd may keep backups in a directory named like that of a node's snapshots.
+    // An operator of etcd may keep backups in a directory named like a node's `snapshots`.
     let is_unrelated = own == NodeState::LostWal
         && !data.join(MEMBERSHIP).exists()
         && (dir.database().exists() || dir.node_dir().exists());

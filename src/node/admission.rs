@@ -23,6 +23,8 @@ pub struct Admission {
     reported: Option<Membership>,
     /// The feature level that members must support.
     level: Level,
+    /// Whether the node is repairing the snapshot of a restore, and has never logged an entry.
+    is_unused: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +96,7 @@ impl Admission {
             committed: MembershipAt::default(),
             reported: None,
             level: Level::FIRST,
+            is_unused: false,
         }
     }
 
@@ -107,6 +110,11 @@ impl Admission {
         }
     }
 
+    /// Records that a node under repair has an intact WAL without entries.
+    pub(super) fn with_empty_log(self) -> Admission {
+        Admission { is_unused: self.is_bootstrapping(), ..self }
+    }
+
     /// Captures the membership state of a running node.
     pub fn of(node: &Node) -> Admission {
         let core = node.core();
@@ -118,6 +126,7 @@ impl Admission {
             committed: core.membership_at(core.hard_state().commit_index).clone(),
             reported: roster.reported.cloned(),
             level: node.level(),
+            is_unused: false,
         }
     }
 
@@ -154,6 +163,12 @@ impl Admission {
     /// Whether this node is waiting to bootstrap an empty cluster. Never true during a repair.
     pub fn starts_empty(&self) -> bool {
         self.latest.starts_empty() && self.committed.index > Index(0)
+    }
+
+    /// The origin of a restored node, unless a repair leaves open what the node has acknowledged.
+    pub(crate) fn restore_origin(&self) -> Option<RestoreOrigin> {
+        let is_known = self.committed.index > Index(0) || self.is_unused;
+        RestoreOrigin::from_bytes(self.bootstrap().filter(|_| is_known)?.origin)
     }
 
     /// Whether `revision` is a first revision on which the restored members have yet to agree.

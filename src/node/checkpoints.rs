@@ -19,6 +19,7 @@ use super::{
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
+use crate::proto::level;
 use crate::proto::size::{CompressionRatio, PlainBytes, StoredBytes};
 use crate::raft::{Event, Index};
 use crate::store::snapshot::Copies;
@@ -46,6 +47,8 @@ pub(super) struct Snapshots {
     pub(super) reclaim: Reclaim,
     /// The copies that the last checkpoint keeps, and whether it removes the older snapshot.
     layout: Option<(Copies, bool)>,
+    /// The copies with which the last checkpoint of this process was started.
+    started_with: Option<Copies>,
     requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
@@ -300,7 +303,10 @@ impl Node {
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
         let is_due_again = self.snapshots.last_round.has_failed
             && self.snapshots.last_round.age_ticks >= COMPACTION_RETRY_TICKS;
-        let is_needed = is_due_again || self.should_retry_checkpoint() || self.has_shrunk();
+        let is_needed = is_due_again
+            || self.should_retry_checkpoint()
+            || self.has_shrunk()
+            || self.lacks_second_copy();
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.needs_snapshot();
         let needs_resharding =
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
@@ -390,6 +396,16 @@ impl Node {
             && self.snapshots.backoff.pause_ticks == 0
     }
 
+    /// Whether the node should have two copies of its files, but has one that the WAL cannot
+    /// replace, as after a restore or a takeover. The next snapshot writes the second copy.
+    fn lacks_second_copy(&self) -> bool {
+        self.disk_usage.older_bytes == 0
+            && self.log.base().0 > Index(0)
+            && self.snapshots.started_with != Some(Copies::Two)
+            && self.store.level() >= level::PARITY
+            && self.snapshot_copies() == Copies::Two
+    }
+
     /// Whether the store is small enough that shutdown may wait for a checkpoint.
     pub fn can_checkpoint_at_shutdown(&self) -> bool {
         self.store.bytes() <= LAST_BYTES_MAX
@@ -428,22 +444,27 @@ impl Node {
         self.snapshots.log_bytes = 0;
         self.snapshots.changes = self.changes();
         self.snapshots.retained_bytes = [self.store.bytes(), self.snapshots.retained_bytes[0]];
+        self.disk_usage.saved_arena_bytes = self.store.mutable_bytes();
         let mut checkpoint = self.store.checkpoint();
         checkpoint.copies = self.snapshot_copies();
         checkpoint.verify_all = self.snapshots.is_corrupt || self.is_dropping_copy();
-        let replaces_older = checkpoint.copies == Copies::One && self.wants_disk_space();
+        let unwritten_bytes = self.store.unwritten_bytes();
+        let replaces_older = checkpoint.copies == Copies::One
+            && (self.wants_disk_space()
+                || self.disk_usage.may_displace_key_copies(unwritten_bytes));
         let depends_on_wal = checkpoint.copies == Copies::One
             && self.is_sole_voter()
             && self.store.evicted_bytes() > 0
             && (self.snapshots.is_corrupt || self.store.has_corrupt_values());
         self.snapshots.layout = Some((checkpoint.copies, replaces_older));
+        self.snapshots.started_with = Some(checkpoint.copies);
         self.snapshots.reclaim.on_checkpoint_started();
         Some(CheckpointJob {
             checkpoint,
             at: SnapshotAt { index: applied, term },
             membership: self.raft.membership_at(applied).membership.clone(),
             is_for_growth,
-            replaces_older: replaces_older.then(|| self.store.unwritten_bytes()),
+            replaces_older: replaces_older.then_some(unwritten_bytes),
             last_copy_after: depends_on_wal.then(|| self.log.base().0),
         })
     }
@@ -617,6 +638,7 @@ impl Node {
             self.log.purge(at.index.next());
             self.snapshots.on_installed(at, &self.store);
             self.disk_usage.on_snapshot(self.store.bytes(), self.snapshot_copies(), true);
+            self.disk_usage.saved_arena_bytes = self.store.mutable_bytes();
         }
     }
 

@@ -218,7 +218,13 @@ impl Node {
 
     /// A member whose full disk leaves no quorum with space for new data.
     pub(super) fn disks_limited_by(&self) -> Option<NodeId> {
-        self.limits.disk.filter(|&(bytes, _)| bytes == 0).map(|(_, id)| id)
+        let limiting = self.limits.disk.filter(|&(bytes, _)| bytes == 0).map(|(_, id)| id);
+        limiting.or_else(|| {
+            // The member that could replace the full one is hung, or has no space to catch up.
+            self.limits.disk_after_lag.filter(|&bytes| bytes == 0)?;
+            let mut voters = self.raft.membership().voters.iter().copied();
+            voters.find(|&id| self.is_running(id) && !self.has_disk_space(id))
+        })
     }
 
     /// The store size that this node would need, if the leader has paused it for being too small.
@@ -231,14 +237,8 @@ impl Node {
         if self.limits.is_throttled || self.disk_usage.headroom_bytes == THROTTLED {
             return Err(Refusal::BUSY);
         }
-        if self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom) {
-            return Err(self.disk_refusal());
-        }
-        let is_full = |id: &NodeId| self.is_running(*id) && !self.has_disk_space(*id);
-        if self.limits.disk_after_lag == Some(0)
-            && self.raft.membership().voters.iter().any(is_full)
-        {
-            // The member that would have to replace the full one has no space to catch up.
+        let is_too_large = self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom);
+        if is_too_large || self.disks_limited_by().is_some() {
             return Err(self.disk_refusal());
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;

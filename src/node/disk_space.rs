@@ -4,7 +4,8 @@
 //! the old files. New data is therefore accepted only while the disk also has a *reserve* for:
 //!
 //! - the long values that have no file yet, including those in entries that are not applied;
-//! - all arenas, because deletes can change every chunk;
+//! - all arenas, because deletes can change every chunk. Between snapshots, the second copies of
+//!   the key files occupy this part, so they count as free space;
 //! - one step of `checkpoints::reclaim`, which copies the live values out of the emptiest files.
 //!
 //! The *headroom* is the free space beyond the reserve. When it runs out while space is being
@@ -15,7 +16,7 @@ use super::Node;
 use crate::proto::client::Refusal;
 use crate::proto::level;
 use crate::raft::{Body, Message};
-use crate::store::snapshot::{Copies, Remainder};
+use crate::store::snapshot::{Copies, KeyFileBytes, Remainder};
 use crate::store::{VALUE_FILE_BYTES, with_parity};
 use crate::wal::{Batch, DiskSpace, FreeBytes, Persisted};
 
@@ -28,6 +29,9 @@ pub(super) struct DiskUsage {
     newest_bytes: u64,
     /// The estimated size of the files that only the older snapshot uses; 0 with one copy.
     pub(super) older_bytes: u64,
+    key_files: KeyFileBytes,
+    /// The size of the arenas when the last snapshot was started, loaded or installed.
+    pub(super) saved_arena_bytes: u64,
     /// Whether a sole voter keeps only one copy of its files, because two do not fit.
     has_dropped_copy: bool,
     /// Whether replacing files frees nothing at present, because a reader has pinned them.
@@ -44,11 +48,18 @@ pub(super) struct DiskUsage {
 }
 
 impl DiskUsage {
-    pub(super) fn new(free: FreeBytes, newest_bytes: u64, older_bytes: u64) -> DiskUsage {
+    pub(super) fn new(
+        free: FreeBytes,
+        newest_bytes: u64,
+        saved_arena_bytes: u64,
+        remainder: Remainder,
+    ) -> DiskUsage {
         DiskUsage {
             wal: (DiskSpace::Available, free),
             newest_bytes,
-            older_bytes,
+            older_bytes: remainder.older_bytes,
+            key_files: remainder.key_files,
+            saved_arena_bytes,
             has_dropped_copy: false,
             has_pinned_files: false,
             headroom_bytes: u64::MAX,
@@ -77,12 +88,42 @@ impl DiskUsage {
             Copies::Two => {}
         }
         self.newest_bytes = bytes;
+        // The snapshot may have taken the space of the copies. The next remainder has their size.
+        self.key_files.copies = 0;
     }
 
     /// Corrects the estimates, because a snapshot that lacks space removes the older one.
     pub(super) fn on_remainder(&mut self, remainder: Remainder) {
         self.older_bytes = self.older_bytes.min(remainder.older_bytes);
         self.has_pinned_files = remainder.is_pinned;
+        self.key_files = remainder.key_files;
+    }
+
+    /// The free space, including the copies of key files that a snapshot can remove.
+    fn free(&self) -> FreeBytes {
+        let FreeBytes { for_data, for_snapshot, segment } = self.wal.1;
+        FreeBytes {
+            for_data: for_data.saturating_add(self.key_files.copies),
+            for_snapshot: for_snapshot.saturating_add(self.key_files.copies),
+            segment,
+        }
+    }
+
+    /// Whether a snapshot that writes `bytes` may have to remove the copies of key files.
+    pub(super) fn may_displace_key_copies(&self, bytes: u64) -> bool {
+        self.key_files.copies > 0 && self.wal.1.for_data / 2 < bytes
+    }
+
+    /// How much the key files will grow with a snapshot of arenas of this size.
+    fn key_growth_bytes(&self, arena_bytes: u64) -> u64 {
+        arena_bytes.saturating_sub(self.saved_arena_bytes).min(self.key_files.originals)
+    }
+
+    /// The reserve for arenas of this size: the growth of the key files, their copies, and a margin
+    /// for the WAL, which cannot remove the copies.
+    fn key_reserve_bytes(&self, arena_bytes: u64) -> u64 {
+        let (originals, growth) = (self.key_files.originals, self.key_growth_bytes(arena_bytes));
+        growth + arena_bytes.max(originals + growth) + (originals / 4).min(2 * self.wal.1.segment)
     }
 
     pub(super) fn has_headroom(&self) -> bool {
@@ -106,10 +147,12 @@ impl Node {
 
     /// Reevaluates the disk space after the WAL, the store or the snapshots have changed.
     pub(super) fn update_disk_space(&mut self) {
-        let (wal_space, free) = self.disk_usage.wal;
+        let (wal_space, free) = (self.disk_usage.wal.0, self.disk_usage.free());
         let headroom = if self.snapshots.is_writing() {
             // The snapshot has taken an unknown part of the space that was set aside for it.
-            let written = self.snapshots.log_bytes * DISK_BYTES_PER_BYTE;
+            let logged = self.snapshots.log_bytes;
+            let keys = self.disk_usage.key_growth_bytes(self.store.mutable_bytes());
+            let written = (logged * DISK_BYTES_PER_BYTE).max(logged + 2 * keys);
             free.for_data.min(self.disk_usage.before_snapshot_bytes.saturating_sub(written))
         } else {
             self.update_copies();
@@ -153,9 +196,12 @@ impl Node {
     }
 
     fn headroom_with(&self, copies: Copies) -> u64 {
-        let free = self.disk_usage.wal.1;
+        let free = self.disk_usage.free();
         let next_snapshot = match copies {
-            Copies::One => self.store.unwritten_value_bytes() + self.store.mutable_bytes(),
+            Copies::One => {
+                self.store.unwritten_value_bytes()
+                    + self.disk_usage.key_reserve_bytes(self.store.mutable_bytes())
+            }
             // The next snapshot replaces the older one.
             Copies::Two => (self.store.bytes() + self.store.metadata_bytes())
                 .saturating_sub(self.disk_usage.older_bytes),
@@ -167,7 +213,7 @@ impl Node {
 
     /// The size of the committed entries that are not applied; 0 if the disk has ample space.
     fn backlog_bytes(&self) -> u64 {
-        let free = self.disk_usage.wal.1.for_snapshot;
+        let free = self.disk_usage.free().for_snapshot;
         if self.raft.log_bytes() < free / 8 {
             return 0;
         }
@@ -176,7 +222,7 @@ impl Node {
 
     /// The free space that would be left after the next snapshot, with the ballast file.
     fn spare_bytes(&self) -> u64 {
-        self.disk_usage.wal.1.for_snapshot.saturating_sub(self.store.unwritten_bytes())
+        self.disk_usage.free().for_snapshot.saturating_sub(self.store.unwritten_bytes())
     }
 
     /// The disk space for the values that the next memory compaction copies out of files: the
@@ -193,7 +239,7 @@ impl Node {
         let step = self.snapshots.reclaim.reserved_bytes(self.store.reclaim_step_bytes());
         // A copy cannot be undone, so all but the smallest step leave space for the arenas that
         // the compaction or later writes change, and for another WAL segment.
-        let free = self.disk_usage.wal.1;
+        let free = self.disk_usage.free();
         let rewritten = self.store.unwritten_value_bytes() + self.store.mutable_bytes();
         let certain = free.for_snapshot.saturating_sub(with_parity(rewritten) + free.segment);
         (step + share).min(certain).max(VALUE_FILE_BYTES).min(self.spare_bytes())

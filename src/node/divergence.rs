@@ -2,7 +2,7 @@
 //!
 //! Nodes exchange their hashes at each clock entry, once per second while there are writes.
 //! [`StateComparison::on_applied`] takes this node's hashes and [`StateComparison::on_peer_hash`]
-//! those of its peers. Both report whether this node must stop.
+//! its peers' hashes. Both report whether this node must stop.
 //!
 //! A node stops if a majority of the voters agrees on a different hash, or if all voters have
 //! reported and no hash has a majority.

@@ -90,7 +90,9 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
     options.raft.data = options.identity.data;
     let dir = snapshots_dir(&options.disk, &options.dir);
     let snapshots = match dir.list() {
-        Err(store::Error::Disk(error)) if error.is_not_found() => Vec::new(),
+        Err(store::Error::Disk(error)) if error.is_not_found() => {
+            dir.create().map(|()| Vec::new())?
+        }
         listed => listed?,
     };
     // Other members and the backup archive may still need entries that the snapshot covers.
@@ -186,8 +188,9 @@ fn open_intact(
 
 /// Loads the newest valid snapshot, and checks that this binary supports its feature level.
 fn load_newest(options: &OpenOptions) -> Result<snapshot::Recovery, Error> {
-    let found = snapshots_dir(&options.disk, &options.dir).load_newest(options.store)?;
-    supported(options, found)
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    dir.repair_main_file()?;
+    supported(options, dir.load_newest(options.store)?)
 }
 
 /// Replaces `found` with a newer snapshot that was skipped only because it has lost values.
@@ -308,7 +311,8 @@ fn ready(
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
     let newest_bytes = newest.as_ref().map_or(0, |_| store.bytes());
-    let disk_usage = DiskUsage::new(writer.free_bytes(), newest_bytes, snapshots.older_bytes());
+    let (free, remainder) = (writer.free_bytes(), snapshots.remainder());
+    let disk_usage = DiskUsage::new(free, newest_bytes, store.mutable_bytes(), remainder);
     let mut snapshots = Snapshots::new(newest, log_bytes, &store);
     if options.settings.retention.is_strict() {
         snapshots.assume_unreclaimed();

@@ -189,10 +189,7 @@ impl Node {
             }
         }
         writes.extend(self.take_renewals());
-        // A member can cancel a takeover until its log has the entry that confirms it. Writes must
-        // follow that entry, so that no member of their quorum can discard them.
-        if self.raft.role() == RoleKind::Leader && self.raft.membership().is_unconfirmed_takeover()
-        {
+        if self.raft.role() == RoleKind::Leader && self.can_takeover_be_cancelled() {
             self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
         }
         let has_internal = self.is_clock_overdue()
@@ -204,6 +201,14 @@ impl Node {
         }
         self.restrictions.proposed(self.raft.last_index());
         self.start_reads(reads, output);
+    }
+
+    /// Whether a majority may still lack the entry that confirms a takeover, and can return to
+    /// etcd's own files. Until then the data must not change, so that any change in a member's log
+    /// proves to `migrate to-etcd` that the entry is committed.
+    fn can_takeover_be_cancelled(&self) -> bool {
+        let committed = self.raft.membership_at(self.raft.hard_state().commit_index);
+        committed.membership.is_unconfirmed_takeover()
     }
 
     /// Checks a client's write, and rejects it, defers it, or counts it toward the store's growth.
@@ -303,7 +308,7 @@ impl Node {
         let term = self.raft.hard_state().term;
         let mut own = self.internal_commands(wall_ms);
         own.extend(self.raise_level_command(!writes.is_empty()));
-        if self.lessor.is_due() && !self.is_stalled_by_read() {
+        if self.lessor.is_due() && !self.is_stalled_by_read() && !self.can_takeover_be_cancelled() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
             let granted = granted.copied().collect();
             own.extend(self.lessor.due(&self.store, &granted));

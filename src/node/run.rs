@@ -9,7 +9,7 @@ mod file_check;
 mod scrubber;
 mod spare_memory;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -106,12 +106,21 @@ impl<W> WorkQueue<W> {
     }
 }
 
+/// The log indexes that the node reports to the checkpoint thread.
+#[derive(Default)]
+struct Positions {
+    /// The last entry that has been purged from the WAL.
+    log_base: AtomicU64,
+    newest_snapshot: AtomicU64,
+}
+
 /// Handles to the background threads. Use [`Threads::stop`] to shut them down.
 pub struct Threads {
     sync: Arc<WorkQueue<(Ordinal, Record)>>,
     checkpoint: Arc<WorkQueue<Job>>,
     reports: Arc<Mutex<Reports>>,
     cancel: Arc<AtomicBool>,
+    positions: Arc<Positions>,
     handles: Vec<JoinHandle<()>>,
     snapshots: snapshot::Dir,
     cluster: [u8; 16],
@@ -142,6 +151,7 @@ impl Threads {
             run_sync(writer, &queue, &report, &notify, &counts.log);
         })?);
         let queue = Arc::clone(&checkpoint);
+        let positions = Arc::default();
         let mut checkpointer = Checkpointer {
             dir: snapshots.clone(),
             cluster,
@@ -155,11 +165,19 @@ impl Threads {
             notifier,
             spare_memory: SpareMemory::default(),
             file_check: FileCheck::default(),
+            positions: Arc::clone(&positions),
             has_pinned_files: false,
             metrics: Arc::clone(metrics),
         };
         handles.push(spawn("checkpoint", move || checkpointer.run(&queue))?);
-        Ok(Threads { sync, checkpoint, reports, cancel, handles, snapshots, cluster })
+        Ok(Threads { sync, checkpoint, reports, cancel, positions, handles, snapshots, cluster })
+    }
+
+    /// Reports the node's newest snapshot, and how far back its WAL reaches.
+    pub fn set_positions(&self, node: &Node) {
+        let Positions { log_base, newest_snapshot } = &*self.positions;
+        log_base.store(node.log.base().0.0, Ordering::Relaxed);
+        newest_snapshot.store(node.snapshots.newest_index().0, Ordering::Relaxed);
     }
 
     /// Queues records for the sync thread, in order.
@@ -204,19 +222,25 @@ impl Threads {
     }
 
     /// Like [`Threads::stop`], and then rewrites any deleted snapshot files, whose contents would
-    /// otherwise be lost with the process.
+    /// otherwise be lost with the process. Also makes the second copies that are still missing.
     pub(crate) fn shut_down(self, finishes_checkpoints: bool, node: &mut Node) -> Reports {
         let (dir, cluster) = (self.snapshots.clone(), self.cluster);
         let reports = self.stop(finishes_checkpoints);
-        if reports.failure.is_none()
-            && reports.restart_from.is_none()
-            && FileCheck::default().step(&dir)
+        if reports.failure.is_some() || reports.restart_from.is_some() {
+            return reports;
+        }
+        let (log_base, pace) = (node.log.base().0, Pace::default());
+        if finishes_checkpoints {
+            copy_main_file(&dir, log_base, &pace);
+            copy_key_files(&dir, log_base, &pace, &mut || {});
+        }
+        if FileCheck::default().step(&dir, node.snapshots.newest_index())
             && let Some(mut job) = node.start_checkpoint(false)
             && !matches!(job.last_copy_after.map(|it| dir.revert_to_intact(it)), Some(Ok(Some(_))))
         {
             // Reading all intact files would take too long, unless they become the only copy.
             job.checkpoint.verify_all = node.is_dropping_copy();
-            if let Err(error) = write(job, cluster, &dir, &Pace::default(), &mut || {}) {
+            if let Err(error) = write(job, cluster, &dir, &pace, &mut || {}) {
                 tracing::error!(%error, "the snapshot could not be rewritten");
             }
         }
@@ -319,6 +343,7 @@ struct Checkpointer {
     notifier: Notifier,
     spare_memory: SpareMemory,
     file_check: FileCheck,
+    positions: Arc<Positions>,
     has_pinned_files: bool,
     metrics: Arc<Metrics>,
 }
@@ -342,10 +367,24 @@ impl Checkpointer {
             if self.has_pinned_files {
                 self.report_remainder();
             }
-            if self.file_check.step(&self.dir) || scrubber.step(&self.dir, clock_ns()) {
+            if self.file_check.due_in().is_zero() && self.maintain_key_copies() {
+                continue;
+            }
+            let newest = Index(self.positions.newest_snapshot.load(Ordering::Relaxed));
+            if self.file_check.step(&self.dir, newest) || scrubber.step(&self.dir, clock_ns()) {
                 self.report(|reports| reports.snapshot_is_corrupt = true);
             }
         }
+    }
+
+    /// Makes the second copies that no checkpoint has made, or that were lost. Copies at most one
+    /// key file, and returns whether more may need a copy.
+    fn maintain_key_copies(&mut self) -> bool {
+        let log_base = Index(self.positions.log_base.load(Ordering::Relaxed));
+        copy_main_file(&self.dir, log_base, &self.pace);
+        let has_copied = copy_key_file(&self.dir, log_base, &self.pace).is_some();
+        self.report_remainder();
+        has_copied
     }
 
     fn work(&mut self, job: Job, queue: &WorkQueue<Job>) {
@@ -426,18 +465,27 @@ impl Checkpointer {
         {
             tracing::error!(%error, "the snapshot at index {index} failed");
         }
-        self.report(|reports| reports.checkpoints.push(written.ok()));
-        self.report_remainder();
+        // Without the remainder, the node would underestimate the free space.
+        let remainder = self.measure_remainder();
+        self.report(|reports| {
+            reports.checkpoints.push(written.ok());
+            reports.remainder = Some(remainder);
+        });
     }
 
-    /// Removes the files that are no longer pinned, and reports what is left.
     fn report_remainder(&mut self) {
+        let remainder = self.measure_remainder();
+        self.report(|reports| reports.remainder = Some(remainder));
+    }
+
+    /// Removes the files that are no longer pinned, and returns what is left.
+    fn measure_remainder(&mut self) -> snapshot::Remainder {
         if let Err(error) = self.dir.remove_released() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
         }
         let remainder = self.dir.remainder();
         self.has_pinned_files = remainder.is_pinned;
-        self.report(|reports| reports.remainder = Some(remainder));
+        remainder
     }
 
     fn report(&self, add: impl FnOnce(&mut Reports)) {
@@ -460,8 +508,10 @@ pub fn write(
 ) -> Result<SnapshotAt, store::Error> {
     let CheckpointJob { checkpoint, at, membership, replaces_older, .. } = job;
     if replaces_older.is_some_and(|bytes| bytes > dir.free_bytes()) {
-        // The checkpoint pins both copies of the files that it reuses.
         dir.remove_older()?;
+    }
+    // The checkpoint pins both copies of the files that it reuses, and the WAL grows meanwhile.
+    if replaces_older.is_some_and(|bytes| bytes + bytes / 2 > dir.free_bytes()) {
         dir.remove_second_copies()?;
     }
     let mut encoded = Vec::new();
@@ -477,9 +527,45 @@ pub fn write(
     if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
         tracing::warn!(%error, "an old snapshot could not be removed");
     }
+    if is_short {
+        copy_main_file(dir, at.index, pace);
+    }
+    // The WAL still reaches back to the previous snapshot.
+    copy_key_files(dir, Index(0), pace, while_waiting);
     Ok(at)
 }
 
+/// Makes the second copies of key files, up to [`KEY_COPY_BYTES_MAX`].
+fn copy_key_files(
+    dir: &snapshot::Dir,
+    log_base: Index,
+    pace: &Pace,
+    while_waiting: &mut dyn FnMut(),
+) {
+    let mut copied_bytes = 0;
+    while copied_bytes < KEY_COPY_BYTES_MAX
+        && let Some(bytes) = copy_key_file(dir, log_base, pace)
+    {
+        copied_bytes += bytes;
+        while_waiting();
+    }
+}
+
+fn copy_main_file(dir: &snapshot::Dir, log_base: Index, pace: &Pace) {
+    // The next file check tries again, and the snapshot is complete without the copy.
+    if let Err(error) = dir.update_main_copy(log_base, pace) {
+        tracing::debug!(%error, "cannot copy the main file of the snapshot");
+    }
+}
+
+/// Gives one key file its second copy, if any needs one, and returns its size.
+fn copy_key_file(dir: &snapshot::Dir, log_base: Index, pace: &Pace) -> Option<u32> {
+    let copied = dir.copy_key_file(log_base, pace);
+    copied.inspect_err(|error| tracing::debug!(%error, "cannot copy a key file")).ok()?
+}
+
+/// The key copies for which a snapshot or a shutdown waits. The rest follow later.
+const KEY_COPY_BYTES_MAX: u32 = 64 << 20;
 /// The idle time after which the WAL's durable position is recorded in `wal.mark`.
 const IDLE: Duration = Duration::from_millis(100);
 /// After this many idle rounds, a WAL with enough disk space is checked this much less often.

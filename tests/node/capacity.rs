@@ -276,6 +276,18 @@ fn new_data_is_rejected_while_deletes_still_fit_on_a_quorum() {
 }
 
 #[test]
+fn the_leader_reports_a_full_disk_that_a_hung_member_cannot_replace() {
+    let mut members = Members::new();
+    let [full, hung] = members.followers;
+    members.followers.into_iter().for_each(|node| members.shrink_disk(node));
+    members.connect();
+    members.cluster.hang_disk(hung);
+    assert!(members.fill(10_000));
+    assert!(!members.stats(hung).is_disk_full);
+    assert_eq!(members.stats(members.leader).disks_limited_by, Some(full as u64 + 1));
+}
+
+#[test]
 fn members_that_report_nothing_impose_no_limit() {
     let mut members = Members::new();
     members.shrink_store(members.followers[0]);

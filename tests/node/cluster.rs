@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
     pub(crate) ahead_ms: Vec<i64>,
     /// Which background work is dropped or fails.
     pub(crate) lost: Lost,
-    snapshot_log_bytes: u64,
+    pub(crate) snapshot_log_bytes: u64,
     pub(crate) replay_bytes: Option<u64>,
     pub(crate) snapshot_copies: Option<store::snapshot::Copies>,
     pub(crate) store_bytes_max: u64,

@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use quicraft::node::RequestBody;
 use quicraft::proto::command::{Command, Op, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
@@ -11,6 +12,7 @@ use quicraft::raft::{Index, NodeId};
 use quicraft::store::snapshot::Copies;
 
 use crate::cluster::Cluster;
+use crate::responses::Response;
 
 const REPLAY_BYTES: u64 = 64 << 10;
 /// At most 4 times this much log is retained.
@@ -145,6 +147,54 @@ fn only_a_sole_voter_keeps_two_copies_by_default() {
         load.write_kib(256);
         assert_eq!(load.files(0, ".snap").len(), 2);
         assert_eq!(!load.files(0, ".b.values").is_empty(), has_two, "{size}, {copies:?}");
+    }
+}
+
+/// A restore or a takeover also leaves one snapshot, and no WAL that could replace it.
+#[test]
+fn a_sole_voter_that_starts_with_one_copy_writes_the_second() {
+    let mut load = Load::start(1, |cluster| cluster.snapshot_copies = Some(Copies::One));
+    load.write_kib(256);
+    load.apply(Op::Put { key: b"k", value: &[7; 16 << 10] });
+    let request = load.cluster.send(0, RequestBody::Defragment);
+    load.cluster.now_ms += 1000;
+    load.cluster.wait(0, request);
+    assert_eq!(load.files(0, ".snap").len(), 1);
+    load.cluster.snapshot_copies = None;
+    restart(&mut load.cluster, 0);
+    load.cluster.elect();
+    load.cluster.run(5);
+    load.cluster.crash(0);
+    for path in load.files(0, ".a.values") {
+        load.cluster.cells[0].disk.tamper(&path, Vec::clear);
+    }
+    load.cluster.start(0);
+    load.cluster.elect();
+    assert!(load.cluster.get(0, "k") == Response::Value(vec![7; 16 << 10]));
+}
+
+/// No node could supply the only shard to another, and both snapshots use most of its files.
+#[test]
+fn three_nodes_that_each_lose_a_key_file_recover() {
+    for lost in 0..8 {
+        let mut load = Load::start(3, |cluster| cluster.store.chunk_bytes = 4096);
+        let keys: Vec<String> = (0..1500).map(|key| format!("{key:060}")).collect();
+        for keys in keys.chunks(100) {
+            let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
+            let keys = keys.iter().map(String::as_bytes);
+            let steps = keys.map(|key| Step::Put { key, value, lease, previous: false });
+            load.apply(Op::Transact(Txn { steps: steps.collect() }));
+        }
+        for node in 0..3 {
+            load.cluster.crash(node);
+            assert_eq!(load.files(node, ".snap").len(), 2);
+            let file = &load.files(node, ".a.values")[3 * lost + node];
+            load.cluster.cells[node].disk.tamper(file, Vec::clear);
+        }
+        (0..3).for_each(|node| load.cluster.start(node));
+        load.cluster.elect();
+        load.cluster.expect_equal_states();
+        assert_eq!(load.cluster.status(0).keys, 1500);
     }
 }
 

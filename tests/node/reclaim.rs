@@ -3,10 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use quicraft::node::RequestBody;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::store::snapshot::Copies;
 
 use crate::cluster::Cluster;
@@ -81,6 +84,23 @@ impl Model {
         new.take_while(|key| self.put(*key)).count() as u64 * VALUE_BYTES
     }
 
+    /// Adds keys without long values until the disk is full, and returns their number.
+    fn fill_with_keys(&mut self) -> u64 {
+        let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
+        let mut added = 0;
+        for _ in 0..2000 {
+            let keys = Vec::from_iter((0..16).map(|key| name(self.writes * 16 + key).repeat(32)));
+            let keys = keys.iter().map(String::as_bytes);
+            let steps = keys.map(|key| Step::Put { key, value, lease, previous: false });
+            match self.try_apply(Op::Transact(Txn { steps: steps.collect() })) {
+                Response::Outcome(_) => added += 16,
+                Response::Refused(Refusal::NoSpace) => return added,
+                _ => self.pass_second(),
+            }
+        }
+        panic!("the disk does not become full");
+    }
+
     /// Deletes every `step`-th key and compacts. No request may have to be repeated.
     fn delete(&mut self, step: usize) {
         for key in Vec::from_iter(self.keys.keys().copied().step_by(step)) {
@@ -109,6 +129,11 @@ impl Model {
 
     fn used_bytes(&self) -> u64 {
         self.cluster.cells[0].disk.used_bytes()
+    }
+
+    fn wal_segments(&self) -> usize {
+        let files = self.cluster.cells[0].disk.files();
+        files.iter().filter(|path| path.extension().is_some_and(|it| it == "wal")).count()
     }
 
     fn crash_and_verify(&mut self) {
@@ -142,6 +167,7 @@ fn deleting_a_fifth_of_every_file_frees_a_full_disk() {
         model.delete(5);
         let added = model.add(DISK_BYTES);
         assert!(added > capacity / 6, "case {case}: {added} of {capacity}");
+        assert!(model.wal_segments() <= 2, "case {case}: a snapshot would free the WAL");
         model.crash_and_verify();
     }
 }
@@ -184,6 +210,42 @@ fn a_full_follower_frees_space_before_it_catches_up_with_new_data() {
     model.cluster.cells[follower].input.compacted.extend(compacted);
     model.cluster.expect_equal_states();
     assert_eq!(model.cluster.snapshots_sent, 0);
+}
+
+#[test]
+fn nodes_with_full_disks_that_each_lose_a_key_file_and_the_main_file_recover_and_can_delete() {
+    const SMALL_DISK_BYTES: u64 = 4 << 20;
+    let mut model = Model::with_nodes(3, |cluster| {
+        cluster.store.chunk_bytes = 64 << 10;
+        cluster.snapshot_log_bytes = SMALL_DISK_BYTES / 32;
+        cluster.cells.iter().for_each(|cell| cell.disk.set_capacity(Some(SMALL_DISK_BYTES)));
+    });
+    let mut keys = model.fill_with_keys();
+    model.pass_second();
+    keys += model.fill_with_keys();
+    model.cluster.expect_equal_states();
+    let bytes = model.cluster.status(0).store_bytes;
+    assert!(bytes > SMALL_DISK_BYTES / 5 * 2, "the copies need no space of their own: {bytes}");
+    for node in 0..3 {
+        model.cluster.crash(node);
+        let disk = &model.cluster.cells[node].disk;
+        let is_original = |path: &&PathBuf| path.to_string_lossy().ends_with(".a.values");
+        disk.tamper(disk.files().iter().filter(is_original).nth(node).unwrap(), Vec::clear);
+        model.cluster.corrupt_newest_snapshot(node);
+    }
+    (0..3).for_each(|node| restart(&mut model.cluster, node));
+    model.cluster.elect();
+    model.cluster.expect_equal_states();
+    assert_eq!(model.cluster.status(0).keys, keys);
+
+    // A compaction keeps the keys that its own revision has deleted, so a small delete comes last.
+    for end in [b"30", b"31"] {
+        let delete = Step::Delete { keys: KeyRange::between(b"0", Some(end)), previous: false };
+        model.try_apply(Op::Transact(Txn { steps: vec![delete] }));
+    }
+    model.compact();
+    let added = model.fill_with_keys();
+    assert!(added > keys / 8, "{added} of {keys}");
 }
 
 #[test]

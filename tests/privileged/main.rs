@@ -79,6 +79,8 @@ fn main() -> ExitCode {
     trials.push(trial("quick_start_survives_a_power_cut".to_owned(), Some(&EXT4), quick_start));
     let backups = || -> Test { Box::pin(backup_directory::full_or_unmounted()) };
     trials.push(trial("full_or_unmounted_backup_directory".to_owned(), Some(&TMPFS), backups));
+    let corrupt = || -> Test { Box::pin(small_followers::corrupt_follower_and_peer()) };
+    trials.push(trial("corrupt_full_follower_and_peer".to_owned(), Some(&TMPFS), corrupt));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 

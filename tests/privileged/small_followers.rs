@@ -1,10 +1,15 @@
 //! Followers whose disks are much smaller than the leader's.
 
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
 use quicraft::client::{Error, Manage};
 
+use crate::harness::storage::SMALL_CACHE;
 use crate::harness::values::seeded;
 use crate::harness::{Cluster, until};
-use crate::mounts::{Mount, TMPFS};
+use crate::mounts::{Mount, TMPFS, fill};
 
 /// Fills the disks of both followers. Deletes, compaction and a member removal must still succeed.
 pub(crate) async fn filled_followers(log_io: &str) {
@@ -51,4 +56,59 @@ pub(crate) async fn filled_followers(log_io: &str) {
         }
     }
     drop(disks);
+}
+
+/// A follower without space for a second snapshot needs one, and its only running peer has lost
+/// values without knowing it. The follower must keep its files until that peer is repaired.
+pub(crate) async fn corrupt_follower_and_peer() {
+    const KEYS: usize = 24;
+    const VALUE_BYTES: usize = 400_000;
+    let settings = format!("segment = \"1MiB\"\n{SMALL_CACHE}");
+    let mut cluster = Cluster::builder().size(3).settings(&settings).prepare();
+    let disk = Mount::under(&cluster, 2, &TMPFS);
+    (0..3).for_each(|i| cluster.spawn(i));
+    let client = cluster.client().await;
+    for key in 0..KEYS {
+        client.put(format!("key{key}"), seeded(key, VALUE_BYTES)).await.unwrap();
+    }
+    cluster.converge().await;
+    (1..3).for_each(|i| cluster.kill9(i));
+    for (path, len) in snapshot_files(&cluster, 2) {
+        if path.extension().is_some_and(|it| it != "values") {
+            fs::write(path, vec![0xA5; len]).unwrap();
+        }
+    }
+    let spare = disk.path.join("spare");
+    fs::write(&spare, vec![1; 2 << 20]).unwrap();
+    fill(&disk.path.join("other-program-data"));
+    fs::File::create(spare).unwrap();
+    let value_files = |cluster: &Cluster, i| {
+        Vec::from_iter(snapshot_files(cluster, i).into_iter().filter(|it| it.1 >= VALUE_BYTES))
+    };
+    let (oldest, len) = value_files(&cluster, 0).remove(0);
+    let file = fs::File::options().write(true).open(oldest).unwrap();
+    file.write_all_at(&vec![0xA5; len], 0).unwrap();
+
+    cluster.spawn(2);
+    let has_logged = |cluster: &Cluster, text| cluster.log(2).contains(text).then_some(());
+    until("a failed transfer", async || has_logged(&cluster, "cannot fetch a snapshot")).await;
+    assert!(!value_files(&cluster, 2).is_empty(), "n3 has removed its values");
+    cluster.spawn(1);
+    until("the removal", async || has_logged(&cluster, "removing this node's snapshot")).await;
+    cluster.converge().await;
+    cluster.kill9(1);
+    for key in 0..KEYS {
+        let found = until("a response", async || client.get(format!("key{key}")).await.ok()).await;
+        assert!(found.unwrap().bytes == seeded(key, VALUE_BYTES), "key{key}");
+    }
+    [0, 2].into_iter().for_each(|i| cluster.kill9(i));
+}
+
+/// The files in a node's snapshot directory and their sizes, oldest first.
+fn snapshot_files(cluster: &Cluster, i: usize) -> Vec<(PathBuf, usize)> {
+    let entries = fs::read_dir(cluster.node_path(i, "snapshots")).unwrap().flatten();
+    // A running node may remove a file after it was listed.
+    let mut files = Vec::from_iter(entries.filter_map(|it| Some((it.path(), it.metadata().ok()?))));
+    files.sort_by_key(|(_, metadata)| metadata.modified().unwrap());
+    files.into_iter().map(|(path, metadata)| (path, metadata.len() as usize)).collect()
 }

@@ -117,6 +117,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "disk: files lost on a majority",
     "disk: filled",
     "disk: fsync failed",
+    "disk: main file lost",
     "disk: misdirected write",
     "disk: sector kept",
     "disk: sector lost",

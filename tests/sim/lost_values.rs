@@ -40,6 +40,18 @@ impl World {
         }
     }
 
+    /// Zeroes the main files of a stopped node's snapshots, and their copy.
+    fn lose_main_files(&mut self, node: usize) {
+        let host = &mut self.hosts[node];
+        for path in host.disk.files() {
+            if path.extension().is_some_and(|it| it == "snap" || it == "copy") {
+                host.disk.tamper(&path, |bytes| bytes.fill(0));
+                (host.is_corrupt, host.has_bad_snapshot) = (true, true);
+                self.coverage.count("disk: main file lost");
+            }
+        }
+    }
+
     /// Lets all nodes but one lose files, whether running or stopped. Call this on a settled
     /// cluster, in which that node has every value. Returns false if the run is not suitable.
     pub(crate) fn lose_files_on_majority(&mut self) -> bool {
@@ -54,6 +66,9 @@ impl World {
             if self.rng.coin() {
                 self.crash(node, false);
                 self.schedule(1000, Event::Start { node });
+                if self.rng.permille(300) {
+                    self.lose_main_files(node);
+                }
             }
             self.lose_files(node);
         }

@@ -19,7 +19,7 @@ impl EtcdDir {
         self.root.join(MEMBER_FILE).exists() || self.root.join(MARKER).exists()
     }
 
-    /// Whether the files outside `member`, which are in `state`, are or were those of a member.
+    /// Whether the files outside `member`, which are in `state`, have ever belonged to a member.
     pub(in crate::datadir) fn has_released_member(&self, state: &NodeState) -> bool {
         // A takeover that failed removed its WAL, and left etcd's data current.
         let has_failed = *state == NodeState::LostWal && self.root.join(PENDING_MARKER).exists();

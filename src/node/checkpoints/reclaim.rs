@@ -225,11 +225,11 @@ impl Node {
     }
 
     fn would_free_wal(&self) -> bool {
-        let log_bytes = self.snapshots.log_bytes;
-        // Segments that the newest snapshot already covers are retained for a member.
-        let is_new = !self.log.is_freed_by(self.snapshots.newest_index())
-            || log_bytes >= self.headroom_bytes_min();
-        is_new
+        let (log_bytes, newest) = (self.snapshots.log_bytes, self.snapshots.newest_index());
+        // Another snapshot does not free the entries that are retained for a member. It does free a
+        // segment that has outlived its purged entries, because it was active during the purge.
+        let is_retained = self.log.base().0 < newest && self.log.is_freed_by(newest);
+        (!is_retained || log_bytes >= self.headroom_bytes_min())
             && log_bytes >= self.disk_usage.headroom_bytes / 2
             && self.log.is_freed_by(self.store.applied_index())
     }

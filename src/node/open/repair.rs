@@ -4,8 +4,9 @@
 //! [`Repair::on_entries`] and [`Repair::on_keys`] take the responses. The final [`RepairStatus`] is
 //! either that [`Repair::finish`] can complete the repair, or that no peer has the missing data.
 //!
-//! A peer that cannot supply a shard is asked for a whole snapshot. Any snapshot that the intact
-//! WAL continues will do, so once one node of a cluster is repaired, all other nodes can be.
+//! A peer is asked for a whole snapshot if it cannot supply a shard, or if this node has lost the
+//! main file. Any snapshot that the intact WAL continues will do, so once one node of a cluster is
+//! repaired, all other nodes can be.
 //!
 //! During repair the node does not vote, acknowledge entries or serve reads, so a lost vote or
 //! acknowledgment does no harm. It serves only peers that are also under repair, with its intact
@@ -37,6 +38,8 @@ pub struct Repair {
     log: Option<CorruptLog>,
     /// The corrupt snapshot, if only some of its shards are affected.
     snapshot: Option<SnapshotRepair>,
+    /// Why no snapshot is usable, if a whole one must be fetched.
+    missing_snapshot: Option<String>,
     /// The WAL if it is intact, to serve peers from.
     intact_log: Option<wal::Log>,
     /// The snapshot's shards during a WAL repair, to serve peers from.
@@ -142,17 +145,27 @@ pub(super) fn start_snapshot(
     if !has_peers(&options, &membership) {
         return Err(gap);
     }
-    let snapshot = open_partial(&options, recovered.base.0)?;
-    let snapshot = snapshot.filter(|it| membership.members().len() > 1 && it.wanted().is_some());
-    let lost = snapshot.is_none().then(|| gap.to_string());
+    let snapshot = open_partial(&options, recovered.base.0)?.filter(|it| it.wanted().is_some());
+    // Without its main file, a restored member cannot adopt the origin that its peers have chosen.
+    if membership.members().len() < 2 || snapshot.is_none() && membership.is_bootstrapping() {
+        return Ok(lost(options, gap.to_string(), &membership));
+    }
+    let missing_snapshot = match gap {
+        _ if snapshot.is_some() => None,
+        Error::Gap { log_base, detail, .. } => {
+            Some(format!("no snapshot reaches the start of the WAL at entry {log_base}: {detail}"))
+        }
+        other => return Err(other),
+    };
     let dir = snapshots_dir(&options.disk, &options.dir);
     let lacks_space = dir.sizes().first().is_some_and(|it| dir.fits_only_after_discarding(*it));
-    let mut repair = Repair::new(options, None, lost, &membership);
+    let mut repair = Repair::new(options, None, None, &membership);
     if lacks_space || dir.is_discarded() {
         // Rebuilt shards might not fit, or nothing could be reused, so ask for a snapshot first.
         repair.declining.extend(membership.members());
     }
-    Ok(Opening::Repair(Box::new(Repair { snapshot, intact_log: Some(log), ..repair })))
+    let repair = Repair { snapshot, missing_snapshot, intact_log: Some(log), ..repair };
+    Ok(Opening::Repair(Box::new(repair)))
 }
 
 /// A node that cannot be repaired for the reason `why`, and must rejoin as a new member.
@@ -193,7 +206,12 @@ fn rewrite_log(
     options: OpenOptions,
     notes: Vec<String>,
 ) -> Result<Opening, Error> {
-    log.repair().map_err(Error::from).map_err(needs_space)?;
+    let repaired = log.repair().map_err(Error::from);
+    if repaired.as_ref().is_err_and(Error::is_no_space) {
+        // The next attempt can use their space.
+        snapshots_dir(&options.disk, &options.dir).remove_second_copies()?;
+    }
+    repaired.map_err(needs_space)?;
     open_with(options, notes)
 }
 
@@ -229,6 +247,7 @@ impl Repair {
             options,
             log,
             snapshot: None,
+            missing_snapshot: None,
             intact_log: None,
             intact: None,
             received: None,
@@ -275,7 +294,14 @@ impl Repair {
 
     /// The admission rules for peer connections during repair.
     pub fn admission(&self) -> Admission {
-        Admission::of_members(self.id(), self.options.identity.data, &self.membership)
+        let admission =
+            Admission::of_members(self.id(), self.options.identity.data, &self.membership);
+        match (&self.intact_log, &self.snapshot) {
+            (Some(log), Some(snapshot)) if log.last_index() == snapshot.meta().index => {
+                admission.with_empty_log()
+            }
+            _ => admission,
+        }
     }
 
     /// Human-readable descriptions of the corruption.
@@ -286,7 +312,7 @@ impl Repair {
             let index = snapshot.meta().index;
             format!("{corrupt} of {all} shards of the snapshot at index {index} are corrupt")
         });
-        let all = self.lost.clone().into_iter().chain(shards);
+        let all = self.lost.iter().chain(&self.missing_snapshot).cloned().chain(shards);
         all.chain(corruptions.map(ToString::to_string)).collect()
     }
 
@@ -300,14 +326,18 @@ impl Repair {
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
     }
 
-    /// Whether snapshot shards are being repaired, rather than the WAL.
+    /// Whether the snapshot is being repaired, rather than the WAL.
     pub fn is_snapshot_repair(&self) -> bool {
-        self.snapshot.is_some()
+        self.intact_log.is_some()
     }
 
     pub fn missing_shards(&self) -> usize {
         let snapshot = self.snapshot.as_ref().filter(|_| self.received.is_none());
         snapshot.map_or(0, |snapshot| snapshot.shards().0)
+    }
+
+    fn needs_whole_snapshot(&self) -> bool {
+        self.missing_snapshot.is_some() && self.received.is_none()
     }
 
     /// Whether to give up the repair: every peer has been tried, and a majority lacks the missing
@@ -317,7 +347,7 @@ impl Repair {
     fn is_unrecoverable(&self) -> bool {
         let others = self.others().count();
         let members = self.others().count() + 1;
-        let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
+        let enough = if self.is_snapshot_repair() { 1 } else { members / 2 + 1 };
         self.lacking.len() >= enough.min(others)
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
@@ -326,8 +356,8 @@ impl Repair {
         if let Some(why) = &self.lost {
             return RepairStatus::Lost(why.clone());
         }
-        if self.missing_shards() > 0 {
-            let why = "the other nodes' history does not reach back to the corrupt snapshot";
+        if self.missing_shards() > 0 || self.needs_whole_snapshot() {
+            let why = "the other nodes cannot replace the corrupt snapshot";
             return if self.is_unrecoverable() {
                 RepairStatus::Lost(why.to_owned())
             } else {
@@ -366,6 +396,15 @@ impl Repair {
     }
 
     fn request_to(&mut self, peer: NodeId) -> Option<RepairRequest> {
+        if self.needs_whole_snapshot() {
+            if *self.levels.get(&peer)? < level::MUTUAL_REPAIR {
+                self.lacking.insert(peer);
+                self.tried.insert(peer);
+                return None;
+            }
+            let at_least = self.snapshot_index_min()?;
+            return Some(RepairRequest::Snapshot(FetchSnapshot { at_least }));
+        }
         let Some(snapshot) = &self.snapshot else {
             let gap = self.log.as_ref()?.missing().first()?;
             let want = FetchEntries { first: gap.first, last: gap.last, anchor: gap.anchor };
@@ -383,9 +422,12 @@ impl Repair {
 
     /// The lowest index of a snapshot that, with the WAL, has all entries of the corrupt snapshot.
     fn snapshot_index_min(&self) -> Option<Index> {
-        let meta = self.snapshot.as_ref()?.meta();
         let log = self.intact_log.as_ref()?;
-        Some(if log.term(meta.index) == Some(meta.term) { log.base().0 } else { meta.index })
+        // An unreadable main file may have been ahead of the WAL too. That is safe, because those
+        // entries were committed without this node's acknowledgment.
+        let own = self.snapshot.as_ref().map(SnapshotRepair::meta);
+        let ahead = own.filter(|meta| log.term(meta.index) != Some(meta.term));
+        Some(ahead.map_or(log.base().0, |meta| meta.index))
     }
 
     /// Records the highest feature level that a peer supports. Shards are requested only from peers

@@ -140,6 +140,10 @@ pub fn restore_in_term(
         }
     });
     let SnapshotInfo { index, term, revision, .. } = written?;
+    // Clients wait for a takeover. The running node makes any copies that are missing here.
+    if !pace.is_loaded_next && snapshots.update_main_copy(index, pace).is_ok() {
+        while let Ok(Some(_)) = snapshots.copy_key_file(index, pace) {}
+    }
     log.reset(index, term);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: index });
     writer.write_and_sync(log.take_pending())?;
@@ -209,13 +213,19 @@ pub fn adopt_origin(options: OpenOptions, origin: RestoreOrigin) -> Result<(), E
     let recovery = from.preview(&path)?.users.audit.unreported.clone();
     let rebase = Rebase { recovery, may_rewind: true, ..Rebase::to(origin.revision()) };
     let mut membership = snapshot_membership(&options, &from.meta(&path)?)?;
+    if !membership.is_bootstrapping() {
+        // A repair has just received the snapshot of a running cluster.
+        return Ok(());
+    }
     membership.bootstrap.origin = origin.to_bytes();
 
     let staged = OpenOptions { dir: datadir::stage_forced(&data)?, identity, ..options };
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(&staged)?;
     let meta = |old| SnapshotMeta { membership: membership.encode(), ..old };
     let to = snapshots_dir(&staged.disk, &staged.dir);
-    let SnapshotInfo { index, term, .. } = to.restore_from(&from, &path, Some(&rebase), meta)?;
+    let SnapshotInfo { index, term, .. } = to.restore_main_file(&from, &path, &rebase, meta)?;
+    // Ignore errors: the running node makes a copy that is missing.
+    let _ = to.update_main_copy(index, &Pace::default());
     log.reset(index, term);
     log.save_hard_state(HardState { commit_index: index, ..hard_state });
     writer.write_and_sync(log.take_pending())?;

@@ -12,7 +12,9 @@ use super::salvage::{apply, offline_snapshots};
 use crate::datadir;
 use crate::disk::Disk;
 use crate::node::{Error, recorded};
-use crate::raft::{HardState, Index, Membership, NodeId, Term};
+use crate::proto::command::Revision;
+use crate::proto::lease::LeaseId;
+use crate::raft::{HardState, Membership, NodeId, Term};
 use crate::store::{Options, Store};
 use crate::wal::{self, EntryMeta};
 
@@ -23,12 +25,25 @@ pub struct StoppedNode {
     /// The term of the last entry that `store` includes.
     pub applied_term: Term,
     pub hard_state: HardState,
-    /// The last entry that the newest snapshot includes.
-    pub snapshot_index: Index,
     /// The committed membership, followed by those in later entries.
     pub memberships: Vec<Membership>,
     uncommitted: VecDeque<(EntryMeta, Vec<u8>)>,
+    snapshot_version: DataVersion,
     dir: PathBuf,
+}
+
+#[derive(PartialEq)]
+struct DataVersion {
+    revision: Revision,
+    leases: Vec<LeaseId>,
+    auth_revision: u64,
+}
+
+impl DataVersion {
+    fn of(store: &Store) -> DataVersion {
+        let leases = store.leases_after(LeaseId::NONE).map(|(id, _)| id).collect();
+        DataVersion { revision: store.revision(), leases, auth_revision: store.users().revision }
+    }
 }
 
 impl StoppedNode {
@@ -42,6 +57,7 @@ impl StoppedNode {
         };
         let covered = snapshot.as_ref().map(|meta| (meta.index, meta.term));
         let (snapshot_index, mut applied_term) = covered.unwrap_or_default();
+        let snapshot_version = DataVersion::of(&store);
         let mut uncommitted = VecDeque::new();
         let report = wal::read(disk, &datadir::wal_dir(dir), covered, |report, meta, body| {
             if meta.index > report.hard_state.commit_index.max(snapshot_index) {
@@ -68,7 +84,7 @@ impl StoppedNode {
             store,
             applied_term,
             hard_state: report.hard_state,
-            snapshot_index,
+            snapshot_version,
             memberships: memberships.collect(),
             uncommitted,
             dir: dir.to_owned(),
@@ -83,6 +99,15 @@ impl StoppedNode {
             node.memberships.drain(..node.memberships.len() - 1);
         }
         Ok(node)
+    }
+
+    /// Whether the entries after the snapshot, committed or not, change keys, leases or users.
+    ///
+    /// # Errors
+    /// As [`StoppedNode::apply_next`].
+    pub fn has_changes(mut self) -> Result<bool, Error> {
+        while self.apply_next()? {}
+        Ok(DataVersion::of(&self.store) != self.snapshot_version)
     }
 
     /// Applies the next uncommitted entry. Returns false if there is none.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::clock_ns;
+use crate::raft::Index;
 use crate::store::corruption;
 use crate::store::snapshot::Dir;
 
@@ -29,12 +30,16 @@ impl FileCheck {
     }
 
     /// Checks the files if that is due. Returns true if the newest snapshot must be rewritten.
-    pub(super) fn step(&mut self, dir: &Dir) -> bool {
+    /// The node knows of a snapshot at the index `expected`.
+    pub(super) fn step(&mut self, dir: &Dir, expected: Index) -> bool {
         let started_ns = clock_ns();
         if started_ns < self.due_ns {
             return false;
         }
-        let known = std::mem::replace(&mut self.missing, dir.missing_files().into_iter().collect());
+        let newest = dir.list().map(|all| all.first().map_or(Index(0), |(index, _)| *index));
+        let main = newest.is_ok_and(|index| index < expected).then(|| dir.path().to_owned());
+        let missing = dir.missing_files().into_iter().chain(main).collect();
+        let known = std::mem::replace(&mut self.missing, missing);
         let pause_ns = (clock_ns() - started_ns) * PAUSE_FACTOR;
         self.due_ns = clock_ns() + pause_ns.clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
         let Some(path) = self.missing.difference(&known).next() else { return false };

@@ -27,7 +27,8 @@ impl Scrubber {
         }
         let Some(step) = self.pass.get_or_insert_with(|| dir.scrub()).next() else {
             *self = Scrubber::new(now_ns);
-            return false;
+            // Ignore errors: the next pass tries again.
+            return dir.with_low_priority().scrub_main_file().unwrap_or(false);
         };
         self.due_ns = now_ns + step.bytes * 1_000_000_000 / BYTES_PER_SECOND;
         step.needs_snapshot

@@ -159,7 +159,8 @@ impl Driver {
             return Err(Error::Log(error));
         }
         match self.service.membership.take_shutdown_reason() {
-            Some(Error::OtherRestore(it)) if !restored::accept(&self.service, &self.node, it) => {}
+            Some(Error::OtherRestore(it))
+                if !restored::accept(&self.service, &Admission::of(&self.node), it) => {}
             Some(reason) => return Err(reason),
             None => {}
         }
@@ -288,6 +289,7 @@ impl Driver {
 
     /// Dispatches work to the background threads, and sends the state hash to peers.
     fn dispatch(&self, output: &mut Output) {
+        self.threads.set_positions(&self.node);
         // Free unused memory before the next compaction allocates more.
         self.threads.free(std::mem::take(&mut output.unused_arenas));
         if let Some(job) = output.compaction.take() {

@@ -22,8 +22,8 @@ use crate::proto::frame::FrameKind;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
 use crate::raft::{Index, NodeId};
 use crate::server::activity::clock_ms;
-use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
+use crate::server::peers::{fetch, restored};
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
 use crate::task;
 use crate::text::counted;
@@ -85,6 +85,8 @@ pub(crate) async fn run(
             Some(Error::Superseded { by }) => repair.abandon(format!(
                 "the data directory ID is unreadable: {by} has a different one on record"
             )),
+            Some(Error::OtherRestore(it))
+                if !restored::accept(service, &repair.admission(), it) => {}
             Some(reason) => return Err(reason),
             None => {}
         }
@@ -268,13 +270,16 @@ async fn next_received(
 
 fn report(repair: &Repair, outcome: &RepairStatus) {
     if *outcome == RepairStatus::Incomplete && repair.is_snapshot_repair() {
+        let missing = match repair.missing_shards() {
+            0 => "a snapshot".to_owned(),
+            shards => counted(shards as u64, "snapshot shard"),
+        };
         tracing::warn!(
-            "repair in progress: {} must still be fetched from other nodes before \
-             this node can participate. If those nodes are permanently lost, or are all under \
-             repair and this number stops decreasing, restore a backup (see \
+            "repair in progress: {missing} must still be fetched from other nodes before \
+             this node can participate. If those nodes are permanently lost, or are all corrupt \
+             and the repair makes no progress, restore a backup (see \
              `quicraft manual restore.md`), or use `quicraft log salvage DATA --keys FILE` on each \
-             node to export the intact keys (see `quicraft manual recover.md`)",
-            counted(repair.missing_shards() as u64, "snapshot shard")
+             node to export the intact keys (see `quicraft manual recover.md`)"
         );
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(

@@ -1,6 +1,7 @@
 //! Fetches log entries for a WAL repair, and keys or a whole snapshot for a snapshot repair, and
 //! serves such requests. Each request uses a separate stream.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -187,6 +188,7 @@ pub(crate) async fn request_snapshot(
     let dir = service.snapshots.dir.clone();
     let (target, index, bytes) = (dir.clone(), header.index, header.bytes);
     if blocking(move || target.fits_only_after_discarding(bytes)).await? {
+        intake::confirm_readable(&mut frames, bytes).await?;
         // The offered snapshot and this node's WAL have everything that the corrupt one had.
         service.membership.shut_down(server::Error::SnapshotNeedsSpace { index });
         return Ok(None);
@@ -201,9 +203,13 @@ pub(crate) async fn request_snapshot(
     Ok(Some(blocking(move || transfer.keep(&cluster, &dir)).await??))
 }
 
-/// Serves a request for a whole snapshot. A node that has none that is new enough sends nothing.
+/// Serves a request for a whole snapshot. A node sends nothing unless it has one that is new
+/// enough, and has all its values.
 async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(want) = decode_request(frame, from, service) else { return };
+    if service.monitoring.unreadable_values.load(Ordering::Relaxed) > 0 {
+        return;
+    }
     let response = service.request_internal(RequestBody::FetchSnapshot(want), 0).await;
     let Response::Snapshot(index) = response else { return };
     if let Err(error) = send_snapshot(index, send, service).await {

@@ -5,6 +5,7 @@
 //! load it. An interrupted transfer is kept for one minute so that it can be resumed, and its
 //! complete shared files also survive a restart.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -115,7 +116,11 @@ impl Receiver {
                     frames.stop(NO_SPACE);
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
-                    restart = self.needs_own_space(&first, service).await;
+                    let last = service.published().status.last_log_index;
+                    self.lacked_space_at.store(last, Ordering::Relaxed);
+                }
+                if let Error::NeedsOwnSpace { index } = error {
+                    restart = Some(server::Error::SnapshotNeedsSpace { index });
                 }
                 service.monitoring.undelivered.on_failure(id, Direction::From, from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
@@ -126,21 +131,19 @@ impl Receiver {
         restart.into_iter().for_each(|reason| service.membership.shut_down(reason));
     }
 
-    /// The reason to discard this node's snapshot, if that makes space for the announced one. The
-    /// announced one ends after this node's log, so a quorum of other nodes has all its entries.
-    async fn needs_own_space(&self, first: &Frame, service: &Service) -> Option<server::Error> {
-        let SnapshotHeader { index, bytes, .. } = proto::decode(&first.body, "header").ok()?;
-        let is_superseded = {
-            let status = &service.published().status;
-            let last = status.last_log_index;
-            // After the first rejection, the leader probes whether its log would suffice.
-            self.lacked_space_at.swap(last, Ordering::Relaxed) == last
-                && last < index.0
-                && status.level >= proto::level::MUTUAL_REPAIR
-        };
-        let dir = self.dir.clone();
-        let fits = blocking(move || dir.fits_only_after_discarding(bytes)).await.ok()?;
-        (is_superseded && fits).then_some(server::Error::SnapshotNeedsSpace { index })
+    /// Whether this node's snapshot must make space for the announced one.
+    async fn needs_own_space(
+        &self,
+        header: &SnapshotHeader,
+        service: &Service,
+    ) -> io::Result<bool> {
+        // After the first rejection, the leader probes whether its log would suffice.
+        let last = service.published().status.last_log_index;
+        let is_repeated = self.lacked_space_at.swap(u64::MAX, Ordering::Relaxed) == last;
+        let (dir, bytes) = (self.dir.clone(), header.bytes);
+        Ok(is_repeated
+            && is_superseded_by(header, service)
+            && blocking(move || dir.fits_only_after_discarding(bytes)).await?)
     }
 
     async fn transfer(
@@ -161,6 +164,17 @@ impl Receiver {
         let interrupted = unfinished.take().map(|(transfer, _)| transfer);
         let bytes = header.bytes;
         let _long = (bytes > LONG_TRANSFER_BYTES).then(|| service.activity.start_long_transfer());
+        if self.needs_own_space(&header, service).await? {
+            send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset: 0 }))
+                .await?;
+            confirm_readable(frames, bytes).await?;
+            // Another leader may have brought this node up to date in the meantime.
+            self.check(&header, peer, service)?;
+            if !is_superseded_by(&header, service) {
+                return Err(Error::NoSpace { bytes });
+            }
+            return Err(Error::NeedsOwnSpace { index: header.index });
+        }
         let started = blocking(move || Transfer::start(header, interrupted, &dir)).await?;
         let mut transfer = started.map_err(|error| disk_error(error, bytes))?;
         let offset = transfer.offset();
@@ -241,6 +255,13 @@ impl Receiver {
     }
 }
 
+/// Whether this node could discard its snapshot and fetch the announced one. The announced one must
+/// end after this node's log, so that a quorum of other nodes has all its entries.
+fn is_superseded_by(header: &SnapshotHeader, service: &Service) -> bool {
+    let status = &service.published().status;
+    status.last_log_index < header.index.0 && status.level >= proto::level::MUTUAL_REPAIR
+}
+
 /// Reports the byte ranges that the sender can skip. Returns false if they are not yet known.
 async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(skippable) = transfer.skippable() else { return false };
@@ -304,13 +325,34 @@ pub(super) async fn next_chunks(
     Ok(chunks)
 }
 
+/// Receives a snapshot without storing it. The sender verifies each file that it sends, so this
+/// proves that the files which this node is about to discard hold no last copy of a value.
+pub(super) async fn confirm_readable(frames: &mut Frames, bytes: u64) -> Result<(), Error> {
+    let mut expected = 0;
+    while expected < bytes {
+        for frame in next_chunks(frames, Instant::now() + CHUNK_TIMEOUT).await? {
+            let (got, chunk) = parse_chunk(&frame)?;
+            if got != expected {
+                return Err(Error::WrongOffset { got, expected, bytes });
+            }
+            expected += chunk.len() as u64;
+        }
+    }
+    Ok(())
+}
+
+/// The offset and the data of a chunk.
+fn parse_chunk(frame: &Frame) -> Result<(u64, &[u8]), Malformed> {
+    if frame.kind != FrameKind::SnapshotChunk {
+        return Err(Malformed("snapshot chunk"));
+    }
+    split_chunk(&frame.body)
+}
+
 /// Writes chunks to the transfer, and fails at the first one that is out of order.
 pub(super) fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error> {
     for frame in chunks {
-        if frame.kind != FrameKind::SnapshotChunk {
-            return Err(Malformed("snapshot chunk").into());
-        }
-        let (got, chunk) = split_chunk(&frame.body)?;
+        let (got, chunk) = parse_chunk(frame)?;
         if !transfer.is_next(got, chunk.len()) {
             let expected = transfer.offset();
             let bytes = transfer.header().bytes;
@@ -323,6 +365,8 @@ pub(super) fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error
 
 /// A transfer that stalls for this long is aborted, so that another sender can proceed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for a chunk that is not stored.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an interrupted transfer is kept for resuming.
 const UNFINISHED_TTL: Duration = Duration::from_secs(60);
 /// The snapshot size above which a starting node sends its etcd clients to other members.

@@ -18,17 +18,16 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use crate::datadir;
-use crate::node::{Admission, Node};
+use crate::node::Admission;
 use crate::proto::peer::PeerHello;
 use crate::proto::restore::{OriginOffer, RestoreOrigin};
-use crate::raft::Index;
 use crate::server::{Error, Service};
 use crate::unix_time::unix_time;
 
 /// Returns the origin on which this node and the sender of `hello` should agree, if they differ.
 pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<OriginOffer> {
     let admission = service.membership.admission.borrow().clone();
-    let (origin, bootstrap) = (origin_of(&admission)?, hello.bootstrap.as_ref()?);
+    let (origin, bootstrap) = (admission.restore_origin()?, hello.bootstrap.as_ref()?);
     let theirs = RestoreOrigin::from_bytes(bootstrap.origin)?;
     if origin == theirs && admission.is_bootstrapping() {
         record_formation(service);
@@ -58,25 +57,18 @@ pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<Ori
 
 /// Passes an offer to the event loop, which decides with [`accept`].
 pub(super) fn on_offer(service: &Service, offer: OriginOffer) {
-    let own = origin_of(&service.membership.admission.borrow());
+    let own = service.membership.admission.borrow().restore_origin();
     if own.is_some_and(|own| own.is_alternative(offer.origin)) {
         service.membership.shut_down(Error::OtherRestore(offer));
     }
 }
 
 /// Whether the node stops to adopt the offered origin. It must then process no further message.
-pub(crate) fn accept(service: &Service, node: &Node, offer: OriginOffer) -> bool {
-    let admission = Admission::of(node);
+pub(crate) fn accept(service: &Service, admission: &Admission, offer: OriginOffer) -> bool {
     let is_committed = offer.rank == OriginOffer::COMMITTED;
     let may_leave = admission.is_bootstrapping() || is_committed && admission.bindings().is_empty();
     let accepted = &service.activity.restore_rank;
     may_leave && (accepted.fetch_max(offer.rank, Ordering::Relaxed) < offer.rank || is_committed)
-}
-
-/// The node's origin, if it is that of a restore and the node is not repairing its data.
-fn origin_of(admission: &Admission) -> Option<RestoreOrigin> {
-    let bootstrap = admission.bootstrap().filter(|_| admission.committed().index > Index(0))?;
-    RestoreOrigin::from_bytes(bootstrap.origin)
 }
 
 /// Persists the time before any vote or entry is read from a peer, so that a member with entries

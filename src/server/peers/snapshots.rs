@@ -64,6 +64,8 @@ pub(crate) enum Error {
     TooLarge { bytes: u64, max: u64 },
     #[error("its {bytes} bytes do not fit on the receiver's disk: free some space there")]
     NoSpace { bytes: u64 },
+    #[error("the snapshot at index {index} fits on the disk only without this node's snapshot")]
+    NeedsOwnSpace { index: Index },
 }
 
 impl Error {

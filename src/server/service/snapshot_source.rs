@@ -66,7 +66,11 @@ impl SnapshotReader {
     /// If the snapshot does not exist or cannot be read.
     pub async fn open(source: &SnapshotSource, index: Index) -> Result<SnapshotReader, Error> {
         let dir = source.dir.clone();
-        SnapshotReader::open_with(move || Outgoing::open(&dir, index)).await
+        SnapshotReader::open_with(move || {
+            dir.verify_main_file(index)?;
+            Outgoing::open(&dir, index)
+        })
+        .await
     }
 
     /// Like [`SnapshotReader::open`], but without the values of compacted revisions. This is slow.

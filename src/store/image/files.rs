@@ -148,6 +148,8 @@ pub(crate) struct TemporaryFile {
 pub(crate) struct FileGroup {
     pub(crate) dir: Dir,
     pub(crate) pace: Pace,
+    /// Whether a write fails on a full disk, instead of displacing other files.
+    is_optional: bool,
     state: Arc<Mutex<GroupState>>,
 }
 
@@ -160,6 +162,19 @@ struct GroupState {
 }
 
 impl FileGroup {
+    pub(crate) fn new(dir: &Dir, pace: Pace) -> FileGroup {
+        // Skip low-priority I/O for short-lived snapshots: under heavy writes, speed matters more.
+        let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
+        let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
+        FileGroup { dir, pace, is_optional: false, state: Arc::default() }
+    }
+
+    /// A group for second copies. Under a quota, which the free space does not reflect, they would
+    /// otherwise displace each other endlessly.
+    pub(crate) fn optional(dir: &Dir, pace: Pace) -> FileGroup {
+        FileGroup { is_optional: true, ..FileGroup::new(dir, pace) }
+    }
+
     /// Creates the file `name` with the [`TEMPORARY`] suffix.
     pub(crate) fn create(&self, name: &str) -> Result<TemporaryFile, Error> {
         let temporary = self.dir.path.join(format!("{name}{TEMPORARY}"));
@@ -185,6 +200,9 @@ impl FileGroup {
 
     /// Frees disk space for this snapshot. Returns false if nothing is left to free.
     fn free_space(&self) -> Result<bool, Error> {
+        if self.is_optional {
+            return Ok(false);
+        }
         let loan = &mut self.state.lock().loan;
         if loan.is_none() {
             *loan = self.dir.reserve.as_ref().and_then(Reserve::lend);
@@ -199,14 +217,26 @@ impl FileGroup {
 impl TemporaryFile {
     /// Starts a new [`FileGroup`] and creates its first file.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<TemporaryFile, Error> {
-        // Skip low-priority I/O for short-lived snapshots: under heavy writes, speed matters more.
-        let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
-        let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
-        FileGroup { dir, pace, state: Arc::default() }.create(name)
+        FileGroup::new(dir, pace).create(name)
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         bytes.chunks(self.group.dir.step_bytes()).try_for_each(|step| self.write_step(step))
+    }
+
+    /// Appends the next `bytes` of `source`, without verifying them.
+    pub(crate) fn copy_from(
+        &mut self,
+        source: &mut SequentialReader,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        let step_bytes = self.group.dir.step_bytes();
+        let mut step = Vec::new();
+        (0..bytes).step_by(step_bytes).try_for_each(|offset| {
+            step.resize((bytes - offset).min(step_bytes as u64) as usize, 0);
+            source.read(&mut step)?;
+            self.write_step(&step)
+        })
     }
 
     fn write_step(&mut self, bytes: &[u8]) -> Result<(), Error> {
@@ -409,6 +439,8 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
 const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The file extension given to a corrupt snapshot.
 pub(super) const CORRUPT_EXTENSION: &str = "damaged";
+/// Appended to the name of a snapshot's main file for its second copy.
+pub(crate) const COPY_SUFFIX: &str = ".copy";
 /// The suffix of a file that is still being written, or was removed and is still being read.
 pub(super) const TEMPORARY: &str = ".tmp";
 /// The default step size for reads, writes and writeback.

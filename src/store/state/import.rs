@@ -195,7 +195,7 @@ impl Import {
             return Err(ImportError("the data exceeds the store's memory limit"));
         }
         self.newest = revision;
-        let old = LeaseId(newest.map_or(0, |newest| newest.lease()));
+        let old = LeaseId(newest.map_or(0, |newest| newest.header().lease));
         let new = Some(LeaseId(header.lease)).filter(|id| self.leases.get(*id).is_some());
         self.leases.move_key(key, old, new.unwrap_or(LeaseId::NONE));
         self.space.add(key, header, value);

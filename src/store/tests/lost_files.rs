@@ -8,6 +8,7 @@ use super::{Client, OPTIONS, newest};
 use crate::disk::{Disk, MemDisk};
 use crate::proto::command::Revision;
 use crate::raft::Index;
+use crate::store::image::files::FileGroup;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::snapshot::Copies;
 use crate::store::{Adoption, Options, Outgoing, Pace, SnapshotRepair, Store};
@@ -224,4 +225,127 @@ fn a_partial_backup_has_every_readable_key() {
         let path = save(&mut fixture, Copies::One);
         fixture.assert_loads(&fixture.dir, &path);
     }
+}
+
+#[test]
+fn key_files_have_a_copy_if_nothing_else_replaces_them_and_the_disk_has_space() {
+    let mut fixture = Fixture::of(Client::of(newest(Options { chunk_bytes: 4096, ..OPTIONS })));
+    for round in 0..2 {
+        (0..300).for_each(|key| fixture.put(300 * round + key));
+        save_and_retain(&mut fixture, Copies::One, 2);
+    }
+    let dir = &fixture.dir;
+    let copied_bytes = |log_base| {
+        while dir.copy_key_file(log_base, &Pace::default()).unwrap().is_some() {}
+        dir.key_file_bytes().copies
+    };
+    let newest_index = fixture.client.store.applied_index();
+    let (common_bytes, all_bytes) = (copied_bytes(Index(0)), copied_bytes(newest_index));
+    assert!(0 < common_bytes && common_bytes < all_bytes);
+    dir.retain(1).unwrap();
+    assert_eq!(dir.key_file_bytes().copies, all_bytes);
+
+    fixture.disk.set_capacity(Some(32 << 20));
+    assert_eq!(copied_bytes(newest_index), all_bytes);
+    assert!(dir.remove_second_copies().unwrap());
+    assert_eq!(copied_bytes(newest_index), 0);
+    let originals = fixture.key_files();
+    fixture.disk.set_capacity(None);
+    assert_eq!(copied_bytes(newest_index), all_bytes);
+
+    originals.iter().for_each(|name| fixture.corrupt(name));
+    assert_eq!(restart(&mut fixture, OPTIONS), 0);
+    assert!(is_intact(&fixture));
+}
+
+#[test]
+fn the_main_file_has_a_copy_while_nothing_else_replaces_it() {
+    let mut fixture = Fixture::of(Client::of(newest(OPTIONS)));
+    for key in 0..2 {
+        fixture.put(key);
+        save_and_retain(&mut fixture, Copies::One, 2);
+    }
+    let dir = &fixture.dir;
+    let [(index, path), (older, _)] = &dir.list().unwrap()[..] else { panic!("two snapshots") };
+    let has_copy = |log_base| {
+        dir.update_main_copy(log_base, &Pace::default()).unwrap();
+        dir.main_copy_bytes() > 0
+    };
+    assert_eq!([*index, *older, Index(0), *index].map(has_copy), [true, false, false, true]);
+
+    fixture.disk.tamper(path, |bytes| bytes[200..].fill(1));
+    assert!(dir.update_main_copy(*index, &Pace::default()).is_err());
+    dir.repair_main_file().unwrap();
+    fixture.assert_loads(dir, path);
+
+    assert!(has_copy(*index));
+    dir.retain(0).unwrap();
+    dir.repair_main_file().unwrap();
+    assert!(dir.list().unwrap().is_empty());
+}
+
+/// A store with one snapshot, the index and the path of its main file, and a copy of that file.
+fn with_main_copy() -> (Fixture, Index, PathBuf) {
+    let mut fixture = Fixture::of(Client::of(newest(OPTIONS)));
+    fixture.put(0);
+    let path = save(&mut fixture, Copies::One);
+    let index = fixture.client.store.applied_index();
+    fixture.dir.update_main_copy(index, &Pace::default()).unwrap();
+    (fixture, index, path)
+}
+
+#[test]
+fn an_offline_command_reads_the_copy_of_a_lost_main_file_and_changes_nothing() {
+    for is_deleted in [false, true] {
+        let (fixture, index, path) = with_main_copy();
+        fixture.disk.tamper(&path, |bytes| bytes[200] ^= 1);
+        if is_deleted {
+            fixture.disk.remove(&path).unwrap();
+        }
+        let files = fixture.disk.files();
+        assert_eq!(fixture.dir.newest(OPTIONS).unwrap().loaded.unwrap().1.index, index);
+        assert_eq!(fixture.disk.files(), files);
+    }
+}
+
+#[test]
+fn a_running_node_repairs_the_main_file_and_its_copy_from_each_other() {
+    let (fixture, index, path) = with_main_copy();
+    let (dir, copy) = (&fixture.dir, path.with_extension("snap.copy"));
+    let intact = fixture.disk.dump(&path);
+    let maintain = || {
+        (0..2).for_each(|_| dir.update_main_copy(index, &Pace::default()).unwrap());
+        assert!(fixture.disk.dump(&path) == intact && fixture.disk.dump(&copy) == intact);
+    };
+    for lost in [&path, &copy] {
+        fixture.disk.tamper(lost, |bytes| bytes[200] ^= 1);
+        assert!(!dir.scrub_main_file().unwrap());
+        maintain();
+        fixture.disk.remove(lost).unwrap();
+        maintain();
+    }
+    fixture.disk.tamper(&path, |bytes| bytes[200] ^= 1);
+    dir.retain(1).unwrap();
+    maintain();
+    [&path, &copy].iter().for_each(|lost| fixture.disk.tamper(lost, |bytes| bytes[200] ^= 1));
+    assert!(dir.scrub_main_file().unwrap());
+}
+
+#[test]
+fn a_copy_does_not_bring_back_a_snapshot_that_was_set_aside() {
+    let (fixture, ..) = with_main_copy();
+    fixture.key_files().iter().for_each(|name| fixture.corrupt(name));
+    assert_eq!(fixture.dir.revert_to_intact(Index(0)).unwrap(), Some(Index(0)));
+    fixture.dir.repair_main_file().unwrap();
+    assert!(fixture.dir.list().unwrap().is_empty());
+}
+
+#[test]
+fn a_second_copy_displaces_no_other_file_from_a_full_disk() {
+    let (fixture, ..) = with_main_copy();
+    fixture.disk.set_capacity(Some(fixture.disk.used_bytes()));
+    let write = |group: FileGroup| group.create("new").unwrap().write(&[1]);
+    assert!(write(FileGroup::optional(&fixture.dir, Pace::default())).is_err());
+    assert!(fixture.dir.main_copy_bytes() > 0);
+    write(FileGroup::new(&fixture.dir, Pace::default())).unwrap();
 }

@@ -99,6 +99,7 @@ fn a_file_is_repaired_even_if_its_replacement_has_the_same_hash() {
     fixture.put(0);
     let (info, _) = fixture.save();
     fixture.dir.retain(1).unwrap();
+    fixture.dir.remove_second_copies().unwrap();
     for name in fixture.key_files() {
         if !fixture.names().contains(&name) {
             continue;

@@ -10,10 +10,10 @@ use crate::plan::script::FileFault;
 /// More than the parity of a snapshot file corrects.
 const DAMAGED_BYTES: u64 = 256 << 10;
 
-/// Returns the affected file. Each machine chooses a file of a different age.
+/// Returns the affected file. Each machine chooses a value file of a different age.
 pub(super) fn inject(fault: FileFault, data: &Path, machine: MachineId) -> Option<PathBuf> {
     let extension = match fault {
-        FileFault::LoseValues | FileFault::DamageValues => "values",
+        FileFault::LoseValues | FileFault::DamageValues | FileFault::LoseKeys => "values",
         FileFault::LoseSnapshot | FileFault::DamageSnapshot => "snap",
         FileFault::DamageWal => "wal",
     };
@@ -21,12 +21,14 @@ pub(super) fn inject(fault: FileFault, data: &Path, machine: MachineId) -> Optio
     let mut paths = Vec::new();
     list_files(if nested.exists() { &nested } else { data }, &mut paths);
     paths.retain(|path| path.extension().is_some_and(|it| it == extension));
-    // Small value files hold keys, and the next snapshot replaces them.
-    let rank = |file: fs::Metadata| (file.len() < 1 << 20, file.modified().ok());
+    // Small files hold keys. The oldest is the most likely to be used by both snapshots.
+    let wants_keys = fault == FileFault::LoseKeys;
+    let rank = |file: fs::Metadata| ((file.len() < 1 << 20) != wants_keys, file.modified().ok());
     paths.sort_by_cached_key(|path| path.metadata().map(rank).ok());
-    let path = paths.swap_remove(machine.0.checked_rem(paths.len())?);
+    let age = if wants_keys { 0 } else { machine.0 };
+    let path = paths.swap_remove(age.checked_rem(paths.len())?);
     // A running member may delete the file at any time.
-    if matches!(fault, FileFault::LoseValues | FileFault::LoseSnapshot) {
+    if matches!(fault, FileFault::LoseValues | FileFault::LoseKeys | FileFault::LoseSnapshot) {
         fs::remove_file(&path).ok()?;
     } else {
         let file = File::options().write(true).open(&path).ok()?;

@@ -92,6 +92,7 @@ keywords! {
         DamageValues = "damage-values",
         DamageSnapshot = "damage-snapshot",
         DamageWal = "damage-wal",
+        LoseKeys = "lose-keys",
     }
 }
 

@@ -43,6 +43,7 @@ pub(crate) struct State {
     pub(crate) epoch: usize,
     pub(crate) loads: usize,
     pub(crate) fills: usize,
+    had_bad_disk: bool,
 }
 
 #[derive(Clone)]
@@ -72,6 +73,7 @@ impl State {
             backups: Vec::new(),
             epoch: 0,
             loads: 0,
+            had_bad_disk: false,
             fills: 0,
         }
     }
@@ -259,10 +261,13 @@ impl State {
         is_tolerated && self.under(condition).is_empty() && self.members.contains(set)
     }
 
-    /// Everything must stay intact on a majority, except that members may lose different values.
+    /// Everything must stay intact on a majority, except that members may lose different files.
     fn allows_corruption(&self, fault: FileFault, set: MachineSet) -> bool {
         let is_minority = (self.survivors() - self.corrupt - set).is_majority_of(self.members);
-        let is_repairable = fault == FileFault::LoseValues
+        // On a full disk, a snapshot in progress takes the space of the key files' second copies.
+        let has_key_copies = self.fills == 0 && !self.had_bad_disk;
+        let is_repairable = (fault == FileFault::LoseValues
+            || fault == FileFault::LoseKeys && has_key_copies)
             && self.corrupt.is_empty()
             && self.survivors().len() >= 3;
         let candidates = self.survivors() - self.with_bad_disk();
@@ -282,6 +287,7 @@ impl State {
     pub(crate) fn after(&self, step: Step) -> State {
         let mut next = self.clone();
         next.apply(step);
+        next.had_bad_disk |= !next.with_bad_disk().is_empty();
         next.connected = (next.connected & next.running) - self.restarted_by(step);
         next.access_at = next.access_at.map(|access| access.union(&next.access));
         next

@@ -129,7 +129,7 @@ impl SnapshotRepair {
         from: Index,
         options: Options,
     ) -> Result<Option<SnapshotRepair>, Error> {
-        let all = match dir.list() {
+        let all = match dir.list_with_copy() {
             Err(Error::Disk(error)) if error.is_not_found() => Vec::new(),
             listed => listed?,
         };
@@ -226,7 +226,9 @@ impl SnapshotRepair {
         // Verify reused files: a repaired shard's file may have the same name as a corrupt file.
         checkpoint.verify_all = true;
         checkpoint.copies = Copies::One;
-        checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
+        checkpoint.write(dir, &meta, &Pace::default(), &mut || ())?;
+        // The copy of the main file refers to the corrupt shards, and would retain their files.
+        dir.remove_main_copy().map(drop)
     }
 
     fn first_missing(&self) -> Option<&CorruptShard> {

@@ -48,6 +48,13 @@ pub(crate) struct ChunkedArena {
 /// Where to read a chunk from: its base file (a full copy) and optional patch file (later changes).
 pub(crate) type ChunkSource<'a> = (&'a FileSource, Option<&'a FileSource>);
 
+/// The number of base and patch files in a `PIEC` section; 0 if the section is invalid.
+pub(super) fn file_count(section: &[u8]) -> usize {
+    let layout = crate::proto::decode::<ChunkLayout>(section, "chunk layout");
+    let chunks = layout.iter().flat_map(|it| &it.arenas).flat_map(|arena| &arena.has_patch);
+    chunks.map(|&has_patch| 1 + usize::from(has_patch)).sum()
+}
+
 /// The full chunk copies (base files) from earlier snapshots that this shard's snapshot can reuse.
 pub(crate) fn bases(shard: &FrozenShard, chunk_bytes: u32) -> Vec<FileId> {
     let baseline = shard.baseline();

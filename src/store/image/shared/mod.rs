@@ -12,12 +12,14 @@
 //!   has the right contents or is corrupt.
 //! - There are two file sets. With [`Copies::Two`], consecutive snapshots alternate between them,
 //!   and a corrupt file can often be replaced by its second copy. With [`Copies::One`], they use
-//!   the same set. A received snapshot keeps the sender's set. See also `second_copies`.
+//!   the same set. A received snapshot keeps the sender's set. See also `second_copies` and
+//!   `key_copies`.
 
 pub(super) mod chunks;
 mod corrupt_file;
 pub(super) mod extents;
 pub(super) mod file;
+pub(super) mod key_copies;
 pub(super) mod parity;
 pub(super) mod scrub;
 mod second_copies;
@@ -31,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::file::{FileId, FileSet, FileSource, Location, SUFFIXES};
 use super::files::pins::PinGuard;
-use super::files::{CORRUPT_EXTENSION, Dir};
+use super::files::{COPY_SUFFIX, CORRUPT_EXTENSION, Dir};
 use super::format::Decoder;
 use super::format::header::Header;
 use super::format::sections::Tag;
@@ -53,6 +55,9 @@ pub(crate) struct FileList {
     pub(super) fragmented_bytes: u64,
     /// The chunk files of all shards, followed by the extent files of all shards.
     pub(super) files: Vec<FileId>,
+    /// The number of chunk files, which follows from the `PIEC` section.
+    #[serde(skip)]
+    pub(super) chunk_files: usize,
 }
 
 impl FileList {
@@ -99,12 +104,16 @@ impl Decoder {
         if self.has_inline_files {
             return Ok(None);
         }
+        let mut chunk_files = 0;
         for section in header.sections.iter().take_while(|section| section.tag != Tag::VALUES) {
-            if section.tag == Tag::EXTENTS {
-                let list = self.read_section(section.bytes)?;
-                return self.file_list(&header, &list).map(Some);
+            match section.tag {
+                Tag::EXTENTS => {
+                    let list = self.read_section(section.bytes)?;
+                    return Ok(Some(FileList { chunk_files, ..self.file_list(&header, &list)? }));
+                }
+                Tag::CHUNKS => chunk_files = chunks::file_count(&self.read_section(section.bytes)?),
+                _ => _ = self.split_off(section.bytes)?,
             }
-            self.split_off(section.bytes)?;
         }
         Err(self.source.corrupt(0, "missing list of shared files"))
     }
@@ -157,7 +166,12 @@ impl Dir {
     /// Returns a snapshot's file list, if it has one, and a guard that pins the files.
     pub(super) fn pin_files(&self, path: &Path) -> Result<Option<(FileList, PinGuard)>, Error> {
         let Some(list) = self.file_list(path)? else { return Ok(None) };
-        let pins = self.pin(&list.files);
+        // A snapshot on a full disk needs the space of the key files' second copies.
+        let (keys, values) = list.files.split_at(list.chunk_files.min(list.files.len()));
+        let missing = keys.iter().filter(|file| file.open(self, list.set).is_err());
+        let copies = missing.chain(values).map(|file| file.name(list.set.other()));
+        let names = list.files.iter().map(|file| file.name(list.set)).chain(copies);
+        let pins = self.pins.clone().unwrap_or_default().pin(names.collect());
         // A snapshot is removed before its shared files, so if it exists, they were pinned in time.
         self.disk.open(path)?;
         Ok(Some((list, pins)))
@@ -176,6 +190,24 @@ impl Dir {
         self.sync()
     }
 
+    pub(super) fn shared_names(&self) -> Result<Vec<String>, Error> {
+        let mut names = self.names()?;
+        names.retain(|name| SUFFIXES.iter().any(|it| name.ends_with(it)));
+        Ok(names)
+    }
+
+    /// The disk space of the shared files that the newest snapshot keeps from being removed.
+    pub(super) fn retained_bytes(&self) -> u64 {
+        let newest = self.list().unwrap_or_default().into_iter().next();
+        let names = match newest.map(|(_, path)| self.file_list(&path)) {
+            Some(Ok(Some(list))) => list.files.iter().map(|file| file.name(list.set)).collect(),
+            Some(Err(_)) => self.shared_names().unwrap_or_default(),
+            Some(Ok(None)) | None => Vec::new(),
+        };
+        let size = |name: &String| self.disk.open(&self.path.join(name)).ok()?.bytes().ok();
+        names.iter().filter_map(size).sum()
+    }
+
     /// Durably removes the shared files that are neither referenced by a snapshot nor pinned.
     ///
     /// # Errors
@@ -191,20 +223,25 @@ impl Dir {
         }
         let mut needed = BTreeSet::new();
         let snapshots = self.list()?.into_iter().map(|(_, path)| (path, true));
-        let corrupt = all.iter().filter(|name| name.ends_with(CORRUPT_EXTENSION));
-        let corrupt = corrupt.map(|name| (self.path.join(name), false));
+        let spare =
+            all.iter().filter(|it| it.ends_with(CORRUPT_EXTENSION) || it.ends_with(COPY_SUFFIX));
+        let spare = spare.map(|name| (self.path.join(name), false));
         let mut newest = Vec::new();
-        for (age, (path, is_needed)) in snapshots.chain(corrupt).enumerate() {
+        for (age, (path, is_needed)) in snapshots.chain(spare).enumerate() {
             let named = match self.file_list(&path) {
                 Ok(named) => named,
                 // A snapshot with an unreadable file list may reference any file.
                 Err(_) if is_needed => return Ok(()),
                 Err(_) => None,
             };
-            let Some(FileList { set, files: named, .. }) = named else { continue };
+            let Some(list) = named else { continue };
+            let set = list.set;
             let is_superseded = is_needed && age > 0;
             let has_second_copies = !is_superseded && self.has_second_copies(&path);
-            for file_id in named {
+            if !is_superseded && self.can_keep_key_copies() {
+                needed.extend(list.key_files().map(|file| file.name(set.other())));
+            }
+            for file_id in list.files {
                 // If the file is missing, keep its copy in the other file set as the fallback.
                 let name = file_id.name(set);
                 if has_second_copies || !files.contains(&name) {

@@ -39,9 +39,12 @@ impl Dir {
         if missing.is_empty() || newest() == Some(snapshot) { missing } else { Vec::new() }
     }
 
-    /// Starts a pass over the files that the snapshots reference now.
+    /// Starts a pass over the files that the snapshots reference now, and their second copies.
     pub fn scrub(&self) -> Scrub {
         let mut left = self.referenced_files().concat();
+        let copies = left.iter().map(|&(file, set)| (file, set.other()));
+        let copies: Vec<_> = copies.filter(|(file, set)| file.open(self, *set).is_ok()).collect();
+        left.extend(copies);
         left.sort_unstable();
         left.dedup();
         Scrub { dir: self.with_low_priority(), left }

@@ -5,6 +5,7 @@
 //! in both sets, so they depend neither on the WAL nor on the older snapshot. Second copies are
 //! kept only for the newest snapshot, and only while the disk has space for them.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::FileList;
@@ -40,16 +41,24 @@ impl Dir {
         header.ok().is_none_or(|header| header.has(Tag::SECOND_COPIES))
     }
 
-    /// Removes the second copies of the only snapshot's intact files, unless they are pinned.
-    /// Returns whether any was removed.
+    /// Removes the second copies of the newest snapshot's intact files, unless they are pinned or
+    /// belong to an older snapshot. Returns whether any was removed.
     pub(crate) fn remove_second_copies(&self) -> Result<bool, Error> {
-        let (Some(pins), [(_, path)]) = (&self.pins, &self.list()?[..]) else { return Ok(false) };
+        Ok(self.release_main_copy()? | self.remove_shared_copies()?)
+    }
+
+    fn remove_shared_copies(&self) -> Result<bool, Error> {
+        let (Some(pins), [(_, path), ..]) = (&self.pins, &self.list()?[..]) else {
+            return Ok(false);
+        };
         let Ok(Some(FileList { set, mut files, .. })) = self.file_list(path) else {
             return Ok(false);
         };
         let (_removal, pins) = pins.lock();
+        let used = BTreeSet::from_iter(self.referenced_files().concat());
         files.retain(|file| {
-            !pins.contains_key(&file.name(set.other()))
+            !used.contains(&(*file, set.other()))
+                && !pins.contains_key(&file.name(set.other()))
                 && file.open(self, set.other()).is_ok()
                 && file.verify(self, set).is_ok()
         });

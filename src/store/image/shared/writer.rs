@@ -32,15 +32,15 @@ pub(crate) struct SharedWriter {
 }
 
 impl SharedWriter {
-    /// Creates a writer for the snapshot in `main`, and pins the `known` files for reuse.
+    /// Creates a writer for the files of `group`, and pins the `known` files for reuse.
     pub(crate) fn new(
-        main: &TemporaryFile,
+        group: &FileGroup,
         set: FileSet,
         temporary: &'static str,
         level: Level,
         known: &[FileId],
     ) -> Result<SharedWriter, Error> {
-        let group = main.group.clone();
+        let group = group.clone();
         let pins = vec![group.dir.pin(known)];
         let existing = group.dir.names()?.into_iter().collect();
         let has_parity = level >= level::PARITY;

@@ -163,7 +163,8 @@ impl Checkpoint {
         }
         let reusable = reusable_files(&frozen, chunk_bytes);
         let set = file.group.dir.next_set(meta.index, self.copies)?;
-        let mut writer = SharedWriter::new(&file, set, "checkpoint.values", level, &reusable)?;
+        let mut writer =
+            SharedWriter::new(&file.group, set, "checkpoint.values", level, &reusable)?;
         writer.verify_all = self.verify_all;
         let mut files = Vec::new();
         // Write the keys first: until then, each write to the store must save the old bytes.
@@ -179,7 +180,8 @@ impl Checkpoint {
         main.sections.add_encoded(Tag::REFERENCES, references.as_ref().map(encode));
         let evicts = extents.iter().any(extents::PlannedExtent::leaves_memory);
         main.sections.add_if(evicts && self.copies == Copies::Two, Tag::SECOND_COPIES, &true);
-        let list = FileList { set, fragmented_bytes: frozen.fragmented_bytes(), files };
+        let fragmented_bytes = frozen.fragmented_bytes();
+        let list = FileList { set, fragmented_bytes, chunk_files: files.len(), files };
         main.write_with_extents(file, &mut writer, list, extents)
     }
 }

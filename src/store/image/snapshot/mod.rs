@@ -18,6 +18,7 @@
 pub(crate) mod checkpoint;
 pub(crate) mod legacy;
 pub(crate) mod load;
+mod main_copy;
 pub(crate) mod rebase;
 mod retention;
 
@@ -34,6 +35,7 @@ use super::format::sections::Tag;
 use super::format::{self, Decoder, Encoder};
 pub use super::shared::Copies;
 use super::shared::file::FileSource;
+pub use super::shared::key_copies::KeyFileBytes;
 pub use super::shared::scrub::{Scrub, ScrubStep};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
@@ -224,7 +226,7 @@ impl Dir {
         load: impl Fn(&Path) -> Result<(Store, SnapshotMeta), Error>,
     ) -> Result<Recovery, Error> {
         let mut corrupt = Vec::new();
-        for (_, path) in self.list()? {
+        for (_, path) in self.list_with_copy()? {
             match load(&path) {
                 Ok(loaded) => return Ok(Recovery { loaded: Some(loaded), corrupt }),
                 Err(error) if error.is_lost() => corrupt.push(error),
@@ -246,10 +248,8 @@ impl Dir {
         if intact < log_base || corrupt.is_empty() {
             return Ok(None);
         }
-        for (_, path) in corrupt {
-            self.disk.rename(&path, &path.with_extension(CORRUPT_EXTENSION))?;
-        }
-        self.sync().map(|()| Some(intact))
+        corrupt.iter().try_for_each(|(_, path)| self.set_aside(path))?;
+        Ok(Some(intact))
     }
 
     /// Renames the corrupt snapshots that [`Dir::load_newest`] found, so that they are no longer
@@ -262,11 +262,17 @@ impl Dir {
             // Leave unreadable files alone, since they may be intact.
             if let Error::Corrupt { path, .. } | Error::SharedFileLost { path, .. } = error {
                 self.remove_corrupt_files(path)?;
-                self.disk.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
-                self.sync()?;
+                self.set_aside(path)?;
             }
         }
         Ok(())
+    }
+
+    fn set_aside(&self, path: &Path) -> Result<(), Error> {
+        // A remaining copy could bring the snapshot back.
+        self.remove_main_copy()?;
+        self.disk.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
+        self.sync()
     }
 }
 

@@ -41,7 +41,7 @@ pub struct Rebase {
     /// Whether the new cluster has the same CA. If not, revocations, auth tokens and the known
     /// client certificates are dropped.
     pub keeps_ca: bool,
-    /// Revocations to add or replace. One for all nodes supersedes those of individual nodes.
+    /// Revocations to add or replace. Revoking all nodes supersedes any per-node revocation.
     pub revocations: Revocations,
     /// What the new cluster reports in its audit log.
     pub recovery: Option<Recovery>,
@@ -155,6 +155,14 @@ impl Store {
     }
 }
 
+/// What a restore does with the keys and values in shared files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SharedFiles {
+    Verify,
+    /// Embedded files are copied as they are, and separate files are skipped.
+    Preserve,
+}
+
 impl Dir {
     /// Summarizes a snapshot. Reads and verifies neither its keys nor its values.
     ///
@@ -194,6 +202,29 @@ impl Dir {
         rebase: Option<&Rebase>,
         meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
     ) -> Result<SnapshotInfo, Error> {
+        self.copy_from(from, path, rebase, meta, SharedFiles::Verify)
+    }
+
+    /// Like [`Dir::restore_from`], but tolerates corrupt shared files, which the node repairs
+    /// later. The caller must move the separate files into this directory.
+    pub(crate) fn restore_main_file(
+        &self,
+        from: &Dir,
+        path: &Path,
+        rebase: &Rebase,
+        meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
+    ) -> Result<SnapshotInfo, Error> {
+        self.copy_from(from, path, Some(rebase), meta, SharedFiles::Preserve)
+    }
+
+    fn copy_from(
+        &self,
+        from: &Dir,
+        path: &Path,
+        rebase: Option<&Rebase>,
+        meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
+        shared: SharedFiles,
+    ) -> Result<SnapshotInfo, Error> {
         let (mut input, mut header, state) = read_rebased(from, path, rebase)?;
         header.meta = meta(header.meta);
         let pace = Pace { is_loaded_next: true, ..Pace::default() };
@@ -208,10 +239,16 @@ impl Dir {
         let mut extents = Vec::new();
         for section in &header.sections[state.0.len()..] {
             match section.tag {
+                Tag::VALUES if header.has_shared_files && shared == SharedFiles::Preserve => {
+                    if input.has_inline_files {
+                        output.file.copy_from(&mut input.source, section.bytes)?;
+                        output.bytes += section.bytes;
+                    }
+                }
                 Tag::VALUES if has_separate_files => {
                     let set = input.file_list(&header, &extents)?.set;
                     let mut writer = SharedWriter::new(
-                        &output.file,
+                        &output.file.group,
                         set,
                         "restored.values",
                         level::PARITY,

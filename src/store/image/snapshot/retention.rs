@@ -5,7 +5,7 @@ use crate::raft::Index;
 use crate::store::Error;
 use crate::store::image::disk_usage::with_parity;
 use crate::store::image::files::{Dir, TEMPORARY};
-use crate::store::image::shared::file::SUFFIXES;
+use crate::store::image::shared::key_copies::KeyFileBytes;
 
 /// What a snapshot directory holds besides its newest snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -14,12 +14,13 @@ pub struct Remainder {
     pub older_bytes: u64,
     /// Whether a backup or a transfer keeps unused files from being removed.
     pub is_pinned: bool,
+    pub key_files: KeyFileBytes,
 }
 
 impl Dir {
     pub fn remainder(&self) -> Remainder {
         let is_pinned = self.pins.as_ref().is_some_and(|pins| pins.has_deferred());
-        Remainder { older_bytes: self.older_bytes(), is_pinned }
+        Remainder { older_bytes: self.older_bytes(), is_pinned, key_files: self.key_file_bytes() }
     }
 
     /// Removes the unused files that a backup or a transfer has released.
@@ -31,10 +32,12 @@ impl Dir {
         if has_released { self.remove_unused() } else { Ok(()) }
     }
 
-    /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
+    /// Estimates the space for a new snapshot: free space, reserved space and redundant files.
     pub fn available_bytes(&self) -> u64 {
         let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.lendable_bytes());
-        self.free_bytes().saturating_add(reserved).saturating_add(self.older_bytes())
+        self.free_bytes()
+            .saturating_add(reserved)
+            .saturating_add(self.older_bytes() + self.key_file_bytes().copies)
     }
 
     /// The size of the files that only the older snapshots use.
@@ -65,9 +68,7 @@ impl Dir {
 
     /// Whether a snapshot of this size needs the space that [`Dir::discard_shared_files`] frees.
     pub(crate) fn fits_only_after_discarding(&self, bytes: u64) -> bool {
-        let newest = self.referenced_files().into_iter().next().unwrap_or_default();
-        let existing = newest.iter().filter_map(|(file, set)| file.open(self, *set).ok());
-        let own: u64 = existing.map(|file| file.len).sum();
+        let own = self.retained_bytes();
         let available = self.available_bytes();
         available < with_parity(bytes) && with_parity(bytes) <= available.saturating_add(own)
     }
@@ -76,9 +77,7 @@ impl Dir {
     /// file of the newest snapshot stays, so that the next start repairs it from other nodes.
     pub(crate) fn discard_shared_files(&self) -> Result<(), Error> {
         self.retain(1)?;
-        let names = self.names()?;
-        let mut shared = names.iter().filter(|name| SUFFIXES.iter().any(|it| name.ends_with(it)));
-        shared.try_for_each(|name| self.unlink(name))?;
+        self.shared_names()?.iter().try_for_each(|name| self.unlink(name))?;
         self.sync()
     }
 
@@ -104,6 +103,8 @@ impl Dir {
     /// # Errors
     /// [`Error::Disk`].
     pub fn retain(&self, count: usize) -> Result<Vec<Index>, Error> {
+        // A remaining copy could bring a removed snapshot back.
+        self.release_main_copy()?;
         let all = self.list()?;
         for (_, path) in all.iter().skip(count) {
             self.remove(path)?;

@@ -241,7 +241,8 @@ impl Incoming {
         // An invalid level is reported when the complete snapshot is verified.
         let level = input.header().and_then(|header| input.read_level(&header));
         let level = level.ok().flatten().unwrap_or(Level::FIRST);
-        let writer = SharedWriter::new(&self.main, list.set, self.shared_name, level, &list.files)?;
+        let writer =
+            SharedWriter::new(&self.main.group, list.set, self.shared_name, level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
