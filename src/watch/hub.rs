@@ -205,7 +205,7 @@ impl State {
 /// synchronous code polls [`Notifier::take`].
 ///
 /// No notification is lost. One notifier serves a single waiting task and any number of watchers,
-/// such as all those of a connection. A watcher is notified at most once between two reads.
+/// such as a connection's watchers. A watcher is notified at most once between two reads.
 #[derive(Debug, Default)]
 pub struct Notifier {
     state: Mutex<NotifierState>,

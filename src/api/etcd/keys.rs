@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use super::errors::{self, Result};
-use super::messages::mvccpb::KeyValue;
+use super::messages::mvccpb::event::EventType;
+use super::messages::mvccpb::{Event, KeyValue};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::{End, KeyRange};
-use crate::store::{Row, Versioned};
+use crate::store::{Change, Row, Versioned};
 
 /// Returns the key range of a request. No key exceeds [`KEY_BYTES_MAX`], so longer bounds are
 /// truncated without changing the result, and an oversized single key matches nothing.
@@ -50,8 +51,19 @@ pub(super) fn row(row: &Row<'_>) -> Result<KeyValue> {
     key_value(Bytes::copy_from_slice(row.key), row.versioned())
 }
 
+/// Converts a store change to an etcd event without the previous value.
+pub(super) fn event(change: &Change<'_>) -> Result<Event> {
+    let key = Bytes::copy_from_slice(change.key());
+    let mod_revision = change.revision().0 as i64;
+    let (kind, kv) = match change.value() {
+        Some(found) => (EventType::Put, key_value(key, found)?),
+        None => (EventType::Delete, KeyValue { key, mod_revision, ..KeyValue::default() }),
+    };
+    Ok(Event { r#type: kind.into(), kv: Some(kv), prev_kv: None })
+}
+
 /// Converts one version of a key to an etcd `KeyValue`.
-pub(super) fn key_value(key: Bytes, found: Versioned<'_>) -> Result<KeyValue> {
+fn key_value(key: Bytes, found: Versioned<'_>) -> Result<KeyValue> {
     Ok(KeyValue {
         key,
         create_revision: found.create_revision.0 as i64,

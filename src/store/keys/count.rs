@@ -13,7 +13,7 @@ use super::skiplist;
 /// The size statistics of one or more shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SizeCounts {
-    /// The number of skiplist nodes, including those of deleted keys.
+    /// The number of skiplist nodes, including the nodes of deleted keys.
     pub(crate) nodes: u64,
     /// The number of live keys.
     pub(crate) keys: u64,

@@ -380,12 +380,13 @@ impl<'a> Row<'a> {
 impl<'a> Versioned<'a> {
     #[inline]
     pub(crate) fn of(version: Version<'a>) -> Versioned<'a> {
+        let header = version.header();
         Versioned {
-            value: version.plain(),
-            revision: Revision(version.revision()),
-            create_revision: Revision(version.create_revision()),
-            version: version.version(),
-            lease: version.lease(),
+            value: version.value(header.compression),
+            revision: Revision(header.revision),
+            create_revision: Revision(header.create_revision),
+            version: header.version,
+            lease: header.lease,
         }
     }
 }

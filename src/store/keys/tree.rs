@@ -383,11 +383,10 @@ impl Tree {
         let Lookup::Node(node) = index::find(self.arena(), key) else {
             return PrevState::Missing { belongs_last: false };
         };
-        let live = node.live_at(u64::MAX).map(|version| LiveVersion {
-            create_revision: version.create_revision(),
-            version: version.version(),
-            lease: LeaseId(version.lease()),
-            value_bytes: version.value_bytes(),
+        let live = node.live_at(u64::MAX).map(|live| {
+            let VersionHeader { create_revision, version, lease, .. } = live.header();
+            let value_bytes = live.value_bytes();
+            LiveVersion { create_revision, version, lease: LeaseId(lease), value_bytes }
         });
         PrevState::Node { node: node.at, live }
     }

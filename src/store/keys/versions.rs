@@ -128,14 +128,14 @@ impl<'a> Version<'a> {
     #[inline]
     fn jump(self) -> Option<Version<'a>> {
         // Check the flag first: without a jump pointer, these bytes belong to something else.
-        let at = self.has_jump().then(|| self.arena.half(self.at, VERSION_JUMP_HALF))?;
+        let at = self.layout().has_jump().then(|| self.arena.half(self.at, VERSION_JUMP_HALF))?;
         Some(Version { arena: self.arena, at: Offset(at) })
     }
 
     /// The number of older versions of the same key in this arena.
     #[inline]
     fn depth(self) -> u32 {
-        if self.has_jump() { self.arena.half(self.at, VERSION_DEPTH_HALF) } else { 0 }
+        if self.layout().has_jump() { self.arena.half(self.at, VERSION_DEPTH_HALF) } else { 0 }
     }
 
     /// The older version that the jump pointer of this version's successor will refer to. In two
@@ -151,7 +151,7 @@ impl<'a> Version<'a> {
     /// Prefetches what is needed to add a version after this one: this version's header, and the
     /// version that [`Version::jump_of_next`] reads.
     pub(crate) fn prefetch_head_and_jump(self) {
-        self.arena.prefetch(self.at, self.head_words() + self.long_words() - 1);
+        self.arena.prefetch(self.at, self.layout().head_words() + self.layout().long_words() - 1);
         if jump_length(self.depth() + 1) != 1
             && let Some(jump) = self.jump()
         {
@@ -160,70 +160,64 @@ impl<'a> Version<'a> {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn header(self) -> VersionHeader {
+        let (layout, revision) = (self.layout(), self.revision());
+        let word = |index| self.arena.word(self.at, layout.head_words() + index);
         VersionHeader {
-            revision: self.revision(),
-            create_revision: self.create_revision(),
-            version: self.version(),
-            lease: self.lease(),
-            tombstone: self.is_tombstone(),
+            revision,
+            create_revision: if layout.is_short() { revision } else { word(0) },
+            version: if layout.is_short() { 1 } else { word(1) },
+            lease: if layout.has_lease() { word(layout.long_words()) } else { 0 },
+            tombstone: layout.0 & TOMBSTONE != 0,
             compression: self.compression(),
         }
     }
 
     #[inline]
     pub(crate) fn is_tombstone(self) -> bool {
-        self.meta() & TOMBSTONE != 0
-    }
-
-    pub(crate) fn create_revision(self) -> u64 {
-        if self.is_short() { self.revision() } else { self.arena.word(self.at, self.head_words()) }
-    }
-
-    pub(crate) fn version(self) -> u64 {
-        if self.is_short() { 1 } else { self.arena.word(self.at, self.head_words() + 1) }
-    }
-
-    /// The ID of the key's lease; 0 for none.
-    pub(crate) fn lease(self) -> u64 {
-        let at = self.head_words() + self.long_words();
-        if self.has_lease() { self.arena.word(self.at, at) } else { 0 }
+        self.layout().0 & TOMBSTONE != 0
     }
 
     #[inline]
     pub(crate) fn compression(self) -> Option<Compression> {
-        let word = self.is_compressed().then(|| self.arena.word(self.at, self.words() - 1))?;
+        let layout = self.layout();
+        let word = layout.is_compressed().then(|| self.arena.word(self.at, layout.words() - 1))?;
         Some(Compression { plain_bytes: word as u32, dictionary: (word >> 32) as u8 })
     }
 
     /// The handle with which readers get the plain value.
     #[inline]
     pub(crate) fn plain(self) -> Value<'a> {
-        let compressed = self.compression().map(|it| (it, self.arena.dictionaries()));
-        Value { stored: self.stored(), compressed }
+        self.value(self.compression())
+    }
+
+    /// Like [`Version::plain`], for a caller that has already read the header.
+    #[inline(always)]
+    pub(super) fn value(self, compression: Option<Compression>) -> Value<'a> {
+        let layout = self.layout();
+        let (words, len) = (layout.words(), layout.value_bytes());
+        let stored = if layout.0 & IN_EXTENT != 0 {
+            let at = ValueAt::of_word(self.arena.word(self.at, words));
+            let extent = self.arena.extents().of(at);
+            Stored::InExtent { extent, offset: at.offset, len: len as u32 }
+        } else {
+            // SAFETY: `push` allocated this many words and payload bytes, and version offsets come
+            // only from acquire loads of links or from the writer itself.
+            Stored::Bytes(unsafe { self.arena.payload(self.at, words, len) })
+        };
+        Value { stored, compressed: compression.map(|it| (it, self.arena.dictionaries())) }
     }
 
     /// The length of the stored value.
     #[inline]
     pub(crate) fn value_bytes(self) -> usize {
-        let field = self.meta() & LEN_MASK;
-        (if field > COMPRESSED_BASE { field - COMPRESSED_BASE } else { field }) as usize
-    }
-
-    #[inline]
-    fn stored(self) -> Stored<'a> {
-        if let Some(at) = self.value_at() {
-            let (extent, len) = (self.arena.extents().of(at), self.value_bytes() as u32);
-            return Stored::InExtent { extent, offset: at.offset, len };
-        }
-        // SAFETY: `push` allocated this many words and payload bytes, and version offsets come only
-        // from acquire loads of links or from the writer itself.
-        Stored::Bytes(unsafe { self.arena.payload(self.at, self.words(), self.value_bytes()) })
+        self.layout().value_bytes()
     }
 
     /// The bytes of the arena that the value occupies, if any.
     pub(crate) fn short_value_range(self) -> Option<std::ops::Range<u64>> {
-        let start = (self.at.bytes() + self.words() * UNIT_BYTES) as u64;
+        let start = (self.at.bytes() + self.layout().words() * UNIT_BYTES) as u64;
         let range = start..start + self.value_bytes() as u64;
         (self.value_at().is_none() && !range.is_empty()).then_some(range)
     }
@@ -231,8 +225,8 @@ impl<'a> Version<'a> {
     /// The location of the value, if it is stored in an extent.
     #[inline]
     pub(crate) fn value_at(self) -> Option<ValueAt> {
-        let in_extent = self.meta() & IN_EXTENT != 0;
-        in_extent.then(|| ValueAt::of_word(self.arena.word(self.at, self.words())))
+        let in_extent = self.layout().0 & IN_EXTENT != 0;
+        in_extent.then(|| ValueAt::of_word(self.arena.word(self.at, self.layout().words())))
     }
 
     /// Prefetches the start of the value. The hardware prefetcher loads the rest.
@@ -240,30 +234,48 @@ impl<'a> Version<'a> {
         if let Some(at) = self.value_at() {
             return self.arena.extents().prefetch(at, self.value_bytes());
         }
-        let words = self.head_words() + self.value_bytes().div_ceil(UNIT_BYTES);
+        let words = self.layout().head_words() + self.value_bytes().div_ceil(UNIT_BYTES);
         for line in (LINE_WORDS..words.min(PREFETCH_WORDS)).step_by(LINE_WORDS) {
             self.arena.prefetch(self.at, line);
         }
     }
 
     #[inline]
+    fn layout(self) -> Layout {
+        Layout(self.arena.half(self.at, VERSION_META_HALF))
+    }
+}
+
+/// A version's flags and value length, which determine the positions of its fields. Atomic loads
+/// are never merged, so a reader of several fields loads this once.
+#[derive(Clone, Copy)]
+struct Layout(u32);
+
+impl Layout {
+    #[inline]
+    fn value_bytes(self) -> usize {
+        let field = self.0 & LEN_MASK;
+        (if self.is_compressed() { field - COMPRESSED_BASE } else { field }) as usize
+    }
+
+    #[inline]
     fn is_short(self) -> bool {
-        self.meta() & (TOMBSTONE | FIRST) != 0
+        self.0 & (TOMBSTONE | FIRST) != 0
     }
 
     #[inline]
     fn has_jump(self) -> bool {
-        self.meta() & JUMP != 0
+        self.0 & JUMP != 0
     }
 
     #[inline]
     fn has_lease(self) -> bool {
-        self.meta() & LEASE != 0
+        self.0 & LEASE != 0
     }
 
     #[inline]
     fn is_compressed(self) -> bool {
-        self.meta() & LEN_MASK > COMPRESSED_BASE
+        self.0 & LEN_MASK > COMPRESSED_BASE
     }
 
     /// The number of words before the value or its extent location.
@@ -285,11 +297,6 @@ impl<'a> Version<'a> {
     #[inline]
     fn head_words(self) -> usize {
         VERSION_WORDS + usize::from(self.has_jump())
-    }
-
-    #[inline]
-    fn meta(self) -> u32 {
-        self.arena.half(self.at, VERSION_META_HALF)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The wait queue behind locks and elections. Clients are ordered by their keys' create revision.
 //!
-//! Key names and ordering match those of the etcd client libraries ([`Queue`]), so all clients
+//! Key names and ordering are the same as in the etcd client libraries ([`Queue`]), so all clients
 //! share one queue.
 //!
 //! # Invariants
@@ -18,8 +18,8 @@ use scopeguard::ScopeGuard;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::watch::event;
 use super::{Call, Result, errors, keys, lease, pb};
+use crate::api::etcd::keys::event;
 use crate::api::etcd::messages::mvccpb::Event;
 use crate::api::subscription::Subscription;
 use crate::auth::{Access, Verb};
@@ -284,7 +284,7 @@ pub(crate) async fn subscribe(
 pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
     loop {
         let events: Vec<Event> = match keys.read(call.service(), &call.caller, |news, _| {
-            news.changes.iter().map(|change| event(change, false)).collect::<Result<_>>()
+            news.changes.iter().map(event).collect::<Result<_>>()
         }) {
             Ok(events) => events?,
             Err(Refusal::NotLeader { .. }) if call.requires_leader => {

@@ -29,14 +29,13 @@ use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
 use crate::api::etcd::call::StreamCatchUp;
-use crate::api::etcd::keys::{end, key_value};
+use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
-use crate::api::etcd::messages::mvccpb::event::EventType;
-use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::api::etcd::wire::chunked::STALL_TIMEOUT;
 use crate::api::etcd::wire::framing::Batch;
 use crate::api::etcd::wire::open_requests::CHUNK_BYTES;
+use crate::api::etcd::wire::responses::frame_of;
 use crate::api::etcd::wire::rows::RowEvent;
 use crate::node::ReadView;
 use crate::proto::client::{ChangeKinds, Watch};
@@ -45,7 +44,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
 use crate::server::{ActiveWatch, Reservation};
 use crate::store::{Change, Reader};
-use crate::watch::Notifier;
+use crate::watch::{ChangeBatch, Notifier};
 
 /// Serves a watch stream until the client disconnects or this node has no leader.
 pub(crate) async fn watch(
@@ -239,12 +238,12 @@ impl Stream {
             self.responses.send(canceled).await;
             return Ok(false);
         }
-        let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()))?;
-        match next {
+        let last = last.unwrap_or_else(|| view.reader.latest());
+        match watch.read(&self.call, id, &view.reader, last)? {
             ReadResult::Large { revisions, events, bytes } => {
                 if let Some(bytes) = working_bytes(&self.call, events, bytes) {
                     drop(view);
-                    return self.reserve(id, *revisions.end(), events, bytes).await;
+                    return self.reserve(id, *revisions.end(), bytes).await;
                 }
                 if bytes + events * EVENT_BYTES > u32::MAX as usize {
                     // No gRPC message can hold these events, so the client must list the keys.
@@ -257,25 +256,14 @@ impl Stream {
                 // Boxed, so that this rare case does not enlarge the future of every stream.
                 Box::pin(self.send_from_store(id, view, revisions)).await.map(|()| false)
             }
-            ReadResult::Events { events, fragment, more } => {
+            ReadResult::Events { frame, fragment, more } => {
                 drop(view);
                 let _reservation = watch.large.take_if(|_| !fragment);
-                let until = watch.until;
                 if more && !fragment {
                     self.ready.push_back(id);
                 }
-                match events {
-                    Some(events) => {
-                        self.call.shared.calls.events.add_shared(events.len() as u64);
-                        watch.has_sent = true;
-                        if self.call.service().monitoring.prefixes.is_measuring() {
-                            let bytes = events.iter().map(Message::encoded_len).sum();
-                            self.call.count_response(watch.watching.watcher.first_key(), bytes);
-                        }
-                        let response =
-                            pb::WatchResponse { fragment, events, ..self.response(until, id) };
-                        self.responses.send(response).await;
-                    }
+                match frame {
+                    Some(frame) => self.responses.send_encoded(Ok(frame)).await,
                     // Nothing was sent, so yield explicitly to the other tasks on this thread.
                     None => yield_now().await,
                 }
@@ -290,13 +278,7 @@ impl Stream {
     }
 
     /// Reserves the memory to build a large message. Returns whether its revision can be read.
-    async fn reserve(
-        &mut self,
-        id: i64,
-        revision: Revision,
-        events: usize,
-        bytes: usize,
-    ) -> Result<bool> {
+    async fn reserve(&mut self, id: i64, revision: Revision, bytes: usize) -> Result<bool> {
         loop {
             // Wait for the client first, so that no working memory is held while it is not reading.
             self.responses.wait_for_capacity().await;
@@ -305,7 +287,6 @@ impl Stream {
             working.reserve(&mut reservation, bytes).await.map_err(errors::of_exceeded_pool)?;
             if !self.call.budget.events.is_full() {
                 let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
-                watch.buffered.reserve_exact(events);
                 watch.large = Some((revision, Box::new(reservation)));
                 return Ok(true);
             }
@@ -392,8 +373,8 @@ struct SingleWatch {
     has_previous: bool,
     /// Whether the client allows a large revision to be split into fragments.
     allows_fragments: bool,
-    /// Buffered events of a revision that has been read only in part.
-    buffered: Vec<Event>,
+    /// The encoded batches of a revision that has been read only in part.
+    buffered: Vec<Vec<u8>>,
     /// The large revision that is being buffered, and the memory reserved for it.
     large: Option<(Revision, Box<Reservation>)>,
     /// The revision up to which all events have been reported.
@@ -407,8 +388,8 @@ struct SingleWatch {
 /// The result of reading a watch once.
 enum ReadResult {
     Events {
-        /// The events to send; `None` if no response is due.
-        events: Option<Vec<Event>>,
+        /// The response to send, if one is due.
+        frame: Option<Bytes>,
         /// Whether the events end mid-revision. The rest of the revision must be read immediately,
         /// or many watches could each buffer part of a large revision at once.
         fragment: bool,
@@ -470,7 +451,13 @@ impl SingleWatch {
     }
 
     /// Reads the next batch of events, up to revision `last`.
-    fn read(&mut self, reader: &Reader, last: Revision) -> Result<ReadResult> {
+    fn read(
+        &mut self,
+        call: &Call,
+        id: i64,
+        reader: &Reader,
+        last: Revision,
+    ) -> Result<ReadResult> {
         let last = self.large.as_ref().map_or(last, |(revision, _)| *revision);
         let batch = match self.watching.watcher.read(reader, last) {
             Ok(batch) => batch,
@@ -485,17 +472,45 @@ impl SingleWatch {
             let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
             return Ok(ReadResult::Large { revisions: first..=batch.until, events, bytes });
         }
-        self.buffered.reserve(batch.changes.len());
-        for change in &batch.changes {
-            self.buffered.push(event(change, self.has_previous)?);
+        let fragment = batch.is_fragment;
+        self.until = if fragment { Revision(batch.until.0 - 1) } else { batch.until };
+        let frame = self.encode(call, id, &batch)?;
+        self.has_sent |= frame.is_some();
+        Ok(ReadResult::Events { frame, fragment, more: batch.more })
+    }
+
+    /// Builds the response that a batch completes, or buffers the batch for that response.
+    fn encode(&mut self, call: &Call, id: i64, batch: &ChangeBatch<'_>) -> Result<Option<Bytes>> {
+        let ends_fragments = self.allows_fragments && batch.ends_fragments;
+        if batch.changes.is_empty() && self.buffered.is_empty() && !ends_fragments {
+            return Ok(None);
         }
-        let allows_fragments = self.allows_fragments;
-        let is_partial = batch.is_fragment;
-        self.until = if is_partial { Revision(batch.until.0 - 1) } else { batch.until };
-        let should_send = !self.buffered.is_empty() || allows_fragments && batch.ends_fragments;
-        let is_deferred = is_partial && !allows_fragments;
-        let events = (should_send && !is_deferred).then(|| std::mem::take(&mut self.buffered));
-        Ok(ReadResult::Events { events, fragment: is_partial, more: batch.more })
+        let events = batch.changes.iter().map(|change| RowEvent::of(change, self.has_previous));
+        let events: Vec<_> = events.collect();
+        let bytes = events.iter().map(RowEvent::bytes).sum();
+        let encode = |into: &mut Vec<u8>| events.iter().try_for_each(|event| event.encode(into));
+        call.shared.calls.events.add_shared(events.len() as u64);
+        call.count_response(self.watching.watcher.first_key(), bytes);
+        if batch.is_fragment && !self.allows_fragments {
+            let mut encoded = Vec::with_capacity(bytes);
+            encode(&mut encoded)?;
+            self.buffered.push(encoded);
+            return Ok(None);
+        }
+        let head = pb::WatchResponse {
+            header: Some(call.shared.header(self.until)),
+            watch_id: id,
+            fragment: batch.is_fragment,
+            ..pb::WatchResponse::default()
+        };
+        let earlier = std::mem::take(&mut self.buffered);
+        let earlier_bytes: usize = earlier.iter().map(Vec::len).sum();
+        let frame = frame_of(head.encoded_len() + earlier_bytes + bytes, |frame| {
+            head.encode_raw(frame);
+            earlier.into_iter().for_each(|encoded| frame.extend(encoded));
+            encode(frame)
+        });
+        frame.map(Some)
     }
 }
 
@@ -532,24 +547,9 @@ async fn wait_for_memory(call: &Call) -> Result<()> {
     Err(errors::TOO_MANY_WATCHES.into())
 }
 
-/// Converts a store change to an etcd event.
-pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Result<Event> {
-    let key = Bytes::copy_from_slice(change.key());
-    let row = |found| key_value(key.clone(), found);
-    let prev_kv = if has_previous { change.prev_value().map(row).transpose()? } else { None };
-    let (kind, kv) = match change.value() {
-        Some(now) => (EventType::Put, row(now)?),
-        None => {
-            let mod_revision = change.revision().0 as i64;
-            (EventType::Delete, KeyValue { key: key.clone(), mod_revision, ..KeyValue::default() })
-        }
-    };
-    Ok(Event { r#type: kind.into(), kv: Some(kv), prev_kv })
-}
-
 const MEMORY_CHECKS: usize = 10;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The watch ID in responses that apply to no watch or to all watches.
 const NO_WATCH: i64 = -1;
-/// The memory of a buffered event, excluding its key and values.
-const EVENT_BYTES: usize = size_of::<Event>() + 64;
+/// The memory for an event's numbers, and for a typical key in its previous version.
+const EVENT_BYTES: usize = 256;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use hyper::body::{Body as HttpBody, Frame};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -41,19 +41,19 @@ pub(crate) fn start(
 
 /// Writes a message in chunks, at the client's pace.
 pub(crate) struct ChunkSender {
-    buffer: BytesMut,
+    buffer: Vec<u8>,
     sender: mpsc::Sender<Bytes>,
     service: Arc<Service>,
     stall_timeout: Duration,
 }
 
 impl ChunkSender {
-    fn new_buffer() -> BytesMut {
-        BytesMut::with_capacity(CHUNK_BYTES)
+    fn new_buffer() -> Vec<u8> {
+        Vec::with_capacity(CHUNK_BYTES)
     }
 
     /// The current chunk, which has space for a key and a few integers between writes.
-    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
     }
 
@@ -86,7 +86,7 @@ impl ChunkSender {
             return Ok(());
         }
         let chunk = std::mem::replace(&mut self.buffer, ChunkSender::new_buffer());
-        send_while_reading(&self.service, &self.sender, chunk.freeze(), self.stall_timeout).await
+        send_while_reading(&self.service, &self.sender, chunk.into(), self.stall_timeout).await
     }
 }
 

@@ -110,7 +110,7 @@ impl<Q: Message + Default> Requests<Q> {
     }
 }
 
-/// Rejects a large request with more than `items_max` list items, including those of nested
+/// Rejects a large request with more than `items_max` list items, including the items in nested
 /// transactions. An item of two bytes takes over 100 bytes once it is decoded.
 ///
 /// # Errors

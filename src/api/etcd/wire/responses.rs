@@ -5,11 +5,12 @@
 //! A client that is not reading can hold one such message per request.
 
 use std::future::poll_fn;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -43,8 +44,8 @@ pub(crate) fn unary(message: UnaryResponse) -> Response<Body> {
 
 /// Builds a streaming response from the messages that `work` sends; its result is the status. While
 /// the client is not reading, `work` is not polled, so its timeouts do not fire.
-pub(crate) fn stream<A: Message + 'static>(
-    responses: Outlet<A>,
+pub(crate) fn stream(
+    responses: Outlet,
     work: impl Future<Output = Result<()>> + Send + 'static,
 ) -> Response<Body> {
     let work = Box::pin(work);
@@ -70,14 +71,14 @@ pub(crate) fn frame<A: Message>(response: &A) -> Result<Bytes> {
 /// Frames a message of `length` bytes, which `encode` appends to the buffer.
 pub(crate) fn frame_of(
     length: usize,
-    encode: impl FnOnce(&mut BytesMut) -> Result<()>,
+    encode: impl FnOnce(&mut Vec<u8>) -> Result<()>,
 ) -> Result<Bytes> {
     let counted = frame_length(length)?;
-    let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
+    let mut frame = Vec::with_capacity(HEADER_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(counted);
     encode(&mut frame)?;
-    Ok(frame.freeze())
+    Ok(frame.into())
 }
 
 /// The length field of a frame header.
@@ -93,9 +94,9 @@ struct UnaryBody {
     is_finished: bool,
 }
 
-struct StreamBody<A> {
+struct StreamBody {
     work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
-    responses: Outlet<A>,
+    responses: Outlet,
     /// The rest of a message that is sent in chunks, followed by its status.
     chunks: Option<Body>,
     /// The result of the streaming handler, once it has completed.
@@ -126,7 +127,7 @@ impl HttpBody for UnaryBody {
     }
 }
 
-impl<A: Message> HttpBody for StreamBody<A> {
+impl HttpBody for StreamBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -152,7 +153,7 @@ impl<A: Message> HttpBody for StreamBody<A> {
             }
             next = self.responses.lock().take();
         }
-        let ended = match next.map(Outgoing::framed) {
+        let ended = match next.map(|it| it.message) {
             Some(Ok(UnaryResponse::Whole(it))) => return Poll::Ready(Some(Ok(Frame::data(it)))),
             Some(Ok(UnaryResponse::Chunked(chunks))) => {
                 self.chunks = Some(chunks);
@@ -211,32 +212,24 @@ impl AsRef<[u8]> for Encoded {
 /// The handler runs in the task that sends its messages. A handler that waits for capacity
 /// therefore needs no waker: that task polls it whenever it needs the next message.
 pub(crate) struct Responses<A> {
-    next: Outlet<A>,
+    next: Outlet,
     unread: Arc<Meter>,
     counters: Option<(Arc<ClientLoad>, Arc<Counter>)>,
+    message_type: PhantomData<fn(A)>,
 }
 
 /// The slot from which the HTTP body takes the next streamed message.
-pub(crate) type Outlet<A> = Arc<Mutex<Option<Outgoing<A>>>>;
+pub(crate) type Outlet = Arc<Mutex<Option<Outgoing>>>;
 
-pub(crate) enum Outgoing<A> {
-    Message { message: A, _memory_charge: Option<MeterGuard> },
-    Framed(UnaryResponse),
-}
-
-impl<A: Message> Outgoing<A> {
-    fn framed(self) -> Result<UnaryResponse> {
-        match self {
-            Outgoing::Message { message, .. } => frame(&message).map(UnaryResponse::Whole),
-            Outgoing::Framed(message) => Ok(message),
-        }
-    }
+pub(crate) struct Outgoing {
+    message: Result<UnaryResponse>,
+    _memory_charge: Option<MeterGuard>,
 }
 
 /// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
-pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
+pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet) {
     let next = Outlet::default();
-    (Responses { next: Arc::clone(&next), unread, counters: None }, next)
+    (Responses { next: Arc::clone(&next), unread, counters: None, message_type: PhantomData }, next)
 }
 
 impl<A: Message> Responses<A> {
@@ -246,17 +239,23 @@ impl<A: Message> Responses<A> {
     }
 
     /// Sends a message, after the connection has picked up the previous one.
-    pub(crate) async fn send(&self, message: A) {
-        // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
-        consume_budget().await;
-        let bytes = message.encoded_len();
+    pub(crate) fn send(&self, message: A) -> impl Future<Output = ()> {
+        self.send_encoded(frame(&message))
+    }
+
+    /// Like [`Responses::send`], for a framed message. An error ends the stream.
+    pub(crate) async fn send_encoded(&self, frame: Result<Bytes>) {
+        let bytes = frame.as_ref().map_or(0, |frame| frame.len() - HEADER_BYTES);
         if let Some((load, sent)) = &self.counters {
             sent.add_shared(1);
             load.add(Load::response(bytes));
         }
         let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
+        // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
+        consume_budget().await;
         self.wait_until_consumed().await;
-        *self.next.lock() = Some(Outgoing::Message { message, _memory_charge: memory_charge });
+        let message = frame.map(UnaryResponse::Whole);
+        *self.next.lock() = Some(Outgoing { message, _memory_charge: memory_charge });
     }
 
     /// Like [`Responses::send`], for a message whose size and memory the caller accounts for.
@@ -265,7 +264,7 @@ impl<A: Message> Responses<A> {
             sent.add_shared(1);
         }
         self.wait_until_consumed().await;
-        *self.next.lock() = Some(Outgoing::Framed(message));
+        *self.next.lock() = Some(Outgoing { message: Ok(message), _memory_charge: None });
     }
 
     /// Waits until the client has read enough from the connection's streams for a large message to

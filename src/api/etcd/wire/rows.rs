@@ -3,9 +3,9 @@
 //! A [`RowMessage`] holds the encoded fields of a response, but only a description of its rows. Its
 //! length is therefore known before any row is copied, and it can be encoded in chunks.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use prost::encoding::{WireType, encoded_len_varint, key_len};
 
 use super::chunked::ChunkSender;
 use super::open_requests::CHUNK_BYTES;
@@ -13,7 +13,6 @@ use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::api::etcd::messages::mvccpb::event::EventType;
-use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::proto::command::Revision;
 use crate::proto::txn::Select;
 use crate::store::{Change, RangeView, ReadAhead, Row, Value, ValueBytes, Versioned};
@@ -131,7 +130,11 @@ impl<'a> RowMessage<'a> {
             out.write(&self.fields[start..*offset]).await?;
             for read in ReadAhead::rows(|| list.iter()) {
                 let (row, value) = read?;
-                stream_row(*tag, &row, value, out).await?;
+                if out.would_wait(row.key.len() + value.len()) {
+                    stream_row(*tag, &row, value, out).await?;
+                } else {
+                    put_row(*tag, &row, &value, out.buffer());
+                }
             }
             start = *offset;
         }
@@ -176,10 +179,24 @@ impl<'a> RowEvent<'a> {
     /// Appends the event to a response.
     ///
     /// # Errors
+    /// If a value is unreadable.
+    pub(crate) fn encode(&self, into: &mut Vec<u8>) -> Result<()> {
+        put_prefix(WATCH_EVENTS, self.content_len(), into);
+        put_number(EVENT_TYPE, self.kind as u64, into);
+        put_row(EVENT_ROW, &self.row, &self.row.value.read()?, into);
+        if let Some(row) = &self.previous {
+            put_row(EVENT_PREVIOUS, row, &row.value.read()?, into);
+        }
+        Ok(())
+    }
+
+    /// Like [`RowEvent::encode`], but sends each chunk that the event fills.
+    ///
+    /// # Errors
     /// If the client has disconnected or is too slow, or a value is unreadable.
     pub(crate) async fn stream(&self, out: &mut ChunkSender) -> Result<()> {
         put_prefix(WATCH_EVENTS, self.content_len(), out.buffer());
-        self.without_rows().encode_raw(out.buffer());
+        put_number(EVENT_TYPE, self.kind as u64, out.buffer());
         stream_row(EVENT_ROW, &self.row, self.row.value.read()?, out).await?;
         if let Some(row) = &self.previous {
             stream_row(EVENT_PREVIOUS, row, row.value.read()?, out).await?;
@@ -187,13 +204,11 @@ impl<'a> RowEvent<'a> {
         Ok(())
     }
 
-    fn without_rows(&self) -> Event {
-        Event { r#type: self.kind.into(), kv: None, prev_kv: None }
-    }
-
     fn content_len(&self) -> usize {
         let previous = self.previous.map_or(0, |row| field_len(EVENT_PREVIOUS, row_len(&row)));
-        self.without_rows().encoded_len() + field_len(EVENT_ROW, row_len(&self.row)) + previous
+        number_len(EVENT_TYPE, self.kind as u64)
+            + field_len(EVENT_ROW, row_len(&self.row))
+            + previous
     }
 }
 
@@ -211,7 +226,7 @@ async fn stream_row(
     } else {
         out.write(&value).await?;
     }
-    put_tail(row, out.buffer());
+    put_number(LEASE, row.lease, out.buffer());
     Ok(())
 }
 
@@ -230,54 +245,68 @@ pub(crate) fn frame_one(header: ResponseHeader, row: Option<Row<'_>>) -> Result<
     })
 }
 
-/// The encoded length of a row as a [`KeyValue`].
+/// The encoded length of a row as a `KeyValue`.
+#[inline]
 fn row_len(row: &Row<'_>) -> usize {
-    let [between, after] = numbers(row);
-    let texts = [(KEY, row.key.len()), (VALUE, row.value.len())].into_iter().filter(|it| it.1 > 0);
-    let texts = texts.map(|(tag, length)| field_len(tag, length)).sum::<usize>();
-    between.encoded_len() + texts + after.encoded_len()
+    let text_len = |tag, length| if length == 0 { 0 } else { field_len(tag, length) };
+    text_len(KEY, row.key.len())
+        + number_len(CREATE_REVISION, row.create_revision.0)
+        + number_len(MOD_REVISION, row.revision.0)
+        + number_len(VERSION, row.version)
+        + text_len(VALUE, row.value.len())
+        + number_len(LEASE, row.lease)
 }
 
-/// Encodes a [`KeyValue`] as the field `tag`.
-fn put_row(tag: u32, row: &Row<'_>, value: &[u8], into: &mut BytesMut) {
+/// Encodes a `KeyValue` as the field `tag`.
+fn put_row(tag: u32, row: &Row<'_>, value: &[u8], into: &mut Vec<u8>) {
     put_head(tag, row, into);
-    into.put_slice(value);
-    put_tail(row, into);
+    into.extend_from_slice(value);
+    put_number(LEASE, row.lease, into);
 }
 
 /// Encodes everything that precedes the bytes of a row's value. Empty fields are omitted.
-fn put_head(tag: u32, row: &Row<'_>, into: &mut BytesMut) {
+fn put_head(tag: u32, row: &Row<'_>, into: &mut Vec<u8>) {
     put_prefix(tag, row_len(row), into);
     if !row.key.is_empty() {
         put_prefix(KEY, row.key.len(), into);
-        into.put_slice(row.key);
+        into.extend_from_slice(row.key);
     }
-    let [between, _] = numbers(row);
-    between.encode_raw(into);
+    put_number(CREATE_REVISION, row.create_revision.0, into);
+    put_number(MOD_REVISION, row.revision.0, into);
+    put_number(VERSION, row.version, into);
     if !row.value.is_empty() {
         put_prefix(VALUE, row.value.len(), into);
     }
 }
 
-fn put_tail(row: &Row<'_>, into: &mut BytesMut) {
-    let [_, after] = numbers(row);
-    after.encode_raw(into);
+#[inline]
+fn put_number(tag: u32, number: u64, into: &mut Vec<u8>) {
+    if number != 0 {
+        put_varint((tag << 3 | WireType::Varint as u32).into(), into);
+        put_varint(number, into);
+    }
 }
 
-/// Returns a row's integer fields: those between the key and the value, and those after it.
-fn numbers(row: &Row<'_>) -> [KeyValue; 2] {
-    let between = KeyValue {
-        create_revision: row.create_revision.0 as i64,
-        mod_revision: row.revision.0 as i64,
-        version: row.version as i64,
-        ..KeyValue::default()
-    };
-    [between, KeyValue { lease: row.lease as i64, ..KeyValue::default() }]
+#[inline]
+fn put_prefix(tag: u32, length: usize, into: &mut Vec<u8>) {
+    put_varint((tag << 3 | WireType::LengthDelimited as u32).into(), into);
+    put_varint(length as u64, into);
 }
 
-fn put_prefix(tag: u32, length: usize, into: &mut impl BufMut) {
-    encode_key(tag, WireType::LengthDelimited, into);
-    encode_varint(length as u64, into);
+/// Unlike prost's function, this is inlined, so that a constant tag becomes a single store.
+#[inline(always)]
+fn put_varint(mut number: u64, into: &mut Vec<u8>) {
+    while number >= 0x80 {
+        into.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    into.push(number as u8);
+}
+
+/// The encoded length of an integer field, which is omitted if it is 0.
+#[inline]
+fn number_len(tag: u32, number: u64) -> usize {
+    if number == 0 { 0 } else { key_len(tag) + encoded_len_varint(number) }
 }
 
 /// The encoded length of a length-delimited field with `length` bytes of content.
@@ -287,11 +316,16 @@ fn field_len(tag: u32, length: usize) -> usize {
 
 /// The protobuf field number of `RangeResponse.kvs`.
 pub(crate) const RANGE_ROWS: u32 = 2;
-/// Protobuf field numbers: `KeyValue.key` and `KeyValue.value`.
+/// The protobuf field numbers of `KeyValue`.
 const KEY: u32 = 1;
+const CREATE_REVISION: u32 = 2;
+const MOD_REVISION: u32 = 3;
+const VERSION: u32 = 4;
 const VALUE: u32 = 5;
-/// Protobuf field numbers: `WatchResponse.events`, `Event.kv` and `Event.prev_kv`.
+const LEASE: u32 = 6;
+/// Protobuf field numbers: `WatchResponse.events`, and the fields of `Event`.
 const WATCH_EVENTS: u32 = 11;
+const EVENT_TYPE: u32 = 1;
 const EVENT_ROW: u32 = 2;
 const EVENT_PREVIOUS: u32 = 3;
 
@@ -302,6 +336,8 @@ mod tests {
 
     use super::*;
     use crate::api::etcd::keys;
+    use crate::api::etcd::messages::etcdserverpb::WatchResponse;
+    use crate::api::etcd::messages::mvccpb::Event;
     use crate::api::etcd::wire::responses;
 
     type Texts = (Vec<u8>, Vec<u8>);
@@ -332,6 +368,16 @@ mod tests {
             if rows.len() <= 1 && !more {
                 let one = frame_one(first, rows.first().copied()).unwrap();
                 prop_assert_eq!(&one, &expected);
+            }
+            if let Some(&row) = rows.first() {
+                let kind = if more { EventType::Delete } else { EventType::Put };
+                let event = RowEvent { kind, row, previous: rows.get(1).copied() };
+                let [kv, prev_kv] = [0, 1].map(|at| rows.get(at).map(|it| keys::row(it).unwrap()));
+                let events = vec![Event { r#type: kind.into(), kv, prev_kv }];
+                let expected = WatchResponse { events, ..Default::default() }.encode_to_vec();
+                let mut encoded = Vec::new();
+                event.encode(&mut encoded).unwrap();
+                prop_assert_eq!((event.bytes(), encoded), (expected.len(), expected));
             }
             let mut message = RowMessage::of(&RangeResponse { header, ..Default::default() });
             message.add_rows(RANGE_ROWS, RowList::Collected(rows));
