@@ -1,4 +1,13 @@
 //! The return to etcd from each stage of a takeover.
+//!
+//! Modes: etcd's flags only.
+
+use std::sync::Arc;
+
+use quicraft::disk::{Disk, OsDisk};
+use quicraft::node::StoppedNode;
+use quicraft::raft::{DataId, EntryKind, NodeId};
+use quicraft::wal;
 
 use super::standby::listed;
 use super::*;
@@ -99,7 +108,46 @@ async fn the_quorum_of_the_first_write_is_converted() {
     source.kill9();
     voter.kill9();
     for member in [source, voter] {
-        let output = member.shell("$0 migrate to-etcd data");
+        let output = member.shell("$0 migrate to-etcd data --undecided=cancel");
         assert!(output.starts_with("converted"), "{output}");
     }
+}
+
+/// Appends the entry that confirms a takeover to the log of its stopped source, without a commit.
+fn append_confirmation(source: &DropIn) {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let mut node = StoppedNode::read(&disk, &source.path("data/member/quicraft")).unwrap();
+    node.memberships[0].data.insert(NodeId(1), DataId(1));
+    let mut body = Vec::new();
+    quicraft::proto::encode(&node.memberships[0], &mut body);
+    let dir = source.path("data/member/quicraft/wal");
+    let identity = wal::identity(&OsDisk, &dir).unwrap();
+    let opened = wal::open(disk, &dir, identity, wal::Options::new(wal::LogIo::Write)).unwrap();
+    let wal::OpenOutcome::Intact(mut opened) = opened else { panic!("the WAL is corrupt") };
+    let mut batch = wal::BatchBuilder::new(opened.log.last_index().next());
+    batch.push(node.hard_state.term, EntryKind::Membership, &body);
+    opened.log.append(batch.finish());
+    opened.writer.write_and_sync(opened.log.take_pending()).unwrap();
+}
+
+#[tokio::test]
+async fn only_a_member_with_an_uncommitted_confirmation_follows_the_operators_decision() {
+    let ([mut voter, mut source, _absent], _) = stopped_etcd();
+    start_failing_voter(&mut voter, 2).await;
+    source.launch(&[]);
+    voter.exit().await;
+    source.kill9();
+    source.shell("cp -a data unconfirmed");
+    append_confirmation(&source);
+    let output = source.shell("! $0 migrate to-etcd data 2>&1 && cp -a data copy");
+    assert!(output.contains("its takeover is undecided"), "{output}");
+    for (arguments, expected) in [
+        ("unconfirmed --undecided=convert", "cancelled"),
+        ("copy --undecided=convert", "converted"),
+        ("data --undecided=cancel", "cancelled"),
+    ] {
+        let output = source.shell(&format!("$0 migrate to-etcd {arguments}"));
+        assert!(output.starts_with(expected), "{arguments}: {output}");
+    }
+    source.shell("diff -r -x quicraft.outdated data etcd");
 }

@@ -1,4 +1,14 @@
 //! `quicraft migrate to-etcd`: converts the data directory of a stopped member to etcd's format.
+//!
+//! A member that stopped during its takeover can get etcd's own files back instead. Such members
+//! must never be a quorum beside a converted member, whose log would contradict their later writes.
+//! As in a two-phase commit, the entry that confirms the takeover decides:
+//!
+//! | The member's log | Result |
+//! |---|---|
+//! | Lacks the entry | Cancelled |
+//! | Shows that the entry is committed, and therefore on a majority | Converted |
+//! | Has the entry, which may or may not be committed | Undecided: follows the other members |
 
 use std::fmt::Display;
 use std::path::Path;
@@ -16,7 +26,16 @@ use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::standby::TakeoverOrigin;
 use crate::raft::{Membership, NodeId};
 use crate::startup::{self, Rollback};
-use crate::store::{ClusterMetadata, Store};
+use crate::store::ClusterMetadata;
+
+/// The operator's decision for an undecided member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Decision {
+    /// The command has converted another member
+    Convert,
+    /// The command has run on all members, and converted none
+    Cancel,
+}
 
 /// The state of a converted member after its last entry.
 struct Summary {
@@ -28,10 +47,11 @@ struct Summary {
     metadata: Arc<ClusterMetadata>,
 }
 
-pub(super) fn run(data: &Path, output: &Output) -> Result {
+pub(super) fn run(data: &Path, undecided: Option<Decision>, output: &Output) -> Result {
     let name = data.display();
     let refused = |why| startup::Error::Refused(format!("cannot convert {name}: {why}"));
-    let result = startup::to_etcd(data, |dir, staging| convert(dir, staging).map_err(refused));
+    let result =
+        startup::to_etcd(data, |dir, staging| convert(dir, staging, undecided).map_err(refused));
     // A refused conversion also creates files.
     let restored = EtcdDir::new(data).restore_owner();
     let rollback = result?;
@@ -41,8 +61,7 @@ pub(super) fn run(data: &Path, output: &Output) -> Result {
         Rollback::Unchanged => format!("{name} already has etcd's format"),
         Rollback::Cancelled => format!(
             "cancelled the takeover of {name}, which has etcd's own files again. Run this command \
-             on the other members too. Then start etcd on any converted members first, and on one \
-             further member at a time"
+             on the other members too, then start etcd with the same flags"
         ),
         Rollback::Converted(Summary { revision, keys, members, bytes, metadata }) => {
             let quota = (bytes + bytes / 2).next_multiple_of(QUOTA_STEP_BYTES);
@@ -86,7 +105,11 @@ fn unenforced(metadata: &ClusterMetadata) -> impl Iterator<Item = &'static str> 
 
 /// Writes the node's data to `staging` as the content of etcd's `member` directory. Returns `None`
 /// if etcd must continue with its own files instead.
-fn convert(dir: &EtcdDir, staging: &Path) -> Result<Option<Summary>, String> {
+fn convert(
+    dir: &EtcdDir,
+    staging: &Path,
+    undecided: Option<Decision>,
+) -> Result<Option<Summary>, String> {
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let file = MemberFile::read(&dir.node_dir()).map_err(|error| error.to_string())?;
     let read = || StoppedNode::read(&disk, &dir.node_dir()).map_err(with_advice);
@@ -98,13 +121,11 @@ fn convert(dir: &EtcdDir, staging: &Path) -> Result<Option<Summary>, String> {
     });
     // A member that has replaced itself since the takeover has another ID.
     let has_own_files = dir.has_outdated_etcd() && ids.members.contains_key(&node.id.0);
-    // The members without the source's snapshot may be a majority, which would continue etcd's log.
-    // Converted data would then contradict that log, and etcd could not discard it.
-    let is_unconfirmed = node.memberships.iter().all(Membership::is_unconfirmed_takeover)
-        && node.store.applied_index() == node.snapshot_index;
-    if is_takeover && has_own_files && is_unconfirmed {
-        if !has_received_writes(node)? {
-            return Ok(None);
+    let is_unconfirmed = node.memberships.first().is_none_or(Membership::is_unconfirmed_takeover);
+    if is_takeover && is_unconfirmed && (has_own_files || !node.memberships.is_empty()) {
+        if decide(node)?.or(undecided).ok_or(UNDECIDED)? == Decision::Cancel {
+            let cause = "its takeover is incomplete, and etcd's own files have been deleted";
+            return if has_own_files { Ok(None) } else { Err(with_advice(cause)) };
         }
         node = read()?;
     }
@@ -127,15 +148,16 @@ fn convert(dir: &EtcdDir, staging: &Path) -> Result<Option<Summary>, String> {
     }))
 }
 
-/// Whether a member of an unconfirmed takeover has a change from the source: a lease expiry, or a
-/// write that an earlier release has accepted. The source's own copy does not matter, because a
-/// committed change is also on another member.
-fn has_received_writes(mut node: StoppedNode) -> Result<bool, String> {
-    let content = |it: &Store| (it.revision(), it.leases(), it.users().revision);
-    let before = content(&node.store);
-    let is_source = node.memberships.iter().any(|it| it.data.contains_key(&node.id));
-    while !is_source && content(&node.store) == before && node.apply_next().map_err(with_advice)? {}
-    Ok(content(&node.store) != before)
+/// Decides for a member whose commit index precedes the confirmation of its takeover.
+fn decide(node: StoppedNode) -> Result<Option<Decision>, String> {
+    let lacks_confirmation = node.memberships.iter().all(Membership::is_unconfirmed_takeover);
+    let is_source = node.memberships.first().is_some_and(|it| it.data.contains_key(&node.id));
+    // A leader appends changes only after it has committed the confirmation. Earlier releases did
+    // not wait, so their source may be the only member with a change.
+    if node.has_changes().map_err(with_advice)? {
+        return Ok((!(lacks_confirmation && is_source)).then_some(Decision::Convert));
+    }
+    Ok(lacks_confirmation.then_some(Decision::Cancel))
 }
 
 /// The node's cluster, provided that no uncommitted entry changes it.
@@ -193,5 +215,9 @@ fn with_advice(cause: impl Display) -> String {
     )
 }
 
+const UNDECIDED: &str = "its takeover is undecided, because the member stopped just as the \
+    takeover completed. First run this command on all other members. If it converts any of them, \
+    repeat it here with --undecided=convert, and otherwise with --undecided=cancel. If a member's \
+    result is unknown, see `quicraft manual migrate.md#cancel-a-takeover`";
 /// The suggested quota is a multiple of this size.
 const QUOTA_STEP_BYTES: u64 = 16 << 20;
