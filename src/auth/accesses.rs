@@ -8,8 +8,8 @@ use crate::proto::inspect::AdminRequest;
 use crate::proto::lease::LeaseRequest;
 use crate::proto::txn::{NewLease, Select, Step, Txn};
 
-/// Returns the accesses that a command must be authorized for. A transaction requires those of all
-/// its steps, whether or not they are executed.
+/// Returns the accesses that a command must be authorized for. A transaction requires the accesses
+/// of all its steps, whether or not they are executed.
 pub fn of_command<'a>(command: &Command<'a>) -> Vec<Access<'a>> {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => of_op(op),
@@ -43,7 +43,7 @@ fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
     }
 }
 
-/// Returns the accesses that a transaction must be authorized for: those of all its steps.
+/// Returns the accesses of all of a transaction's steps, for which it must be authorized.
 pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
     let mut accesses = Vec::new();
     for step in &txn.steps {

@@ -3,7 +3,7 @@
 //!
 //! A frontend converts a request to a list of [`Access`]es. [`authorize`] checks them against the
 //! role of the [`Privileges`], against the [`Permissions`] to which its certificate is confined,
-//! and against those of the etcd user that it has logged in as.
+//! and against the permissions of the etcd user that it has logged in as.
 //!
 //! Anything that is not explicitly allowed is denied. A role grants a type of access to all keys;
 //! only etcd users have permissions for key ranges.

@@ -82,7 +82,7 @@ impl PackReader {
     }
 }
 
-/// Reads an object sequentially. Its errors wrap an [`Error`], unlike those of the decoder.
+/// Reads an object sequentially. Its errors wrap an [`Error`], unlike the decoder's errors.
 pub(super) struct Input {
     object: Box<dyn ObjectReader>,
     offset: u64,

@@ -103,8 +103,8 @@ impl Target {
     }
 
     /// Adds to the selection the backups that follow a gap in the archive, because no earlier
-    /// backup can replace them: those of the retained hours, and those from which the archive
-    /// continues.
+    /// backup can replace them: the backups in the retained hours, and the backups from which the
+    /// archive continues.
     fn retained(
         &self,
         timeline: &Timeline,

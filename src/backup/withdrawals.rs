@@ -1,6 +1,6 @@
 //! Finds the access that was withdrawn after a recovery point, so that a restore never widens it.
 //!
-//! The latest permissions of a timeline are those of its newest readable backup, changed by the
+//! The latest permissions of a timeline come from its newest readable backup, changed by the
 //! archived entries after it, even beyond gaps. No keys are loaded. Whatever the target cannot
 //! show is an error, unless the operator has decided it in [`CarryOptions`].
 

@@ -129,7 +129,7 @@ pub(super) enum DataCommand {
     Top(top::TopArgs),
     /// Show the keys, bytes and history by key prefix
     ///
-    /// Lists the largest prefixes one level below PREFIX. SIZE is that of the keys and their
+    /// Lists the largest prefixes one level below PREFIX. SIZE covers the keys and their
     /// current values. VERSIONS and HISTORY are the number and size of the overwritten and deleted
     /// values that have not been compacted. Works without a quorum.
     Du(du::DuArgs),

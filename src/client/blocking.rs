@@ -18,7 +18,7 @@
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread;
 
 use futures_core::Stream;
@@ -51,16 +51,13 @@ impl RuntimeThread {
             Error::Local(format!("cannot start the client's runtime: {error}"))
         };
         let runtime = RuntimeBuilder::new_current_thread().enable_all().build().map_err(local)?;
-        let (started, start) = mpsc::sync_channel(1);
+        let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            // The send cannot fail, because the spawning thread is waiting to receive.
-            let _ = started.send(runtime.handle().clone());
             let _ = runtime.block_on(stopped);
         };
         thread::Builder::new().name("quicraft-client".into()).spawn(run).map_err(local)?;
-        let runtime = start.recv().map_err(|error| Error::Local(error.to_string()))?;
-        Ok(RuntimeThread { runtime, _stop: stop })
+        Ok(RuntimeThread { runtime: handle, _stop: stop })
     }
 
     fn next_item<S: Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {

@@ -34,7 +34,6 @@ use crate::proto::{
     migration::{MigrationOp, MigrationRefusal, MigrationStatus, Runner},
     report::Report,
     usage::{Du, Grouping, Top, TopRequest},
-    users::CertificateOwner,
 };
 #[cfg(feature = "server")]
 use serde::de::DeserializeOwned;
@@ -322,15 +321,11 @@ fn json_file<T: DeserializeOwned>(response: Response) -> Option<T> {
 /// The certificate and join requests that only the command-line tool sends.
 #[cfg(feature = "server")]
 impl Client {
-    /// Revokes all certificates issued to `owner` so far.
-    ///
-    /// # Errors
-    /// As [`Client::manage`].
-    pub(crate) async fn revoke(&self, owner: CertificateOwner) -> Result<(), Error> {
+    /// Revokes the existing certificates of an owner, or an unused join token.
+    pub(crate) async fn revoke(&self, request: CertificateRequest) -> Result<(), Error> {
         let done = |response| matches!(response, Response::Managed(_)).then_some(());
-        let request = AdminRequest::Certificates(CertificateRequest::Revoke { owner });
-        let what = "a revocation";
-        self.request(FrameKind::Inspect, Target::Leader, &request, what, done).await
+        let request = AdminRequest::Certificates(request);
+        self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
     }
 
     /// Fetches the leader's report on itself.
@@ -383,38 +378,20 @@ impl Client {
         self.request(FrameKind::Inspect, Target::Leader, &request, INSPECT, json_file).await
     }
 
-    /// Revokes an unused join token.
-    ///
-    /// # Errors
-    /// As [`Client::manage`].
-    pub(crate) async fn revoke_token(&self, id: String) -> Result<(), Error> {
-        let done = |response| matches!(response, Response::Managed(_)).then_some(());
-        let request = AdminRequest::Certificates(CertificateRequest::RevokeToken { id });
-        self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
-    }
-
     /// Sends a request whose reply is a JSON file to all `members` concurrently, and waits at most
     /// `limit` for them. Returns the results in the order of `members`.
-    pub(crate) async fn query_members<T: DeserializeOwned + Send + 'static>(
+    pub(crate) async fn query_members<T: DeserializeOwned>(
         &self,
         members: &[MemberInfo],
         request: &CertificateRequest,
         limit: Duration,
     ) -> Vec<Result<T, Error>> {
-        let mut pending = JoinSet::new();
-        for (index, member) in members.iter().enumerate() {
-            let client = self.clone();
-            let id = member.id;
-            let request = AdminRequest::Certificates(request.clone());
-            pending.spawn(async move {
-                let response = timeout(limit, client.inspect(id, &request, INSPECT, json_file));
-                let timed_out = Error::Timeout { may_have_happened: false, last: None };
-                (index, response.await.unwrap_or(Err(timed_out)))
-            });
-        }
-        let mut all = pending.join_all().await;
-        all.sort_by_key(|(index, _)| *index);
-        all.into_iter().map(|(_, result)| result).collect()
+        let request = &AdminRequest::Certificates(request.clone());
+        let queries = members.iter().map(|member| async move {
+            let response = timeout(limit, self.inspect(member.id, request, INSPECT, json_file));
+            response.await.unwrap_or(Err(Error::Timeout { may_have_happened: false, last: None }))
+        });
+        futures_util::future::join_all(queries).await
     }
 
     /// Sends a backup request to a member, or else to the leader, and decodes the reply.
@@ -503,6 +480,13 @@ impl Client {
         let member = self.members().into_iter().find(|member| member.id == id)?;
         let dialed = timeout(MEMBER_TIMEOUT, self.inner.routes.link_to_member(&member)).await;
         matches!(dialed, Ok(Ok(_))).then_some(member.client_address)
+    }
+
+    /// Adds the cause to the error of a request for which a node rejected a new connection.
+    pub(crate) fn detail(&self, error: Error) -> super::DetailedError {
+        let Error::Rejected { address, .. } = &error else { return error.into() };
+        let dials = Vec::from_iter(self.inner.routes.dial_error(address));
+        super::DetailedError { error, dials }
     }
 
     /// The fingerprint of the cluster, as reported by its nodes.

@@ -61,7 +61,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
-use self::connections::dial_error::{DialError, Target};
+use self::connections::dial_error::Target;
 use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
@@ -76,6 +76,7 @@ use crate::quic::lookup;
 use crate::task::Boxed;
 
 pub use self::cluster::{EndpointHealth, UiToken};
+pub(crate) use self::connections::dial_error::{Cause, DetailedError, DialError};
 pub use self::connections::etcd_port::EtcdCredentials;
 pub use self::connections::response::ScanEnd;
 pub use self::coordination::lease::Lease;
@@ -171,10 +172,10 @@ impl Client {
     /// [`Error::OtherCluster`] if the endpoints belong to different clusters.
     /// [`Error::Unreachable`] if no endpoint responds.
     pub async fn connect(options: Options) -> Result<Client, Error> {
-        Client::open(Builder::from(options)).await
+        Builder::from(options).connect().await
     }
 
-    fn open(builder: Builder) -> Boxed<'static, Result<Client, Error>> {
+    pub(crate) fn open(builder: Builder) -> Boxed<'static, Result<Client, DetailedError>> {
         Box::pin(async move {
             let timeout = builder.options.timeout.min(TIMEOUT_MAX);
             let deadline = Instant::now() + timeout;
@@ -354,7 +355,7 @@ impl Client {
     }
 
     /// Dials all endpoints concurrently, and returns once the client is connected to their cluster.
-    async fn connect_any(&self, deadline: Instant) -> Result<(), Error> {
+    async fn connect_any(&self, deadline: Instant) -> Result<(), DetailedError> {
         let mut dials = JoinSet::new();
         let mut silent = self.inner.routes.endpoints();
         for endpoint in silent.clone() {
@@ -384,15 +385,16 @@ impl Client {
         }
         if is_reached {
             let foreign = failures.into_iter().find(DialError::is_foreign_cluster);
-            return foreign.map_or(Ok(()), |foreign| Err(foreign.into_error()));
+            return foreign.map_or(Ok(()), |foreign| Err(foreign.into_error().into()));
         }
         if let Some(failure) = failures.iter().find(|failure| failure.is_permanent()) {
-            return Err(failure.clone().into_error());
+            let error = failure.clone().into_error();
+            return Err(DetailedError { error, dials: vec![failure.clone()] });
         }
         silent.retain(|endpoint| failures.iter().all(|failure| failure.address != *endpoint));
         failures.extend(silent.iter().map(|endpoint| DialError::silent(endpoint)));
-        let tried = failures.into_iter().map(|failure| (failure.address, failure.reason)).collect();
-        Err(Error::Unreachable { tried })
+        let tried = failures.iter().map(|it| (it.address.clone(), it.reason.clone())).collect();
+        Err(DetailedError { error: Error::Unreachable { tried }, dials: failures })
     }
 
     /// Whether every endpoint resolves to the address of a member.

@@ -142,7 +142,7 @@ impl Builder {
     /// # Errors
     /// As [`Client::connect`].
     pub async fn connect(self) -> Result<Client, Error> {
-        Client::open(self).await
+        Client::open(self).await.map_err(|detailed| detailed.error)
     }
 
     /// Checks the endpoints and loads the credentials.

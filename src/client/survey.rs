@@ -16,7 +16,7 @@ use super::connections::relay;
 use super::connections::response::Response;
 use super::connections::routes::Routes;
 use super::connections::send_once::{accepted, send_once};
-use super::{Client, Error, MemberInfo, Status, unexpected};
+use super::{Cause, Client, Error, MemberInfo, Status, unexpected};
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::AdminRequest;
@@ -161,10 +161,10 @@ async fn query(
 ) -> Result<NodeReport, Silence> {
     let link = match link {
         Some(link) => link,
-        None => routes
-            .link_to_member(member)
-            .await
-            .map_err(|error| Silence { is_closed: error.closed, error: error.into_error() })?,
+        None => routes.link_to_member(member).await.map_err(|error| Silence {
+            is_closed: error.cause == Cause::NothingListening,
+            error: error.into_error(),
+        })?,
     };
     let status = match send(&link, member, FrameKind::Status, &()).await? {
         Response::Status(status) if status.node_id == member.id => *status,

@@ -11,7 +11,7 @@ pub(super) fn finalize(content: &[u8], samples: &[u8], lengths: &[usize]) -> Opt
     assert_eq!(lengths.iter().sum::<usize>(), samples.len(), "the lengths match the samples");
     let count = lengths.len().try_into().ok()?;
     let mut dictionary = vec![0_u8; DICTIONARY_BYTES_MAX];
-    // SAFETY: each pointer is passed with the length of its slice, except that of the samples, from
+    // SAFETY: each pointer is passed with the length of its slice, except the sample pointer, from
     // which zstd reads the sum of `lengths`. zstd keeps no pointer.
     let len = unsafe {
         ZDICT_finalizeDictionary(
@@ -29,7 +29,7 @@ pub(super) fn finalize(content: &[u8], samples: &[u8], lengths: &[usize]) -> Opt
     dictionary.get(..len).map(<[u8]>::to_vec)
 }
 
-/// Whether a dictionary may contain whole values, as those of earlier releases do.
+/// Whether a dictionary may contain whole values, as dictionaries from earlier releases do.
 pub(super) fn may_contain_secrets(dictionary: &[u8]) -> bool {
     !dictionary.is_empty() && get_dict_id_from_dict(dictionary).is_none_or(|id| id.get() != ID)
 }

@@ -78,7 +78,7 @@ impl Samples {
         samples
     }
 
-    /// Returns a new dictionary if its compression ratio is 25% better than that of `current`.
+    /// Returns a new dictionary if it improves the compression ratio by 25% over `current`.
     pub fn train(&self, current: Option<&[u8]>) -> Option<Vec<u8>> {
         // Any bytes can serve as a dictionary. These reveal incompressible values without the cost
         // of training.

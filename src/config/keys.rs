@@ -217,11 +217,7 @@ pub(super) const NAME: CustomFormat<String> = CustomFormat {
     read: |text| is_name(text).then(|| text.to_owned()),
     show: String::clone,
 };
-const COMPRESSION: CustomFormat<bool> = CustomFormat {
-    allowed: "\"zstd\" or \"off\"",
-    read: |text| ["zstd", "off"].contains(&text).then_some(text == "zstd"),
-    show: |&is_on| if is_on { "zstd" } else { "off" }.to_owned(),
-};
+const COMPRESSION: Choice<bool> = Choice(&[("zstd", true), ("off", false)]);
 const DIRECTORY: CustomFormat<PathBuf> = CustomFormat {
     allowed: "a directory path",
     read: |text| (!text.is_empty()).then(|| text.into()),

@@ -179,8 +179,8 @@ pub fn name_for(
     Ok(name)
 }
 
-/// Validates the name of a new node. Its files share a directory with those of the CA and of the
-/// default client.
+/// Validates the name of a new node. Its files share a directory with the files of the CA and of
+/// the default client.
 ///
 /// # Errors
 /// A message for the operator.

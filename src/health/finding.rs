@@ -49,7 +49,7 @@ pub enum Name {
     CertificateExpired,
     /// A certificate expires soon.
     CertificateExpiring,
-    /// A member's clock differs from those of the other members.
+    /// A member's clock differs from the other members' clocks.
     ClockSkew,
     /// A `CORRUPT` alarm is raised.
     Diverged,

@@ -99,7 +99,7 @@ pub fn verify_signature(public_key: &[u8], message: &[u8], signature: &[u8]) -> 
 }
 
 impl Enrolled {
-    /// Writes the files to `dir`, replacing those of an earlier attempt. An existing certificate
+    /// Writes the files to `dir`, replacing any from an earlier attempt. An existing certificate
     /// with the same name and role is backed up as `NAME.crt.old` and `NAME.key.old`.
     ///
     /// # Errors

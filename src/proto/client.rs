@@ -243,6 +243,18 @@ pub enum MemberKind {
     Leaving,
 }
 
+#[cfg(feature = "server")]
+impl MemberKind {
+    /// The name in tables and JSON.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            MemberKind::Voter => "voter",
+            MemberKind::Learner => "learner",
+            MemberKind::Leaving => "leaving",
+        }
+    }
+}
+
 /// A membership change or leadership transfer (admin only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

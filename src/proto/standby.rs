@@ -21,7 +21,7 @@ pub struct StandbyQuery {
 }
 
 /// The last entry of an etcd log. It follows a [`StandbyQuery`] in a second frame, which older
-/// versions neither send nor read. The order is that of Raft 5.4.1.
+/// versions neither send nor read. The order is defined in Raft 5.4.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
     /// The term of the entry.

@@ -128,7 +128,7 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// Statistics of the node's ports.
     pub doors: FrontendStats,
-    /// The node's own certificate and those of the CAs that it trusts.
+    /// The node's own certificate and the CA certificates that it trusts.
     pub certificates: Vec<CertificateStatus>,
     /// The cluster's feature level, as applied on this node.
     pub level: Level,

@@ -98,7 +98,7 @@ impl AsyncUdpSocket for Socket {
                     }),
                 }
             }
-            // Other errors, such as that of a local firewall, amount to a lost datagram.
+            // Other errors, such as a rejection by a local firewall, amount to a lost datagram.
             Ok(()) | Err(_) => Ok(()),
         }
     }

@@ -66,9 +66,14 @@ impl Upgraded {
 
     /// Carries the connection's datagrams until it is closed or the stream ends.
     pub async fn run(mut self, connection: Connection) {
+        let drained = async {
+            connection.closed().await;
+            // The reason for closing has yet to be sent.
+            timeout(DRAIN_TIMEOUT, self.endpoint.wait_idle()).await
+        };
         tokio::select! {
-            _ = &mut self.pump => {}
-            _ = connection.closed() => {}
+            _ = &mut self.pump => wait_for_reason(&connection).await,
+            _ = drained => {}
         }
     }
 
@@ -100,6 +105,17 @@ impl Drop for Upgraded {
     }
 }
 
+/// Lets QUIC process the last datagrams, which may hold the peer's reason for closing. The wait has
+/// several steps, so that one pause of the process does not use it up.
+async fn wait_for_reason(connection: &Connection) {
+    for _ in 0..REASON_STEPS {
+        let _ = timeout(REASON_STEP, connection.closed()).await;
+    }
+}
+
 /// The address of both ends. QUIC needs one, but the stream has a single destination.
 const ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1));
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const REASON_STEPS: u32 = 8;
+const REASON_STEP: Duration = Duration::from_millis(5);

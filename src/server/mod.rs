@@ -67,6 +67,7 @@ pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
+pub(crate) use service::caller::invalid;
 pub use service::caller::{Caller, Encoder, RequestBatch};
 pub use service::login::Proof;
 pub use service::quorum_waits::count_quorum_waits;

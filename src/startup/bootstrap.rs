@@ -115,7 +115,7 @@ async fn check_no_cluster(settings: &Settings) -> Result {
     }
     let client = match probe(settings, others).await {
         Ok(client) => client,
-        Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
+        Err(it) if matches!(it.error, ClientError::OtherCluster { .. }) => return Err(refused(it)),
         Err(_) => return Ok(()),
     };
     let members = client.members();

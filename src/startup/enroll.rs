@@ -4,7 +4,7 @@
 //! another cluster, that its name and ports are available, and that it and the members can reach
 //! each other. `node.toml` is written only after the token has been redeemed.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -293,14 +293,7 @@ fn local_address(via: &str) -> Result<String> {
     };
     let to = via.to_socket_addrs().map_err(bad)?.next();
     let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
-    let from: IpAddr = match to {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    // Connecting a UDP socket selects a route without sending anything.
-    let socket = UdpSocket::bind((from, 0)).map_err(bad)?;
-    socket.connect(to).map_err(bad)?;
-    Ok(socket.local_addr().map_err(bad)?.ip().to_string())
+    Ok(listeners::source_ip(to).map_err(bad)?.to_string())
 }
 
 /// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right

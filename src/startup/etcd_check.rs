@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use self::survey::{LocalMember, Survey};
+use super::etcd_peer_port::fetch;
 use crate::api;
 use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
@@ -56,7 +57,7 @@ pub async fn query_version(files: &EtcdFiles, settings: &Settings) -> Option<Str
     let mut requests = Vec::new();
     for (_, url) in hashes::running_members(files, settings, VERSION_TIMEOUT).await {
         requests.push(timeout(VERSION_TIMEOUT, async move {
-            let response = hashes::get(&url, settings, "/version", String::new()).await?;
+            let response = fetch(&url, settings, "/version", String::new()).await?;
             let body: Value = serde_json::from_slice(&response.body).ok()?;
             body["etcdserver"].as_str().map(str::to_owned)
         }));

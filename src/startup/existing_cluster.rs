@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::error::{Error, Result};
-use super::etcd_peer_port;
+use super::etcd_peer_port::{self, Response};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::pki::{Credentials, Identity};
 use crate::proto::peer::{StartRequest, StartResponse};
@@ -81,9 +81,11 @@ async fn query(
     // A slow name server must not make a running member look unreachable.
     let _ = timeout(LOOKUP_TIMEOUT, lookup(&parsed.address)).await;
     let send = client.send_until_connected(request, url);
+    let members = etcd_peer_port::fetch(&parsed, settings, "/members", String::new());
     let response = async {
         tokio::select! {
-            Some(()) = probe_etcd(&parsed, settings) => Some("runs etcd".to_owned()),
+            // Only etcd reports a cluster ID on its peer port.
+            Some(Response { cluster_id: Some(_), .. }) = members => Some("runs etcd".to_owned()),
             Ok(response) = send => match response {
                 StartResponse::Rejected(why) => Some(text::sanitize_line(&why)),
                 _ => None,
@@ -103,12 +105,6 @@ async fn query(
         why = response => Some(format!("the member at {url} {}", why?)),
         () = deadline => None,
     }
-}
-
-/// Succeeds if etcd serves this peer URL.
-async fn probe_etcd(url: &EtcdUrl, settings: &Settings) -> Option<()> {
-    let connection = etcd_peer_port::connect(url, settings, true).await.ok()?;
-    etcd_peer_port::get(connection, url, "/members", String::new()).await?.cluster_id.map(drop)
 }
 
 const RESTORED_ADVICE: &str = "This member's data has never been part of that cluster. To restore \

@@ -4,8 +4,8 @@
 //! admits it. A flag or variable takes precedence. If a chosen port is in use, for example by
 //! another node on the same machine, the next free port is taken.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
 use super::error::{Error, Result};
 use crate::config::Config;
@@ -80,6 +80,15 @@ pub fn listen_ip(host: &str) -> IpAddr {
     } else {
         Ipv4Addr::UNSPECIFIED.into()
     }
+}
+
+/// The address from which this machine would connect to `peer`. Nothing is sent.
+pub(super) fn source_ip(peer: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 fn is_in_use(address: SocketAddr) -> bool {

@@ -7,7 +7,7 @@ use tracing::warn;
 use super::error::{Error, Result};
 use super::local_member::{all_endpoints, is_foreign, member_id, other_endpoints};
 use super::retry::{RETRY_INTERVAL, retry};
-use crate::client::{Client, Error as ClientError, Manage, Options};
+use crate::client::{Client, DetailedError, Error as ClientError, Manage, Options};
 use crate::proto::address::check_address;
 use crate::proto::inspect::{AdminRequest, CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::raft::Contact;
@@ -29,7 +29,7 @@ pub(super) async fn check_paths(settings: &Settings, endpoints: &[String]) -> Re
     check_peers(settings, endpoints).await
 }
 
-pub(super) fn refused(error: ClientError) -> Error {
+pub(super) fn refused(error: DetailedError) -> Error {
     if error.is_revoked() {
         return Error::Rejected(
             "cannot join: the cluster has revoked this node's certificate, as it does after a \
@@ -122,7 +122,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
         let findings = match result.await {
             Ok(findings) => findings,
             // The leader's version is too old to test this node's addresses, so skip the check.
-            Err(ClientError::Invalid { .. }) => break Ok(()),
+            Err(DetailedError { error: ClientError::Invalid { .. }, .. }) => break Ok(()),
             Err(error) => break Err(refused(error)),
         };
         let problem = |check: &str| {
@@ -186,8 +186,8 @@ pub(super) async fn has_leader(settings: &Settings) -> bool {
 pub(super) async fn probe(
     settings: &Settings,
     endpoints: Vec<String>,
-) -> Result<Client, ClientError> {
-    Client::connect(Options { timeout: PROBE_TIMEOUT, ..options(settings, endpoints) }).await
+) -> Result<Client, DetailedError> {
+    Client::open(Options { timeout: PROBE_TIMEOUT, ..options(settings, endpoints) }.into()).await
 }
 
 fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
@@ -205,7 +205,7 @@ pub(super) async fn request_join(
     endpoints: Vec<String>,
     request: &Manage,
     deadline: Option<Instant>,
-) -> Result<JoinResponse, ClientError> {
+) -> Result<JoinResponse, DetailedError> {
     // Retrying is safe, because the join request is idempotent.
     retry_until(options(settings, endpoints), deadline, async |client: &Client| {
         let id = client.manage(request).await?;
@@ -224,17 +224,17 @@ async fn retry_until<T>(
     options: Options,
     deadline: Option<Instant>,
     send: impl AsyncFn(&Client) -> Result<T, ClientError>,
-) -> Result<T, ClientError> {
+) -> Result<T, DetailedError> {
     let attempt = async || {
-        let client = Client::connect(options.clone()).await?;
-        let response = send(&client).await;
+        let client = Client::open(options.clone().into()).await?;
+        let response = send(&client).await.map_err(|error| client.detail(error));
         client.close().await;
         response
     };
     retry(deadline, is_permanent, attempt).await
 }
 
-fn is_permanent(error: &ClientError) -> bool {
+fn is_permanent(DetailedError { error, .. }: &DetailedError) -> bool {
     !matches!(
         error,
         ClientError::Unknown | ClientError::Timeout { .. } | ClientError::Unreachable { .. }

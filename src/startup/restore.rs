@@ -45,7 +45,7 @@ pub struct Backup {
 pub enum RevisionGap {
     /// Continues at the current time, but skips at least this many revisions.
     AtLeast(u64),
-    /// Skips this many revisions, which may reuse those of an earlier restore.
+    /// Skips this many revisions, which may reuse an earlier restore's revisions.
     Exactly(u64),
 }
 

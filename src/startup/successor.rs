@@ -24,7 +24,7 @@ use crate::unix_time::unix_time;
 /// What a successor does with the node certificates that its CA has already issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OldNodes {
-    /// Revokes them, except those of the initial members, so that no old node can join.
+    /// Revokes them, except the initial members' certificates, so that no old node can join.
     Revoke,
     /// Accepts them, because the CA is new or is managed elsewhere.
     KeepCertificates,

@@ -8,6 +8,7 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio_rustls::TlsConnector;
 
 use super::external::{External, ExternalError, ExternalFiles};
 use super::hosts::verify_host;
@@ -42,6 +43,18 @@ pub fn etcd_client(
         Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
         None => builder.with_no_client_auth(),
     })
+}
+
+/// Loads the files for [`etcd_client`], and offers these ALPN protocols.
+pub(crate) fn etcd_connector(
+    ca: Option<&Path>,
+    cert_and_key: Option<(&Path, &Path)>,
+    skips_verification: bool,
+    protocols: &[&[u8]],
+) -> Result<TlsConnector, ExternalError> {
+    let mut config = etcd_client(ca, cert_and_key, skips_verification)?;
+    config.alpn_protocols = protocols.iter().map(|it| it.to_vec()).collect();
+    Ok(Arc::new(config).into())
 }
 
 #[derive(Debug)]

@@ -219,6 +219,7 @@ mod etcd_client;
 #[cfg(feature = "server")]
 mod etcd_peers;
 pub use etcd_client::etcd_client;
+pub(crate) use etcd_client::etcd_connector;
 #[cfg(feature = "server")]
 pub use etcd_peers::{PeerFiles, PeerTls};
 

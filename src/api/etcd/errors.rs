@@ -1,5 +1,8 @@
 //! Errors with etcd's status codes and messages. Clients match on both.
 
+use std::error::Error as _;
+use std::sync::Arc;
+
 use tonic::{Code, Status};
 
 use crate::metrics::CODES;
@@ -68,8 +71,6 @@ pub(super) const PEER_URLS_INVALID: Error =
 /// Rejects removing the last voter. The code is `Unknown`, because etcd assigns this error none.
 const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");
-/// Rejects a membership change that would cost the quorum.
-pub(super) const UNHEALTHY: Error = Error(Code::Unavailable, "unhealthy cluster");
 pub(super) const NOT_A_LEARNER: Error =
     Error(Code::FailedPrecondition, "can only promote a learner member");
 pub(super) const LEARNER_NOT_READY: Error = Error(
@@ -80,11 +81,6 @@ pub(super) const USER_EMPTY: Error = Error(Code::InvalidArgument, "user name is 
 pub(super) const ROLE_EMPTY: Error = Error(Code::InvalidArgument, "role name is empty");
 pub(super) const PERMISSION_MISSING: Error = Error(Code::InvalidArgument, "permission not given");
 pub(super) const INVALID_AUTH: Error = Error(Code::InvalidArgument, "invalid auth management");
-pub(super) const WRONG_PASSWORD: Error =
-    Error(Code::InvalidArgument, "authentication failed, invalid user ID or password");
-/// etcd sends this message without a prefix, and with the code `Unknown`.
-pub(super) const NO_PASSWORD: &str =
-    "auth: authentication failed, password was given for no password user";
 pub(super) const AUTH_DISABLED: Error =
     Error(Code::FailedPrecondition, "authentication is not enabled");
 pub(super) const INVALID_TOKEN: Error = Error(Code::Unauthenticated, "invalid auth token");
@@ -114,11 +110,40 @@ pub(super) const RESPONSE_INTERRUPTED: Error = Error(
      value could not be read from the disk",
 );
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
-pub(super) const TRANSFER_TIMED_OUT: Error =
-    Error(Code::Unknown, "request timed out, leader transfer took too long");
 /// The write may or may not have been applied.
 pub(super) const UNKNOWN_OUTCOME: Error =
     Error(Code::Unavailable, "request timed out, possibly due to previous leader failure");
+
+/// Rejects a membership change that would cost the quorum.
+pub(super) fn unhealthy() -> Status {
+    audited_as(AuditResult::Failed, Error(Code::Unavailable, "unhealthy cluster").into())
+}
+
+pub(super) fn wrong_password() -> Status {
+    let text = "authentication failed, invalid user ID or password";
+    audited_as(AuditResult::Denied, Error(Code::InvalidArgument, text).into())
+}
+
+/// etcd sends this message without a prefix, and with the code `Unknown`.
+pub(super) fn no_password() -> Status {
+    let text = "auth: authentication failed, password was given for no password user";
+    audited_as(AuditResult::Denied, Status::unknown(text))
+}
+
+pub(super) fn transfer_timed_out() -> Status {
+    let text = "request timed out, leader transfer took too long";
+    audited_as(AuditResult::Unknown, Error(Code::Unknown, text).into())
+}
+
+/// The audit result of an error whose etcd status code does not imply it. Clients do not see it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?}")]
+struct AuditCause(AuditResult);
+
+fn audited_as(result: AuditResult, mut status: Status) -> Status {
+    status.set_source(Arc::new(AuditCause(result)));
+    status
+}
 
 /// The error for a response that can neither be streamed nor be built in memory.
 pub(super) fn of_exceeded_pool(ExceedsPool { bytes, bytes_max }: ExceedsPool) -> Status {
@@ -143,20 +168,14 @@ pub(super) fn as_unknown(status: &Status) -> Status {
 /// Records the result of a call: success, unless there is an error.
 pub(super) fn audit(attempt: &mut Attempt, error: Option<&Status>) {
     let Some(error) = error else { return attempt.finish(AuditResult::Ok, "") };
-    let text = error.message().trim_start_matches("etcdserver: ");
-    let result = match error.code() {
-        Code::PermissionDenied => return attempt.finish(AuditResult::Denied, ""),
-        Code::Unauthenticated => AuditResult::Denied,
-        Code::Unavailable if text == UNHEALTHY.1 => AuditResult::Failed,
-        Code::Unavailable | Code::DeadlineExceeded => AuditResult::Unknown,
-        // etcd has no status code for a failed login or for a slow leadership transfer.
-        _ if [WRONG_PASSWORD.1, NO_PASSWORD].contains(&text) => AuditResult::Denied,
-        _ if [TRANSFER_TIMED_OUT.1, TIMED_OUT.1, UNKNOWN_OUTCOME.1].contains(&text) => {
-            AuditResult::Unknown
-        }
-        _ => AuditResult::Failed,
+    let result = match (error.source().and_then(|cause| cause.downcast_ref()), error.code()) {
+        (Some(&AuditCause(result)), _) => result,
+        (None, Code::PermissionDenied) => return attempt.finish(AuditResult::Denied, ""),
+        (None, Code::Unauthenticated) => AuditResult::Denied,
+        (None, Code::Unavailable | Code::DeadlineExceeded) => AuditResult::Unknown,
+        (None, _) => AuditResult::Failed,
     };
-    attempt.finish(result, text);
+    attempt.finish(result, error.message().trim_start_matches("etcdserver: "));
 }
 
 /// Converts the rejection of a read to an etcd error.
@@ -185,7 +204,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         }
         Refusal::LevelTooLow { .. } => Error(Code::FailedPrecondition, "not capable"),
         Refusal::Change { cause, .. } => match cause {
-            ChangeCause::NoQuorum => UNHEALTHY,
+            ChangeCause::NoQuorum => return unhealthy(),
             ChangeCause::LastVoter => LAST_VOTER,
             ChangeCause::UnknownMember => MEMBER_UNKNOWN,
             ChangeCause::NotLearner => NOT_A_LEARNER,

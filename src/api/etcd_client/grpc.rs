@@ -43,7 +43,7 @@ pub(crate) struct Channel {
     /// The scheme and authority of each request.
     origin: Arc<str>,
     options: Options,
-    /// Headers that replace those of each request.
+    /// Headers that are set on each request, replacing any with the same name.
     pub(crate) headers: HeaderMap,
 }
 
@@ -174,7 +174,7 @@ impl Responses {
     }
 }
 
-fn frame(message: &impl Message) -> Bytes {
+pub(crate) fn frame(message: &impl Message) -> Bytes {
     let message = message.encode_to_vec();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     frame.put_u8(0);

@@ -3,8 +3,6 @@
 pub(crate) mod grpc;
 
 use std::io;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
@@ -20,7 +18,7 @@ use tonic::body::Body;
 use crate::proto::address::host_of;
 use crate::quic::connect_tcp;
 use crate::task;
-use crate::tls::{self, ExternalError};
+use crate::tls;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
@@ -30,18 +28,6 @@ pub(crate) struct Connection {
     stream: TokioIo<Box<dyn Stream>>,
     /// The server's certificates; empty without TLS.
     pub(crate) chain: Vec<CertificateDer<'static>>,
-}
-
-/// Loads the files for [`tls::etcd_client()`], and offers these ALPN protocols.
-pub(crate) fn connector(
-    ca: Option<&Path>,
-    cert_and_key: Option<(&Path, &Path)>,
-    skips_verification: bool,
-    protocols: &[&[u8]],
-) -> Result<TlsConnector, ExternalError> {
-    let mut config = tls::etcd_client(ca, cert_and_key, skips_verification)?;
-    config.alpn_protocols = protocols.iter().map(|it| it.to_vec()).collect();
-    Ok(Arc::new(config).into())
 }
 
 impl Connection {

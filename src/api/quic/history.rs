@@ -13,6 +13,7 @@ use crate::metrics::Op;
 use crate::proto;
 use crate::proto::client::{Consistency, History, Refusal, Reply};
 use crate::proto::limits::KEY_BYTES_MAX;
+use crate::server::invalid;
 use crate::store::{Change, HistoryCursor};
 
 /// Decodes and serves a request, and then closes its stream.
@@ -31,8 +32,8 @@ async fn respond(
     if request.len() > REQUEST_BYTES_MAX {
         return Err(Refusal::TooLarge { limit: KEY_BYTES_MAX as u64 });
     }
-    let History { keys, mut limit } = proto::decode(&request, "history request")
-        .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
+    let History { keys, mut limit } =
+        proto::decode(&request, "history request").map_err(invalid)?;
     let (service, caller) = (&stream.service, &stream.caller);
     let accesses = [Access::range(Verb::Read, keys)];
     let newest = service.read(caller, &accesses, Consistency::Linearizable).await?.at;

@@ -10,6 +10,7 @@ use crate::api::http::{Requester, Site, respond};
 use crate::metrics::Op;
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::inspect::{PageHead, PageRequest};
+use crate::server::invalid;
 
 /// Sends the response at the client's pace, and then closes the stream.
 pub(super) async fn run(number: u64, request: PageRequest, site: Arc<Site>, stream: Arc<Stream>) {
@@ -27,7 +28,7 @@ async fn send(number: u64, page: PageRequest, site: &Site, stream: &Stream) -> R
     if let Some(id) = page.last_event_id {
         request = request.header("last-event-id", id);
     }
-    let request = request.body(()).map_err(|it| Refusal::Invalid { reason: it.to_string() })?;
+    let request = request.body(()).map_err(invalid)?;
     let requester = Requester::Native(Arc::clone(&stream.caller));
     let (parts, mut body) = respond(site, &requester, &request).await.into_parts();
     let headers = parts.headers.iter();

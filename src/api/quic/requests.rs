@@ -19,7 +19,7 @@ use crate::proto::inspect::AdminRequest;
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::{ChangeRefused, NodeId};
-use crate::server::{Action, AdminResponse, Awaited, Encoder, RequestBatch, Service};
+use crate::server::{Action, AdminResponse, Awaited, Encoder, RequestBatch, Service, invalid};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -159,7 +159,7 @@ impl Dispatcher {
             }
             FrameKind::Hello => {
                 let theirs = Versions::at_start_of(&frame.body);
-                let theirs = theirs.map_err(|error| invalid(&error.to_string()))?;
+                let theirs = theirs.map_err(invalid)?;
                 let Some(version) = VERSIONS.common(theirs) else {
                     stream.complete(1);
                     self.other_versions = Some(theirs);
@@ -262,16 +262,12 @@ fn check_fence(service: &Service, identity: &Identity) -> Result<(), Refusal> {
         return Ok(());
     }
     let name = identity.name().to_owned();
-    Err(invalid(&ChangeRefused::Fenced { name }.to_string()))
-}
-
-fn invalid(reason: &str) -> Refusal {
-    Refusal::Invalid { reason: reason.to_owned() }
+    Err(invalid(ChangeRefused::Fenced { name }))
 }
 
 fn decode<'a, T: serde::Deserialize<'a>>(
     frame: &'a Frame,
     what: &'static str,
 ) -> Result<T, Refusal> {
-    proto::decode(&frame.body, what).map_err(|error| invalid(&error.to_string()))
+    proto::decode(&frame.body, what).map_err(invalid)
 }

@@ -18,7 +18,7 @@ use crate::proto::command::Revision;
 use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
-use crate::server::{Service, WorkClass};
+use crate::server::{Service, WorkClass, invalid};
 use crate::store::{Range, ReadAhead, Reader, Row, Value};
 
 /// The position of a scan between two pages.
@@ -34,7 +34,7 @@ struct Cursor {
 pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
     let last = match proto::decode(&scan, "scan") {
         Ok(scan) => respond(request_id, &scan, &stream).await,
-        Err(error) => Some(Reply::Refused(Refusal::Invalid { reason: error.to_string() })),
+        Err(error) => Some(Reply::Refused(invalid(error))),
     };
     stream.finish(request_id, Op::Scan, last);
     stream.end();

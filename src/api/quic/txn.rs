@@ -22,7 +22,7 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Operand, Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
-use crate::server::{Caller, Reservation, Service, WorkClass, WorkPermit};
+use crate::server::{Caller, Reservation, Service, WorkClass, WorkPermit, invalid};
 use crate::store::{ReadMode, StepResult, TxnOutcome, Unreadable};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
@@ -60,7 +60,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
         FrameKind::Query => read(&frame.body, stream).await.map_err(Reply::Refused)?,
         _ => write(&frame, stream).await?,
     };
-    let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(&error)))?;
+    let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(error)))?;
     // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
     let may_send = stream.is_shared || !stream.caller.account.replies.is_full();
     if may_send && !is_long(&txn, &applied.view) && !applied.has_slow_values(&txn) {
@@ -240,13 +240,11 @@ async fn read(query: &[u8], stream: &Stream) -> Result<Applied, Refusal> {
 /// Validates and authorizes a read-only transaction, except for its revisions. The decoded form is
 /// discarded while the request waits, because it takes much more memory than the encoded form.
 fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consistency, Refusal> {
-    let Query { consistency, txn } =
-        proto::decode(query, "query").map_err(|error| invalid(&error))?;
+    let Query { consistency, txn } = proto::decode(query, "query").map_err(invalid)?;
     if !txn.is_read_only() {
-        return Err(Refusal::Invalid { reason: "a query must be read-only".to_owned() });
+        return Err(invalid("a query must be read-only"));
     }
-    txn.check(service.limits.txn_operations_max)
-        .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
+    txn.check(service.limits.txn_operations_max).map_err(invalid)?;
     caller.authorize(&accesses::of_txn(&txn))?;
     Ok(consistency)
 }
@@ -292,10 +290,6 @@ fn bytes_of(result: &StepResult<'_>) -> usize {
         StepResult::Rows(found) => &found.rows,
     };
     rows.iter().map(|row| row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES).sum()
-}
-
-fn invalid(error: &Malformed) -> Refusal {
-    Refusal::Invalid { reason: error.to_string() }
 }
 
 /// The error for a transaction that was applied but whose results cannot be read now. Any other

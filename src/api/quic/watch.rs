@@ -20,6 +20,7 @@ use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::usage::Load;
+use crate::server::invalid;
 use crate::store::{self, LoadedValues, ReadAhead, Reader, Unreadable};
 use crate::watch::ChangeBatch;
 
@@ -111,7 +112,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
 pub(super) fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
     let stamped = proto::decode(body, "watch").map(|(watch, WatchOption::Stamps)| (watch, true));
     let decoded = stamped.or_else(|_| proto::decode(body, "watch").map(|watch| (watch, false)));
-    decoded.map_err(|error| Refusal::Invalid { reason: error.to_string() })
+    decoded.map_err(invalid)
 }
 
 /// The reply with these changes. It includes their stamps if there is a reader for them.

@@ -85,10 +85,8 @@ impl Router {
         }
         let link = self.link(client.is_tls).ok_or(NO_UPSTREAM)?;
         let has_token = headers.contains_key("token") || headers.contains_key(AUTHORIZATION);
-        let is_public = path == "/version"
-            || path.starts_with("/grpc.health.")
-            || path.ends_with("/Authenticate")
-            || path.ends_with("/authenticate");
+        let is_login = path.ends_with("/Authenticate") || path.ends_with("/authenticate");
+        let is_public = path == "/version" || path.starts_with("/grpc.health.") || is_login;
         if link.requires_user && client.may_be_user && !has_token && !is_public {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
@@ -102,16 +100,20 @@ impl Router {
         } else if is_grpc {
             let response = link.call(request.map(Body::new)).await;
             response.map(|mut response| {
-                make_resumable(response.headers_mut());
-                response.map(|body| Body::new(GrpcBody(body)))
+                make_resumable(response.headers_mut(), is_login);
+                response.map(|body| Body::new(GrpcBody { body, is_login }))
             })
         } else {
             link.send(request.map(Body::new)).await.map(|response| response.map(Body::new))
         };
-        let response = response.map_err(|_| "has lost its connection to etcd")?;
+        let response = response.map_err(|_| DISCONNECTED)?;
+        let kind = response.headers().get(CONTENT_TYPE);
+        // A stopping etcd can respond without gRPC headers, which makes clients cancel watches.
+        if is_grpc && kind.is_none() {
+            return Err(DISCONNECTED);
+        }
         // etcd rejects the common name of the standby's certificate in plain text. The client's
         // own errors are in JSON.
-        let kind = response.headers().get(http::header::CONTENT_TYPE);
         let is_text = kind.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
         if is_json_user && is_text && response.status() == StatusCode::BAD_REQUEST {
             return Err("etcd does not accept its certificate for JSON requests");
@@ -159,18 +161,22 @@ fn response(is_ok: bool, kind: &'static str, body: impl Into<Bytes>) -> Response
     full(status, kind, body).map(Body::new)
 }
 
-/// Rewords the error `no leader`, after which etcd's client would not resume its watches. etcd
-/// loses its leader in every takeover.
-fn make_resumable(status: &mut HeaderMap) {
-    let message = status.get_mut("grpc-message").filter(|it| *it == "etcdserver: no leader");
-    if let Some(message) = message {
+/// Rewords the errors after which etcd's client would not resume its watches: `no leader`, and the
+/// timeout of a login. etcd loses its leader in every takeover.
+fn make_resumable(status: &mut HeaderMap, is_login: bool) {
+    let Some(message) = status.get_mut("grpc-message") else { return };
+    let is_timeout = message.as_bytes().starts_with(b"etcdserver: request timed out");
+    if *message == "etcdserver: no leader" || is_login && is_timeout {
         *message = HeaderValue::from_static("this member is in standby, and etcd has no quorum");
     }
 }
 
 /// A response that ends with `Unavailable` if etcd disconnects, so that clients resume their
 /// watches.
-struct GrpcBody(Incoming);
+struct GrpcBody {
+    body: Incoming,
+    is_login: bool,
+}
 
 impl hyper::body::Body for GrpcBody {
     type Data = Bytes;
@@ -186,16 +192,19 @@ impl hyper::body::Body for GrpcBody {
             status.add_header(&mut trailers).expect("the message is ASCII");
             Frame::trailers(trailers)
         };
-        let mut frame = ready!(Pin::new(&mut self.0).poll_frame(context));
-        frame.iter_mut().flatten().filter_map(Frame::trailers_mut).for_each(make_resumable);
+        let mut frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        for status in frame.iter_mut().flatten().filter_map(Frame::trailers_mut) {
+            make_resumable(status, self.is_login);
+        }
         Poll::Ready(frame.map(|frame| Ok(frame.unwrap_or_else(lost))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.body.is_end_stream()
     }
 }
 
+const DISCONNECTED: &str = "has lost its connection to etcd";
 const NO_UPSTREAM: &str = "reaches no etcd member that has a quorum";
 const CERTIFICATE_USER: &str = "cannot forward the user of a client certificate";
 const JSON: &str = "application/json";

@@ -11,6 +11,7 @@ use tonic::body::Body;
 
 use super::upstream::{Error, Link};
 use crate::api::etcd::messages::etcdserverpb::StatusResponse;
+use crate::api::etcd_client::grpc;
 
 /// The etcd member for which the standby stands in.
 #[derive(Clone, Copy, Default)]
@@ -35,7 +36,8 @@ pub(super) async fn forward(
         for name in ["grpc-encoding", "grpc-accept-encoding", "content-length"] {
             request.headers_mut().remove(name);
         }
-        let received = std::mem::replace(request.body_mut(), Body::new(Full::new(framed(&[]))));
+        let received =
+            std::mem::replace(request.body_mut(), Body::new(Full::new(grpc::frame(&()))));
         Limited::new(received, BODY_BYTES_MAX).collect().await?;
         link.call(request).await?
     } else {
@@ -63,7 +65,7 @@ fn rewrite_grpc(frame: &[u8], own: OwnMember) -> Result<Bytes, Error> {
     let mut status = StatusResponse::decode(message)?;
     status.header.get_or_insert_default().member_id = own.id;
     status.is_learner = own.is_learner;
-    Ok(framed(&status.encode_to_vec()))
+    Ok(grpc::frame(&status))
 }
 
 fn rewrite_json(body: &[u8], own: OwnMember) -> Result<Bytes, Error> {
@@ -74,10 +76,6 @@ fn rewrite_json(body: &[u8], own: OwnMember) -> Result<Bytes, Error> {
     // etcd omits the field for a voter, and only voters receive forwarded requests.
     status.extend(own.is_learner.then(|| ("isLearner".to_owned(), true.into())));
     Ok(serde_json::to_vec(&status)?.into())
-}
-
-fn framed(message: &[u8]) -> Bytes {
-    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
 }
 
 const BODY_BYTES_MAX: usize = 64 << 10;

@@ -15,12 +15,12 @@ use tonic::body::Body;
 
 use crate::api::etcd::FORWARDED;
 use crate::api::etcd::messages::etcdserverpb::{self as pb, watch_request};
+use crate::api::etcd_client::Connection;
 use crate::api::etcd_client::grpc::{Channel, Options};
-use crate::api::etcd_client::{Connection, connector};
 use crate::lock::Mutex;
 use crate::server::{EtcdUrl, Settings};
 use crate::text;
-use crate::tls::{ExternalError, ExternalFiles};
+use crate::tls::{ExternalError, ExternalFiles, etcd_connector};
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -55,7 +55,7 @@ impl Dialer {
         let ExternalFiles { ca, cert, key, .. } = &self.0[choice];
         let pair = cert.as_deref().zip(key.as_deref());
         // With --auto-tls, etcd's certificates are self-signed, and no client can verify them.
-        let load = || connector(ca.as_deref(), pair, cert.is_none(), &[protocol]);
+        let load = || etcd_connector(ca.as_deref(), pair, cert.is_none(), &[protocol]);
         url.is_https().then(load).transpose()
     }
 

@@ -1,6 +1,6 @@
 //! `quicraft audit`: lists administrative actions and denied requests.
 
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use serde_json::Value as Json;
@@ -27,13 +27,10 @@ pub(crate) struct AuditArgs {
 
 fn parse_since(text: &str) -> std::result::Result<SystemTime, String> {
     const FORMS: &str = "expected an age such as 1h, or a timestamp such as 2026-01-31T12:00:00Z";
-    match HistoryPoint::parse(text) {
-        Ok(HistoryPoint::Time(time)) => Ok(time),
-        Ok(HistoryPoint::Ago(ago)) => {
-            Ok(SystemTime::now().checked_sub(ago).unwrap_or(SystemTime::UNIX_EPOCH))
-        }
-        Err(error) if !error.contains("revision") => Err(error),
-        Ok(HistoryPoint::Revision(_)) | Err(_) => Err(FORMS.to_owned()),
+    match HistoryPoint::parse_or(text, FORMS)? {
+        HistoryPoint::Time(time) => Ok(time),
+        HistoryPoint::Ago(ago) => Ok(SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH)),
+        HistoryPoint::Revision(_) => Err(FORMS.to_owned()),
     }
 }
 

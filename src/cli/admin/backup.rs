@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::health;
 use super::snapshot::{self, SnapshotCommand};
-use crate::backup::{self, Location, format_time};
+use crate::backup::{Location, format_time};
 use crate::cli::console::{
     ClientFlags, Failure, Output, Result, counted, human_bytes, terminal_text,
 };
@@ -132,7 +132,7 @@ pub(crate) fn hide_aliases(definition: clap::Command) -> clap::Command {
 pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
     match command {
         BackupCommand::Enable(args) => {
-            let location = Location::parse(&args.target).map_err(failure)?;
+            let location = Location::parse(&args.target)?;
             let enabled = args.flags.with_client(false, async |client, output| {
                 let settings = args.settings(matches, current_settings(client).await?);
                 enable(settings, &location, client, output).await
@@ -152,7 +152,7 @@ pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
 /// Adds the way to enable backups in a cluster that has neither certificates nor users.
 fn suggest_variable(failure: Failure) -> Failure {
     match &failure {
-        Failure::Client(Error::Denied { role }) if Denial::decode(role) == Denial::Anonymous => {
+        Failure::Client(error) if error.denial() == Some(Denial::Anonymous) => {
             Failure::refused(format!("{failure}; or start the members with QUICRAFT_BACKUP_TARGET"))
         }
         _ => failure,
@@ -399,10 +399,6 @@ fn show_progress(bar: &ProgressBar, step: impl ToString, done: u64, bytes: u64) 
     bar.set_message(step.to_string());
     bar.set_length(bytes.max(done));
     bar.set_position(done);
-}
-
-fn failure(error: backup::Error) -> Failure {
-    if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
 }
 
 const WITHHELD: &str = "permission denied: the state of the backups is withheld from a confined \

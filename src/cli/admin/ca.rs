@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::client::known_clients;
+use super::snapshot::time_text;
 use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text,
     terminal_width,
@@ -340,12 +341,8 @@ fn check_renewal_period(since_s: u64, life_s: u64, skip_wait: bool, at_risk: &[S
     Err(Failure::refused(format!(
         "some clients may not have renewed their certificates since the previous step: wait until \
          {}, or add --now to lock out those that have not ({names})",
-        date(from)
+        humantime::format_rfc3339_seconds(from)
     )))
-}
-
-fn date(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 const COLUMNS: [Column; 4] = [("NODE", 0), ("TRUSTS", 0), ("ISSUED BY", 0), ("SIGNS SINCE", 1)];
@@ -379,8 +376,7 @@ fn print_status(survey: &Survey) -> Result {
             let Ok(state) = state else { return vec![name.clone(), "unreachable".to_owned()] };
             let trusted: Vec<&str> = state.trusted.iter().map(|it| &*it.id).collect();
             let since =
-                state.signs_since_s.map(|it| SystemTime::UNIX_EPOCH + Duration::from_secs(it));
-            let since = since.map_or_else(|| "-".to_owned(), date);
+                state.signs_since_s.map_or("-".to_owned(), |it| time_text(it.saturating_mul(1000)));
             vec![name.clone(), trusted.join(" "), state.own.clone(), since]
         })
         .collect();
@@ -389,12 +385,11 @@ fn print_status(survey: &Survey) -> Result {
     let revoked = first.map_or(&[][..], |state| &state.revoked);
     revoked.iter().try_for_each(|it| {
         let kind = if it.owner.is_node { "node" } else { "client" };
-        let before = SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms);
         let owner = match &*it.owner.name {
             ALL_NODES => "all other nodes".to_owned(),
             name => format!("{kind} {name}"),
         };
-        print_line(format!("revoked: {owner}, issued before {}", date(before)))
+        print_line(format!("revoked: {owner}, issued before {}", time_text(it.before_ms)))
     })
 }
 

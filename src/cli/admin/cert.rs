@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::role::{RoleFlag, RoleParser, permissions};
+use super::role::{RoleFlag, permissions, role_parser};
 use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
@@ -92,7 +92,7 @@ pub(crate) enum FileCommand {
         name: String,
         /// Role that determines the client's permissions. Without it, a readonly client stays
         /// readonly
-        #[arg(long, default_value = "readwrite", value_parser = RoleParser)]
+        #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: RoleFlag,
         #[command(flatten)]
         issue: IssueArgs,

@@ -7,10 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
 use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, json_bytes, terminal_text};
-use crate::client::{Client, Error, ScanMode, ScanRequest};
+use crate::client::{Client, Error, Level, ScanMode, ScanRequest};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CONFINEMENT;
 use crate::proto::range::{End, KeyRange, prefix_end};
@@ -259,16 +260,7 @@ pub(super) async fn change(
     change: AccessChange,
 ) -> Result<Option<Vec<Permission>>> {
     let request = |change| CertificateRequest::Access { name: name.to_owned(), change };
-    let ranges: Option<Vec<Permission>> = match client.query_leader(request(Some(change))).await {
-        // A leader of an older version cannot decode the request.
-        Err(error @ Error::Invalid { .. }) => match client.local_status().await {
-            Ok(status) if status.level < CONFINEMENT => {
-                Err(Error::LevelTooLow { needed: CONFINEMENT.0, level: status.level.0 })
-            }
-            _ => Err(error),
-        },
-        result => result,
-    }?;
+    let ranges = query_since(client, CONFINEMENT, request(Some(change))).await?;
     let members = client.members();
     let replies = client.query_members::<Json>(&members, &request(None), MEMBER_TIMEOUT).await;
     for (member, _) in members.iter().zip(replies).filter(|(_, reply)| reply.is_err()) {
@@ -279,6 +271,22 @@ pub(super) async fn change(
         ));
     }
     Ok(ranges)
+}
+
+/// Sends a request that versions below the `needed` feature level reject as malformed.
+async fn query_since<T: DeserializeOwned>(
+    client: &Client,
+    needed: Level,
+    request: CertificateRequest,
+) -> Result<T, Error> {
+    let result = client.query_leader(request).await;
+    if let Err(Error::Invalid { .. }) = result
+        && let Ok(status) = client.local_status().await
+        && status.level < needed
+    {
+        return Err(Error::LevelTooLow { needed: needed.0, level: status.level.0 });
+    }
+    result
 }
 
 /// Reports a withdrawal that a restore has carried forward.

@@ -220,8 +220,8 @@ fn unique_id(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64>
         None if matching.len() == 1 => return Ok(first),
         None => {}
     }
-    let each = matching.iter().map(|MemberInfo { id, kind: part, peer_address, .. }| {
-        format!("id {id} is a {} at {}", kind(*part), terminal_text(peer_address.as_bytes()))
+    let each = matching.iter().map(|MemberInfo { id, kind, peer_address, .. }| {
+        format!("id {id} is a {} at {}", kind.name(), terminal_text(peer_address.as_bytes()))
     });
     Err(Failure::usage(format!(
         "{} members are named {name}: {}. Nothing was removed; select one with `quicraft member \
@@ -242,7 +242,7 @@ async fn list(client: &Client, output: &Output) -> Result {
     let etcd_id = |member: &MemberInfo| Some(format!("{:x}", ids.as_ref()?.member(member.id)));
     let text = || {
         let row = |member: &MemberInfo| {
-            let part = if leader == Some(member.id) { "leader" } else { kind(member.kind) };
+            let part = if leader == Some(member.id) { "leader" } else { member.kind.name() };
             let [name, peers, clients] =
                 [&member.name, &member.peer_address, &member.client_address]
                     .map(|text| terminal_text(text.as_bytes()));
@@ -259,7 +259,7 @@ async fn list(client: &Client, output: &Output) -> Result {
                 "id": member.id,
                 "etcd_id": etcd_id(member),
                 "name": member.name,
-                "kind": kind(member.kind),
+                "kind": member.kind.name(),
                 "leads": leader == Some(member.id),
                 "peer_address": member.peer_address,
                 "client_address": member.client_address,
@@ -268,15 +268,6 @@ async fn list(client: &Client, output: &Output) -> Result {
         json!({"members": rows.collect::<Vec<_>>()})
     };
     output.line(text, rows)
-}
-
-/// The name of a member kind in text and JSON output.
-pub(crate) fn kind(kind: MemberKind) -> &'static str {
-    match kind {
-        MemberKind::Voter => "voter",
-        MemberKind::Learner => "learner",
-        MemberKind::Leaving => "leaving",
-    }
 }
 
 /// How long a leadership transfer may take. It needs several fsyncs, which may be slow.

@@ -71,6 +71,9 @@ pub(crate) enum MigrateCommand {
     ToEtcd {
         /// The member's --data-dir
         data_dir: PathBuf,
+        /// How to treat a member whose takeover the command has reported as undecided
+        #[arg(long, value_name = "ACTION")]
+        undecided: Option<to_etcd::Decision>,
     },
     /// Show the progress of the migration
     Status,
@@ -117,8 +120,8 @@ pub(crate) fn run(
                 from_etcd(args, endpoints, target, output).await
             })
         }
-        MigrateCommand::ToEtcd { data_dir } => {
-            to_etcd::run(data_dir, &Output::stdout(flags.output))
+        MigrateCommand::ToEtcd { data_dir, undecided } => {
+            to_etcd::run(data_dir, *undecided, &Output::stdout(flags.output))
         }
         MigrateCommand::Status => flags.with_client(false, status),
         MigrateCommand::Detach { yes } => {

@@ -1,16 +1,12 @@
 //! The `--role` flag, whose default never promotes an existing client.
 
-use std::ffi::OsStr;
-
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::parser::ValueSource;
-use clap::{Arg, Command};
 
+use crate::cli::console::{Explicit, ExplicitParser};
 use crate::pki::Role;
 
-/// The role that was given; `None` for the default.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RoleFlag(pub(super) Option<Role>);
+/// The value of `--role`.
+pub(super) type RoleFlag = Explicit<Role>;
 
 impl RoleFlag {
     /// The role for a new certificate of a client that is read-only so far, or is not.
@@ -20,43 +16,10 @@ impl RoleFlag {
 }
 
 /// Parses `--role`, and lists each role's permissions in the help.
-#[derive(Clone)]
-pub(super) struct RoleParser;
-
-impl TypedValueParser for RoleParser {
-    type Value = RoleFlag;
-
-    fn parse_ref(
-        &self,
-        command: &Command,
-        arg: Option<&Arg>,
-        value: &OsStr,
-    ) -> Result<RoleFlag, clap::Error> {
-        let parser = PossibleValuesParser::new(values()).try_map(|text| text.parse::<Role>());
-        Ok(RoleFlag(Some(parser.parse_ref(command, arg, value)?)))
-    }
-
-    fn parse_ref_(
-        &self,
-        command: &Command,
-        arg: Option<&Arg>,
-        value: &OsStr,
-        source: ValueSource,
-    ) -> Result<RoleFlag, clap::Error> {
-        match source {
-            ValueSource::DefaultValue => Ok(RoleFlag(None)),
-            _ => self.parse_ref(command, arg, value),
-        }
-    }
-
-    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        Some(Box::new(values().into_iter()))
-    }
-}
-
-fn values() -> [PossibleValue; 3] {
-    [("readonly", Role::ReadOnly), ("readwrite", Role::ReadWrite), ("admin", Role::Admin)]
-        .map(|(name, role)| PossibleValue::new(name).help(permissions(role)))
+pub(super) fn role_parser() -> impl TypedValueParser<Value = RoleFlag> {
+    let values = [Role::ReadOnly, Role::ReadWrite, Role::Admin]
+        .map(|role| PossibleValue::new(role.to_string()).help(permissions(role)));
+    ExplicitParser(PossibleValuesParser::new(values).try_map(|text| text.parse::<Role>()))
 }
 
 /// Describes the permissions of a role. The nodes enforce them.

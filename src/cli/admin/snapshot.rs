@@ -292,10 +292,7 @@ impl RestoreArgs {
 }
 
 fn restore(args: &RestoreArgs) -> Result {
-    let RestoreArgs { file, node, etcd, .. } = args;
-    if etcd.data_dir.is_some() {
-        return Err(Failure::usage("--data-dir requires a binary with the etcd feature"));
-    }
+    let RestoreArgs { file, node, .. } = args;
     let settings = node.config_args().load()?.settings;
     let reserve = || Reservation::of_node(&settings.data);
     let init = |backup, gap| startup::init_from_backup(&settings, backup, file, gap);

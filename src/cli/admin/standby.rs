@@ -10,7 +10,7 @@ use crate::cli::console::{
     ClientFlags, Exit, Failure, Output, Result, Signals, runtime, table, terminal_text,
     terminal_width, wrap,
 };
-use crate::client::Error;
+use crate::client::{Cause, DetailedError, DialError};
 use crate::proto::standby::{STATUS_PATH, StandbyStatus};
 
 /// Shows the status of the cluster or, if no endpoint is a running node, of the first standby.
@@ -18,10 +18,10 @@ pub(crate) fn status(args: &StatusArgs, flags: &ClientFlags) -> Result {
     loop {
         let shown = flags
             .with_client(false, async |client, output| status::run(args, client, output).await);
-        let Err(Failure::Client(Error::Unreachable { tried })) = &shown else { return shown };
+        let Err(Failure::Connect(DetailedError { dials, .. })) = &shown else { return shown };
         let runtime = runtime()?;
-        let Some(first) = runtime.block_on(query(tried, flags)) else { return shown };
-        let Some(last) = runtime.block_on(show(first, args, tried, flags))? else { continue };
+        let Some(first) = runtime.block_on(query(dials, flags)) else { return shown };
+        let Some(last) = runtime.block_on(show(first, args, dials, flags))? else { continue };
         let code = if last.is_forwarding { Exit::REFUSED } else { Exit::UNAVAILABLE };
         return if args.check { Err(Failure::new(code, problem(&last))) } else { Ok(()) };
     }
@@ -31,7 +31,7 @@ pub(crate) fn status(args: &StatusArgs, flags: &ClientFlags) -> Result {
 async fn show(
     mut status: StandbyStatus,
     args: &StatusArgs,
-    tried: &[(String, String)],
+    dials: &[DialError],
     flags: &ClientFlags,
 ) -> Result<Option<StandbyStatus>> {
     let output = Output::stdout(flags.output);
@@ -44,16 +44,16 @@ async fn show(
             () = signals.next() => return Ok(Some(status)),
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
-        let Some(next) = query(tried, flags).await else { return Ok(None) };
+        let Some(next) = query(dials, flags).await else { return Ok(None) };
         status = next;
     }
 }
 
-async fn query(tried: &[(String, String)], flags: &ClientFlags) -> Option<StandbyStatus> {
+async fn query(dials: &[DialError], flags: &ClientFlags) -> Option<StandbyStatus> {
     let credentials = &flags.etcd_tls()?;
     // An endpoint that has timed out would delay the output a second time.
-    let responsive = tried.iter().filter(|(_, cause)| cause.contains("HTTP 503"));
-    let queries = responsive.map(async |(url, _)| {
+    let responsive = dials.iter().filter(|dial| dial.cause == Cause::Http(503));
+    let queries = responsive.map(async |DialError { address: url, .. }| {
         let body = tokio::time::timeout(flags.timeout, credentials.get(url, STATUS_PATH)).await;
         serde_json::from_slice(&body.ok()??).ok()
     });

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::{Value as Json, json};
 
+use super::health;
 use super::snapshot::time_text;
-use super::{health, member};
 use crate::cli::console::{
     Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, table,
     terminal_text, terminal_width, wrap,
@@ -171,10 +171,6 @@ fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<
     lines.join("\n")
 }
 
-fn rfc3339(since_1970_s: u64) -> String {
-    time_text(since_1970_s.saturating_mul(1000))
-}
-
 /// Returns the status of all nodes as JSON.
 pub(crate) async fn json(client: &Client) -> Json {
     let facts = health::collect(client).await;
@@ -198,7 +194,7 @@ fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
         json["id"] = node.member.id.into();
         json["name"] = node.member.name.as_str().into();
         json["client_address"] = node.member.client_address.as_str().into();
-        json["kind"] = member::kind(node.member.kind).into();
+        json["kind"] = node.member.kind.name().into();
         json["reachable"] = node.report.is_ok().into();
         json
     });
@@ -235,7 +231,7 @@ fn json_status(facts: &ClusterState, report: &Report) -> Json {
     let certificates = facts.certificates(report).into_iter().map(|certificate| {
         json!({
             "name": certificate.name,
-            "valid_until": rfc3339(certificate.not_after_s),
+            "valid_until": time_text(certificate.not_after_s.saturating_mul(1000)),
             "days_left": certificate.days_left,
         })
     });
@@ -247,7 +243,7 @@ fn json_status(facts: &ClusterState, report: &Report) -> Json {
 fn role_label(kind: MemberKind, name: RoleName) -> &'static str {
     match (kind, name) {
         (_, RoleName::Repairing) => role(name),
-        (MemberKind::Learner, _) => member::kind(kind),
+        (MemberKind::Learner, _) => kind.name(),
         (MemberKind::Voter | MemberKind::Leaving, name) => role(name),
     }
 }

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use serde_json::json;
 
 use super::client::{Prefixes, change, describe, known_clients, ranges_of};
-use super::role::{RoleFlag, RoleParser};
+use super::role::{RoleFlag, role_parser};
 use super::snapshot::time_text;
 use crate::cli::console::{
     Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text, terminal_width,
@@ -36,7 +36,7 @@ pub(crate) enum TokenCommand {
         name: String,
         /// Role that determines the client's permissions. Without it, a readonly client stays
         /// readonly
-        #[arg(long, default_value = "readwrite", value_parser = RoleParser)]
+        #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: RoleFlag,
         #[command(flatten)]
         prefixes: Prefixes,
@@ -55,12 +55,8 @@ pub(crate) enum TokenCommand {
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
     let (line, pass) = match command {
         TokenCommand::Node { name } => {
-            let pass = client
-                .create_join_token(&AdminRequest::CreateJoinToken {
-                    name: name.clone(),
-                    role: None,
-                })
-                .await?;
+            let request = AdminRequest::CreateJoinToken { name: name.clone(), role: None };
+            let pass = client.create_join_token(&request).await?;
             // A named node may replace a member, or have data from before it was removed.
             (node_line(&pass, name.is_some()), pass)
         }
@@ -216,7 +212,8 @@ async fn create_confined_token(
         && let Ok(token) = pass.token.parse::<JoinToken>()
     {
         // If this fails too, the token expires without anybody having seen it.
-        let _ = client.revoke_token(token_id(&token_digest(token.secret()))).await;
+        let id = token_id(&token_digest(token.secret()));
+        let _ = client.revoke(CertificateRequest::RevokeToken { id }).await;
     }
     changed?;
     eprint_line(format_args!(
@@ -270,7 +267,7 @@ async fn revoke(token: &str, client: &Client, output: &Output) -> Result {
             return Err(Failure::usage(text));
         }
     };
-    client.revoke_token(id.clone()).await?;
+    client.revoke(CertificateRequest::RevokeToken { id: id.clone() }).await?;
     output.line(|| format!("revoked token {id}"), || json!({"id": id}))
 }
 

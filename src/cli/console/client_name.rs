@@ -1,55 +1,14 @@
-//! Selects the certificate of a command that was given no `--name`.
+//! Selects the certificate of a command that was given no `--name`. An explicit name never falls
+//! back to another certificate.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
-
-use clap::builder::{StringValueParser, TypedValueParser};
-use clap::parser::ValueSource;
-use clap::{Arg, Command};
 
 use super::failure::{Failure, Result};
 use crate::pki::Credentials;
 
 /// The name that takes precedence over all others.
 pub(crate) const DEFAULT: &str = "client";
-
-/// The value of `--name`. An explicit name never falls back to another certificate.
-#[derive(Clone, Debug)]
-pub(super) enum ClientName {
-    Default,
-    Explicit(String),
-}
-
-/// Parses `--name`, and distinguishes its default from an explicit `--name client`.
-#[derive(Clone)]
-pub(super) struct Parser;
-
-impl TypedValueParser for Parser {
-    type Value = ClientName;
-
-    fn parse_ref(
-        &self,
-        command: &Command,
-        arg: Option<&Arg>,
-        value: &OsStr,
-    ) -> Result<ClientName, clap::Error> {
-        StringValueParser::new().parse_ref(command, arg, value).map(ClientName::Explicit)
-    }
-
-    fn parse_ref_(
-        &self,
-        command: &Command,
-        arg: Option<&Arg>,
-        value: &OsStr,
-        source: ValueSource,
-    ) -> Result<ClientName, clap::Error> {
-        match source {
-            ValueSource::DefaultValue => Ok(ClientName::Default),
-            _ => self.parse_ref(command, arg, value),
-        }
-    }
-}
 
 /// Returns `client` if that certificate exists, and otherwise the name of the only client
 /// certificate in `certs`. A machine without a client certificate uses its node's certificate.

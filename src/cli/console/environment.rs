@@ -16,8 +16,9 @@ pub(crate) fn check_variables(
     command: &Command,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<String>, String> {
-    // An image sets this variable of `quicraft etcd` for all commands.
-    let mut known = BTreeSet::from(["QUICRAFT_ETCD_BINARY".to_owned()]);
+    // `quicraft etcd` and `migrate check` read these variables, which have no flag.
+    let mut known =
+        BTreeSet::from(["QUICRAFT_ETCD_BINARY", "QUICRAFT_ETCD_VERSION"].map(str::to_owned));
     collect(command, &mut known);
     check_names(&known, "quicraft node --help", variables)
 }

@@ -2,7 +2,7 @@
 //!
 //! Tests check that every command has an example and that every example parses.
 
-/// Example command lines for `--help`. A command's help also shows those of its subcommands.
+/// Example command lines for `--help`. A command's help also shows its subcommands' examples.
 const EXAMPLES: &[&str] = &[
     "quicraft cluster",
     "quicraft cluster -n 5 --data five --base-port 8001",

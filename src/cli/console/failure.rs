@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use super::stderr;
-use crate::client::Error;
+use crate::client::{Cause, DetailedError, DialError, Error};
 use crate::proto::address::host_of;
 use crate::proto::client::Denial;
 use crate::proto::mode::Mode;
 use crate::text::counted;
-use crate::{config, node, pki, server, wal};
+use crate::{backup, config, node, pki, server, wal};
 
 /// All exit codes and their meanings, as listed in `docs/exit-codes.md` and the man page.
 pub const EXIT_CODES: [(u8, &str); 15] = [
@@ -92,8 +92,11 @@ pub(crate) enum Failure {
     #[error("the conditions were not met")]
     ConditionFailed,
     /// The cluster was unreachable, rejected the request, or left its outcome unknown.
-    #[error("{}", client_text(.0))]
+    #[error("{}", client_text(.0, &[]))]
     Client(#[from] Error),
+    /// The client could not connect to any endpoint.
+    #[error("{}", client_text(&.0.error, &.0.dials))]
+    Connect(#[from] DetailedError),
     /// A scan failed before its last row.
     #[error("{}", rows_text(*.rows, .error, Mode::Native))]
     Rows {
@@ -136,6 +139,11 @@ impl Failure {
     /// Creates a failure with one of the [`EXIT_CODES`].
     pub(crate) fn new(code: impl Into<Exit>, text: impl Display) -> Failure {
         Failure::Other { code: code.into(), text: text.to_string() }
+    }
+
+    /// A failure without a more specific exit code.
+    pub(crate) fn failed(text: impl Display) -> Failure {
+        Failure::new(Exit::FAILED, text)
     }
 
     /// Exit code 2: the command line, or a file that it refers to, is invalid.
@@ -218,9 +226,7 @@ impl Failure {
     /// Adapts the advice to a cluster that was started with etcd's flags.
     pub(crate) fn for_etcd_flags(self) -> Failure {
         match self {
-            Failure::Client(ref error @ Error::Denied { ref role })
-                if matches!(Denial::decode(role), Denial::Role(_)) =>
-            {
+            Failure::Client(error) if matches!(error.denial(), Some(Denial::Role(_))) => {
                 Failure::refused(format!("{error}: the node's QUICRAFT_ETCD_ROLE sets this role"))
             }
             Failure::At { location, cause, rest } => {
@@ -254,6 +260,7 @@ impl Failure {
             Failure::NotFound => Exit::FAILED,
             Failure::Output(_) => Exit::USAGE,
             Failure::Client(error) | Failure::Rows { error, .. } => client_code(error),
+            Failure::Connect(detailed) => client_code(&detailed.error),
             Failure::At { cause, .. } => cause.exit(),
             Failure::OutputAfterChange(_) => Exit::OUTPUT_LOST,
             Failure::Partial(_) | Failure::PartialNoSpace(_) => Exit::PARTIAL,
@@ -294,6 +301,12 @@ impl From<config::Error> for Failure {
 impl From<config::client_file::Error> for Failure {
     fn from(error: config::client_file::Error) -> Failure {
         Failure::usage(error)
+    }
+}
+
+impl From<backup::Error> for Failure {
+    fn from(error: backup::Error) -> Failure {
+        if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
     }
 }
 
@@ -390,9 +403,9 @@ fn client_code(error: &Error) -> Exit {
 }
 
 /// Returns the user-facing message for a client error.
-fn client_text(error: &Error) -> String {
+fn client_text(error: &Error, dials: &[DialError]) -> String {
     match error {
-        Error::Unreachable { tried } if !tried.is_empty() => unreachable_text(error, tried),
+        Error::Unreachable { tried } if !tried.is_empty() => unreachable_text(error, tried, dials),
         Error::Denied { role } => match Denial::decode(role) {
             Denial::Revoked => {
                 format!("{error}: ask an administrator to run `quicraft token client NAME`")
@@ -435,8 +448,8 @@ fn client_text(error: &Error) -> String {
 }
 
 /// Adds a hint that fits the port, unless a node has responded with its reason.
-fn unreachable_text(error: &Error, tried: &[(String, String)]) -> String {
-    if tried.iter().any(|(address, cause)| address.starts_with("via ") || cause.contains("HTTP ")) {
+fn unreachable_text(error: &Error, tried: &[(String, String)], dials: &[DialError]) -> String {
+    if dials.iter().any(|dial| matches!(dial.cause, Cause::Http(_))) {
         return error.to_string();
     }
     let is_loopback = |(address, _): &(String, String)| {
@@ -450,7 +463,7 @@ fn unreachable_text(error: &Error, tried: &[(String, String)]) -> String {
     } else {
         "is the cluster running, and are these addresses correct? (--endpoints, client.toml)"
     };
-    if tried.iter().all(|(_, cause)| cause == "nothing is listening") {
+    if !dials.is_empty() && dials.iter().all(|dial| dial.cause == Cause::NothingListening) {
         let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
         format!("Nothing is listening at {}: {hint}", all.join(", "))
     } else {
@@ -469,12 +482,12 @@ fn rows_text(rows: u64, error: &Error, mode: Mode) -> String {
         Mode::EtcdFlags => mode.setting("history_age"),
     };
     match error {
-        _ if rows == 0 => client_text(error),
+        _ if rows == 0 => client_text(error, &[]),
         Error::Compacted { oldest } => format!(
             "scan failed after {printed}: its revision has been compacted (oldest available: \
              {oldest}); to keep more history, raise {retention}"
         ),
-        other => format!("scan failed after {printed}: {}", client_text(other)),
+        other => format!("scan failed after {printed}: {}", client_text(other, &[])),
     }
 }
 
@@ -557,7 +570,7 @@ mod tests {
         for (role, more) in
             [("node", "readwrite"), ("readonly", "readwrite"), ("readwrite", "admin")]
         {
-            let text = client_text(&Error::Denied { role: role.into() });
+            let text = client_text(&Error::Denied { role: role.into() }, &[]);
             assert!(text.contains(&format!("NAME --role {more}`")), "{text}");
         }
     }
@@ -582,9 +595,11 @@ mod tests {
             ("[::1]:7001", "? If it runs on other machines, set --endpoints or edit client.toml"),
             ("10.0.0.1:7001", ", and are these addresses correct? (--endpoints, client.toml)"),
         ] {
-            let tried = vec![(address.to_owned(), "nothing is listening".to_owned())];
+            let error = Error::Unreachable { tried: vec![(address.into(), "any text".into())] };
+            let text = |cause| client_text(&error, &[DialError::new(address, "any text", cause)]);
+            assert_eq!(text(Cause::Http(503)), error.to_string());
             assert_eq!(
-                client_text(&Error::Unreachable { tried }),
+                text(Cause::NothingListening),
                 format!("Nothing is listening at {address}: is the cluster running{advice}")
             );
         }

@@ -10,13 +10,15 @@ use std::pin::pin;
 use std::sync::Once;
 use std::time::Duration;
 
+use clap::builder::StringValueParser;
 use clap::{Arg, Args, Command};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::client_name::{self, ClientName};
+use super::client_name;
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
+use super::explicit::{Explicit, ExplicitParser};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
@@ -43,8 +45,9 @@ pub(crate) struct ClientFlags {
     /// certificate in DIR is used
     // The explicit ID avoids a clash with commands that have their own `name` argument.
     #[arg(id = "client_name", long = "name", env = "QUICRAFT_CLIENT", value_name = "NAME")]
-    #[arg(default_value = client_name::DEFAULT, value_parser = client_name::Parser)]
-    name: ClientName,
+    #[arg(default_value = client_name::DEFAULT)]
+    #[arg(value_parser = ExplicitParser(StringValueParser::new()))]
+    name: Explicit<String>,
     /// Timeout for each operation, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
     pub(crate) timeout: Duration,
@@ -134,7 +137,7 @@ impl ClientFlags {
     }
 
     async fn open(&self, builder: Builder) -> Result<Client> {
-        let client = builder.connect().await?;
+        let client = Client::open(builder).await?;
         if self.explicit_endpoints().next().is_none() && !client.uses_etcd_port() {
             client_file::refresh(&self.certs, &client.members());
         }
@@ -180,7 +183,7 @@ impl ClientFlags {
     fn is_configured(&self) -> bool {
         let is_ours = |der: CertificateDer<'_>| Certificate::parse(&der).is_ok();
         self.certs != Path::new(DEFAULT_CERTS)
-            || matches!(self.name, ClientName::Explicit(_))
+            || self.name.0.is_some()
             || CertificateDer::from_pem_file(self.certs.join(CA_CERT_FILE)).is_ok_and(is_ours)
     }
 
@@ -204,10 +207,7 @@ impl ClientFlags {
 
     /// The name of the certificate to use.
     pub(crate) fn name(&self) -> Result<String> {
-        match &self.name {
-            ClientName::Default => client_name::select(&self.certs),
-            ClientName::Explicit(name) => Ok(name.clone()),
-        }
+        self.name.0.clone().map_or_else(|| client_name::select(&self.certs), Ok)
     }
 
     /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,
@@ -326,7 +326,7 @@ mod tests {
         let flags = ClientFlags {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
-            name: ClientName::Explicit("alice".into()),
+            name: Explicit(Some("alice".into())),
             timeout: Duration::from_secs(1),
             output: Format::Text,
             json: false,

@@ -6,6 +6,7 @@ pub(super) mod confirm;
 pub(super) mod environment;
 mod etcd_flags;
 pub(super) mod examples;
+mod explicit;
 pub(super) mod failure;
 pub(super) mod flags;
 mod leased;
@@ -29,6 +30,7 @@ mod value;
 mod writer;
 
 pub(super) use self::command::ChildCommand;
+pub(super) use self::explicit::{Explicit, ExplicitParser};
 pub(super) use self::failure::{Exit, Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;

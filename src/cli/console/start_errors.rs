@@ -23,7 +23,7 @@ impl From<Error> for Failure {
             Error::Unavailable(text) => Failure::unavailable(text),
             Error::Refused(text) => Failure::refused(text),
             Error::Rejected(text) => Failure::new(Exit::DATA_REJECTED, text),
-            Error::Failed(text) => Failure::new(Exit::FAILED, text),
+            Error::Failed(text) => Failure::failed(text),
         }
     }
 }

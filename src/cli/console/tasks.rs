@@ -5,12 +5,12 @@ use std::panic::resume_unwind;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use super::failure::{Exit, Failure, Result};
+use super::failure::{Failure, Result};
 
 /// Builds a single-threaded Tokio runtime.
 pub(crate) fn runtime() -> Result<Runtime> {
     let built = Builder::new_current_thread().enable_all().build();
-    built.map_err(|error| Failure::new(Exit::FAILED, format!("cannot start the runtime: {error}")))
+    built.map_err(|error| Failure::failed(format!("cannot start the runtime: {error}")))
 }
 
 /// Returns the result of the next task to finish, or `None` if none is left. Propagates panics.

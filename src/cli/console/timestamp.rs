@@ -19,6 +19,13 @@ pub(crate) enum HistoryPoint {
 impl HistoryPoint {
     /// Parses a revision, duration or timestamp. The error describes the accepted forms.
     pub(crate) fn parse(text: &str) -> Result<HistoryPoint, String> {
+        let expected =
+            "expected a revision, a timestamp such as 2026-01-31T12:00:00Z, or an age such as 10m";
+        HistoryPoint::parse_or(text, expected)
+    }
+
+    /// Like [`HistoryPoint::parse`], with `expected` as the error for an unknown form.
+    pub(crate) fn parse_or(text: &str, expected: &str) -> Result<HistoryPoint, String> {
         if let Some(revision) = REVISION.read(text) {
             return Ok(HistoryPoint::Revision(revision));
         }
@@ -26,9 +33,7 @@ impl HistoryPoint {
             return Ok(HistoryPoint::Ago(ago));
         }
         let (time, zone) = split_zone(text);
-        let time = humantime::parse_rfc3339_weak(time).map_err(|_| {
-            "expected a revision, a timestamp such as 2026-01-31T12:00:00Z, or an age such as 10m"
-        })?;
+        let time = humantime::parse_rfc3339_weak(time).map_err(|_| expected)?;
         let Some(offset_minutes) = zone else {
             return Err(format!(
                 "the time zone is missing: {text}Z is UTC, and {text}+02:00 is two hours ahead of \

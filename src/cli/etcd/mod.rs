@@ -77,7 +77,7 @@ pub(super) fn main() -> Option<ExitCode> {
 pub(super) fn run(arguments: &[OsString]) -> ExitCode {
     let text = match sources::parse(arguments) {
         Ok(CommandLine::Start(values)) => {
-            let ended = serve(values, arguments).map_err(|failure| Failure::new(1, failure));
+            let ended = serve(values, arguments).map_err(Failure::failed);
             let signal = stop::received_signal().filter(|_| ended.is_ok());
             let code = node::finish(ended);
             signal.into_iter().for_each(terminate_by);
@@ -96,7 +96,7 @@ pub(super) fn run(arguments: &[OsString]) -> ExitCode {
 
 fn serve(flags: Values, arguments: &[OsString]) -> Result {
     install_sigxfsz_handler()
-        .map_err(|error| Failure::new(1, format!("cannot install a signal handler: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot install a signal handler: {error}")))?;
     let runtime = node::new_runtime()?;
     let environment: Vec<_> = std::env::vars_os().collect();
     let values = sources::resolve(flags, &environment)?;

@@ -87,7 +87,7 @@ pub(super) fn maybe_supervise(
         Stage::Attempt { failures } => return Ok(Some(Attempt { data_dir, failures })),
         Stage::Join => return Ok(None),
     };
-    let _lock = datadir::lock(&data_dir).map_err(|error| Failure::new(1, error))?;
+    let _lock = datadir::lock(&data_dir).map_err(Failure::failed)?;
     let has_etcd_log = matches!(datadir::inspect(&data_dir), Ok(DirState::Etcd | DirState::Fenced));
     if has_etcd_log && env::var_os(etcd_check::VERSION_VARIABLE).is_none() {
         // The checks and all later stages inherit the variable.
@@ -105,7 +105,7 @@ pub(super) fn maybe_supervise(
     }
     let config = cluster::supervisor_config(options, keys)?;
     let failed = |error: io::Error| {
-        Failure::new(1, format!("cannot run {BINARY_VARIABLE}={}: {error}", binary.display()))
+        Failure::failed(format!("cannot run {BINARY_VARIABLE}={}: {error}", binary.display()))
     };
     // The files of --log-outputs belong to etcd, which may rotate them.
     let about = NodeInfo { name: options.name.clone(), data: data_dir, config: String::new() };
@@ -203,7 +203,7 @@ impl Attempt {
             Box::pin(async move {
                 let (started, mut phases) = (Instant::now(), overview.activity().phases());
                 let expiry = async {
-                    // The duration of this member's import predicts that of the other members. A
+                    // The other members' imports take about as long as this member's import. A
                     // retry gets more time, because the earlier attempts may only have been slow.
                     drop(phases.wait_for(|phase| *phase == Phase::Standby).await);
                     let timeout = AGREEMENT_TIMEOUT_MIN + started.elapsed();

@@ -125,7 +125,6 @@ async fn renew(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> 
     loop {
         match client.leases().keep_alive(id).await {
             Ok(ttl) => return Ok(ttl),
-            Err(Error::LeaseUnknown) => return Err(Error::LeaseUnknown.into()),
             Err(error) if error.is_retryable() => {
                 eprint_line(format_args!("{error}; retrying"));
                 tokio::time::sleep(ttl / 10).await;

@@ -20,38 +20,68 @@ pub(in crate::client) enum Target {
 }
 
 /// Why a node could not be reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::client) struct DialError {
-    pub(in crate::client) address: String,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DialError {
+    pub(crate) address: String,
+    pub(crate) cause: Cause,
     pub(in crate::client) reason: String,
-    /// Whether either side rejected a certificate, so that retrying this node is futile.
-    pub(in crate::client) certificate_error: bool,
-    /// Whether the node rejected our certificate, as every other node will.
-    pub(in crate::client) our_certificate_rejected: bool,
-    /// Whether the dial timed out without any response.
-    pub(in crate::client) silent: bool,
-    /// Whether the host reported that nothing is listening on the port.
-    pub(in crate::client) closed: bool,
-    /// Set if the node is not the expected one or is incompatible, so that a retry is futile.
-    pub(in crate::client) mismatch: Option<Mismatch>,
+    /// Whether every other node will fail in the same way, as after it rejected our certificate.
+    pub(in crate::client) is_cluster_wide: bool,
 }
 
-/// Why this client cannot use a node.
+/// The class of a [`DialError`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Mismatch {
+pub(crate) enum Cause {
+    /// The host reported that nothing is listening on the port.
+    NothingListening,
+    /// The dial timed out without any response.
+    TimedOut,
+    /// An etcd port responded with this HTTP status instead of upgrading the connection.
+    Http(u16),
+    /// One side rejected the other's credentials.
+    Rejected,
+    /// The cluster has revoked this client's certificate.
+    Revoked,
     /// No member has this ID.
     NoMember(u64),
     /// The node supports only these protocol versions.
     Versions(Versions),
     /// A different node than the expected one responded.
-    Node { expected: String, found: String },
+    Node {
+        expected: String,
+        found: String,
+    },
     /// The node belongs to a different cluster than the one this client uses.
     Cluster(Box<ForeignCluster>),
+    Other,
+}
+
+/// An [`Error`] with the failed dials that caused it, which its public variants hold only as text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
+pub(crate) struct DetailedError {
+    pub(crate) error: Error,
+    pub(crate) dials: Vec<DialError>,
+}
+
+impl From<Error> for DetailedError {
+    fn from(error: Error) -> DetailedError {
+        DetailedError { error, dials: Vec::new() }
+    }
+}
+
+#[cfg(feature = "server")]
+impl DetailedError {
+    /// Whether the cluster has revoked this client's certificate.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.error.denial() == Some(crate::proto::client::Denial::Revoked)
+            || self.dials.iter().any(|dial| dial.cause == Cause::Revoked)
+    }
 }
 
 /// A cluster that differs from the one this client is already connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) struct ForeignCluster {
+pub(crate) struct ForeignCluster {
     pub(in crate::client) mark: ClusterFingerprint,
     /// The names of the foreign cluster's members.
     pub(in crate::client) found: String,
@@ -64,24 +94,26 @@ impl DialError {
         address: impl Into<String>,
         reason: impl Into<String>,
     ) -> DialError {
-        let address = address.into();
-        let reason = reason.into();
-        DialError { address, reason, ..DialError::default() }
+        DialError::new(&address.into(), reason, Cause::Other)
     }
 
-    fn mismatch(address: &str, reason: impl Into<String>, mismatch: Mismatch) -> DialError {
-        DialError { mismatch: Some(mismatch), ..DialError::unreachable(address, reason) }
+    pub(crate) fn new(address: &str, reason: impl Into<String>, cause: Cause) -> DialError {
+        DialError { address: address.into(), cause, reason: reason.into(), is_cluster_wide: false }
+    }
+
+    pub(super) fn nothing_listening(address: &str) -> DialError {
+        DialError::new(address, "nothing is listening", Cause::NothingListening)
     }
 
     /// The dial timed out without any response.
     pub(in crate::client) fn silent(address: &str) -> DialError {
-        DialError { silent: true, ..DialError::unreachable(address, "timed out") }
+        DialError::new(address, "timed out", Cause::TimedOut)
     }
 
     pub(in crate::client) fn no_member(node_id: u64) -> DialError {
         let node = format!("node {node_id}");
         let reason = "not a member of the cluster";
-        DialError::mismatch(&node, reason, Mismatch::NoMember(node_id))
+        DialError::new(&node, reason, Cause::NoMember(node_id))
     }
 
     /// A different node than the expected one responded.
@@ -91,20 +123,20 @@ impl DialError {
         found: String,
     ) -> DialError {
         let reason = format!("it is {found}, not {expected}");
-        DialError::mismatch(address, reason, Mismatch::Node { expected, found })
+        DialError::new(address, reason, Cause::Node { expected, found })
     }
 
     /// The node that responded belongs to a different cluster.
     pub(in crate::client) fn foreign_cluster(address: &str, foreign: ForeignCluster) -> DialError {
         let reason = format!("it belongs to another cluster, with members {}", foreign.found);
-        DialError::mismatch(address, reason, Mismatch::Cluster(Box::new(foreign)))
+        DialError::new(address, reason, Cause::Cluster(Box::new(foreign)))
     }
 
     /// How long to wait before dialing the address again.
     pub(in crate::client) fn backoff(&self) -> Duration {
-        match self.mismatch {
-            Some(Mismatch::Versions(_) | Mismatch::Cluster(_)) => MISMATCH_BACKOFF,
-            _ if self.silent => TIMEOUT_BACKOFF,
+        match self.cause {
+            Cause::Versions(_) | Cause::Cluster(_) => MISMATCH_BACKOFF,
+            Cause::TimedOut => TIMEOUT_BACKOFF,
             _ => DOWN_BACKOFF,
         }
     }
@@ -114,35 +146,34 @@ impl DialError {
     pub(in crate::client) fn is_final(&self, to: Target) -> bool {
         match to {
             Target::Node(_) => self.is_permanent(),
-            Target::Leader | Target::Any => self.our_certificate_rejected,
+            Target::Leader | Target::Any => self.is_cluster_wide,
         }
     }
 
     /// Converts to the error for a request that is addressed to this specific node.
     pub(in crate::client) fn into_error(self) -> Error {
-        let DialError { address, reason, certificate_error, mismatch, .. } = self;
-        match mismatch {
-            Some(Mismatch::NoMember(node_id)) => Error::NoSuchNode { node_id },
-            Some(Mismatch::Versions(theirs)) => Error::OtherVersions { address, theirs },
-            Some(Mismatch::Node { expected, found }) => {
-                Error::WrongNode { address, asked: expected, found }
-            }
-            Some(Mismatch::Cluster(foreign)) => {
+        let DialError { address, reason, cause, .. } = self;
+        match cause {
+            Cause::NoMember(node_id) => Error::NoSuchNode { node_id },
+            Cause::Versions(theirs) => Error::OtherVersions { address, theirs },
+            Cause::Node { expected, found } => Error::WrongNode { address, asked: expected, found },
+            Cause::Cluster(foreign) => {
                 let ForeignCluster { found, known, .. } = *foreign;
                 Error::OtherCluster { address, found, known }
             }
-            None if certificate_error => Error::Rejected { address, reason },
-            None => Error::Unreachable { tried: vec![(address, reason)] },
+            Cause::Rejected | Cause::Revoked => Error::Rejected { address, reason },
+            _ => Error::Unreachable { tried: vec![(address, reason)] },
         }
     }
 
     /// Whether the failure is permanent, so that retrying this node is futile.
     pub(in crate::client) fn is_permanent(&self) -> bool {
-        self.certificate_error || self.mismatch.is_some()
+        use Cause::{Http, NothingListening, Other, TimedOut};
+        !matches!(self.cause, NothingListening | TimedOut | Http(_) | Other)
     }
 
     pub(in crate::client) fn is_foreign_cluster(&self) -> bool {
-        matches!(self.mismatch, Some(Mismatch::Cluster(_)))
+        matches!(self.cause, Cause::Cluster(_))
     }
 
     /// Combines the errors for all IP addresses of a host name. A permanent failure takes
@@ -151,43 +182,41 @@ impl DialError {
         if let Some(error) = errors.iter().find(|error| error.is_permanent()) {
             return error.clone();
         }
-        let silent = errors.iter().any(|error| error.silent);
-        let closed = !errors.is_empty() && errors.iter().all(|error| error.closed);
+        let is_closed = |error: &DialError| error.cause == Cause::NothingListening;
+        let cause = if errors.iter().any(|error| error.cause == Cause::TimedOut) {
+            Cause::TimedOut
+        } else if !errors.is_empty() && errors.iter().all(is_closed) {
+            Cause::NothingListening
+        } else {
+            Cause::Other
+        };
         let mut reasons: Vec<String> = errors.into_iter().map(|error| error.reason).collect();
         reasons.dedup();
-        DialError { silent, closed, ..DialError::unreachable(address, reasons.join("; ")) }
+        DialError::new(address, reasons.join("; "), cause)
     }
 
     pub(in crate::client) fn from_quic(address: &str, error: &quic::Error) -> DialError {
-        let (reason, certificate_error, our_certificate_rejected) = match error {
-            quic::Error::NothingListening { .. } => {
-                let reason = "nothing is listening";
-                return DialError { closed: true, ..DialError::unreachable(address, reason) };
-            }
-            quic::Error::TimedOut { .. } => return DialError::silent(address),
+        match error {
+            quic::Error::NothingListening { .. } => DialError::nothing_listening(address),
+            quic::Error::TimedOut { .. } => DialError::silent(address),
             quic::Error::Rejected {
                 rejection: Rejection::WrongNode { expected, found }, ..
             } => {
-                let expected = format!("node {expected}");
-                let found = format!("node {found}");
-                return DialError::wrong_node(address, expected, found);
+                DialError::wrong_node(address, format!("node {expected}"), format!("node {found}"))
             }
-            quic::Error::Rejected { rejection, .. } => (rejection.to_string(), true, false),
+            quic::Error::Rejected { rejection, .. } => {
+                DialError::new(address, rejection.to_string(), Cause::Rejected)
+            }
             quic::Error::Lost(Disconnect::OtherVersions(theirs))
             | quic::Error::Disconnected { disconnect: Disconnect::OtherVersions(theirs), .. } => {
                 let reason = theirs.disagreement("the node", "this client");
-                return DialError::mismatch(address, reason, Mismatch::Versions(*theirs));
+                DialError::new(address, reason, Cause::Versions(*theirs))
             }
             quic::Error::Disconnected { disconnect, .. } | quic::Error::Lost(disconnect) => {
-                let is_final = is_final(disconnect);
-                (disconnect.to_string(), is_final, is_final)
+                let error = DialError::new(address, disconnect.to_string(), cause_of(disconnect));
+                DialError { is_cluster_wide: error.is_permanent(), ..error }
             }
-            other => (other.to_string(), false, false),
-        };
-        DialError {
-            certificate_error,
-            our_certificate_rejected,
-            ..DialError::unreachable(address, reason)
+            other => DialError::unreachable(address, other.to_string()),
         }
     }
 }
@@ -205,15 +234,16 @@ const TIMEOUT_BACKOFF: Duration = Duration::from_secs(1);
 /// The redial delay for an incompatible node: long enough to check all other nodes meanwhile.
 const MISMATCH_BACKOFF: Duration = Duration::from_secs(5);
 
-fn is_final(disconnect: &Disconnect) -> bool {
-    matches!(
-        disconnect,
+/// Classifies the reason for which a node closed the connection.
+fn cause_of(disconnect: &Disconnect) -> Cause {
+    match disconnect {
+        Disconnect::CertificateRevoked => Cause::Revoked,
         Disconnect::CertificateMissing
-            | Disconnect::CertificateForeign
-            | Disconnect::CertificateExpired
-            | Disconnect::CertificateNotAllowed
-            | Disconnect::CertificateRevoked
-            | Disconnect::CertificateBad { .. }
-            | Disconnect::WrongPort
-    )
+        | Disconnect::CertificateForeign
+        | Disconnect::CertificateExpired
+        | Disconnect::CertificateNotAllowed
+        | Disconnect::CertificateBad { .. }
+        | Disconnect::WrongPort => Cause::Rejected,
+        _ => Cause::Other,
+    }
 }

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -11,7 +10,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio_rustls::TlsConnector;
 
-use super::dial_error::DialError;
+use super::dial_error::{Cause, DialError};
 use crate::proto::address::{check_address, host_of};
 use crate::proto::{UPGRADE_PATH, UPGRADE_PROTOCOL};
 use crate::quic::{Connection, Upgraded, connect_tcp};
@@ -74,10 +73,8 @@ impl EtcdCredentials {
     /// Loads the TLS files.
     pub(in crate::client) fn connector(&self) -> Result<TlsConnector, String> {
         let own = self.certificate.as_ref().map(|(cert, key)| (&**cert, &**key));
-        let config = tls::etcd_client(self.ca.as_deref(), own, self.skips_verification);
-        let mut config = config.map_err(|error| error.to_string())?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config).into())
+        tls::etcd_connector(self.ca.as_deref(), own, self.skips_verification, &[b"http/1.1"])
+            .map_err(|error| error.to_string())
     }
 
     /// Connects and logs in. The caller must apply a timeout.
@@ -88,16 +85,14 @@ impl EtcdCredentials {
         stream.flush().await.map_err(failed)?;
         let (status, body) = read_response(&mut stream).await.map_err(failed)?;
         let reason = text::sanitize_line(String::from_utf8_lossy(&body).trim());
+        let http = |reason: &str| DialError::new(url, reason, Cause::Http(status));
         match status {
             101 => Upgraded::connect(stream).await.map_err(failed),
-            403 => Err(DialError { our_certificate_rejected: true, ..rejected(url, reason) }),
+            403 => Err(DialError { is_cluster_wide: true, ..rejected(url, reason) }),
             400 => Err(rejected(url, reason)),
-            404 => Err(DialError::unreachable(
-                url,
-                "it runs etcd or an older version of Quicraft (HTTP 404)",
-            )),
-            _ if reason.is_empty() => Err(DialError::unreachable(url, format!("HTTP {status}"))),
-            _ => Err(DialError::unreachable(url, format!("{reason} (HTTP {status})"))),
+            404 => Err(http("it runs etcd or an older version of Quicraft (HTTP 404)")),
+            _ if reason.is_empty() => Err(http(&format!("HTTP {status}"))),
+            _ => Err(http(&format!("{reason} (HTTP {status})"))),
         }
     }
 
@@ -190,15 +185,13 @@ fn io_failure(url: &str, error: &io::Error) -> DialError {
         return rejected(url, tls::describe_io(error));
     }
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => {
-            DialError { closed: true, ..DialError::unreachable(url, "nothing is listening") }
-        }
+        io::ErrorKind::ConnectionRefused => DialError::nothing_listening(url),
         _ => DialError::unreachable(url, error.to_string()),
     }
 }
 
 fn rejected(url: &str, reason: String) -> DialError {
-    DialError { certificate_error: true, ..DialError::unreachable(url, reason) }
+    DialError::new(url, reason, Cause::Rejected)
 }
 
 const RESPONSE_BYTES_MAX: u64 = 16 << 10;

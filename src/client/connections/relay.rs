@@ -28,6 +28,10 @@ pub(super) async fn link(routes: &Arc<Routes>, id: u64) -> Result<Arc<Link>, Dia
         return Ok(link);
     }
     let member = routes.member(id).await?;
+    if let Some(link) = routes.any_link().filter(|_| routes.uses_etcd_port()) {
+        // The member may not be among the endpoints at all.
+        return Ok(link);
+    }
     let direct = timeout(DIRECT_TIMEOUT, routes.link(Target::Node(id))).await;
     match direct.unwrap_or_else(|_| Err(DialError::silent(&member.client_address))) {
         Err(error) if !error.is_permanent() => match routes.any_link() {

@@ -31,6 +31,8 @@ pub struct ScanEnd {
 
 /// An owned, decoded reply. Values and rows share the frame's buffer.
 #[derive(Debug)]
+// Only the CLI requests history and status pages.
+#[cfg_attr(not(feature = "server"), allow(dead_code))]
 pub(in crate::client) enum Response {
     /// The node's handshake reply, with the member list.
     Hello(Box<HelloReply>),
@@ -77,10 +79,8 @@ pub(in crate::client) enum Response {
         changes: Vec<Change>,
     },
     /// One page of a history request.
-    #[cfg(feature = "server")]
     History(Vec<Change>),
     /// The last reply to a history request; see [`Reply::HistoryEnd`].
-    #[cfg(feature = "server")]
     HistoryEnd {
         oldest: u64,
         more: bool,
@@ -93,9 +93,7 @@ pub(in crate::client) enum Response {
     Report(Vec<(String, Bytes)>),
     /// The encoded reply of the member to which a request was relayed.
     Relayed(Result<Bytes, RelayFailure>),
-    #[cfg(feature = "server")]
     PageHead(crate::proto::inspect::PageHead),
-    #[cfg(feature = "server")]
     PageChunk(Bytes),
 }
 
@@ -162,22 +160,13 @@ impl Response {
                 let changes = Change::with_stamps(body, &changes, stamps);
                 Response::Changes { until, has_more, changes }
             }
-            #[cfg(feature = "server")]
             Reply::History { changes, stamps } => {
                 Response::History(Change::with_stamps(body, &changes, stamps))
             }
-            #[cfg(feature = "server")]
             Reply::HistoryEnd { oldest, more } => Response::HistoryEnd { oldest, more },
             Reply::Relayed(reply) => Response::Relayed(reply.map(|reply| body.slice_ref(reply))),
-            #[cfg(feature = "server")]
             Reply::PageHead(head) => Response::PageHead(head),
-            #[cfg(feature = "server")]
             Reply::PageChunk(bytes) => Response::PageChunk(body.slice_ref(bytes)),
-            #[cfg(not(feature = "server"))]
-            Reply::History { .. }
-            | Reply::HistoryEnd { .. }
-            | Reply::PageHead(_)
-            | Reply::PageChunk(_) => return Err(Malformed("reply")),
             Reply::Health(checks) => Response::Health(checks),
             Reply::Pass(pass) => Response::Pass(pass),
             Reply::Report(files) => {

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{Link, TaskGuard};
-use super::dial_error::{DialError, ForeignCluster, Mismatch, Target};
+use super::dial_error::{Cause, DialError, ForeignCluster, Target};
 use super::transport::Transport;
 use crate::lock::Mutex;
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
@@ -115,6 +115,9 @@ impl Routes {
         let known = || self.state.lock().members.get(&node).cloned();
         let member = self.member(node).await?;
         let address = &member.client_address;
+        if self.uses_etcd_port() {
+            self.dial_endpoints(node).await;
+        }
         let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
         match linked.unwrap_or_else(|_| Err(DialError::silent(address))) {
             // Another node has this address now, which is final unless the member has moved.
@@ -125,6 +128,20 @@ impl Routes {
             }
             linked => linked,
         }
+    }
+
+    /// Dials all endpoints until there is a connection to this member, whose endpoint is unknown.
+    async fn dial_endpoints(self: &Arc<Self>, node: u64) {
+        let is_connected = || self.state.lock().open_links().any(|link| link.node_id() == node);
+        if is_connected() {
+            return;
+        }
+        let mut dials = JoinSet::new();
+        for endpoint in self.endpoints() {
+            let routes = Arc::clone(self);
+            dials.spawn(timeout(DIAL_TIMEOUT, async move { routes.link_to(endpoint, None).await }));
+        }
+        while dials.join_next().await.is_some() && !is_connected() {}
     }
 
     /// Returns any open connection to the leader, whose advertised address may be unreachable from
@@ -306,6 +323,15 @@ impl Routes {
         self.state.lock().fingerprint.clone()
     }
 
+    /// The error of the last dial of an address, if it failed.
+    #[cfg(feature = "server")]
+    pub(in crate::client) fn dial_error(&self, address: &str) -> Option<DialError> {
+        match self.state.lock().slots.get(address)? {
+            Slot::Down { error, .. } => Some(error.clone()),
+            Slot::Up(_) | Slot::Dialling { .. } => None,
+        }
+    }
+
     /// The maximum value size that the cluster accepts.
     pub(in crate::client) fn value_bytes_max(&self) -> Option<u64> {
         self.state.lock().value_bytes_max
@@ -383,7 +409,7 @@ impl Routes {
         if choices.iter().any(|(address, _)| !state.is_down(address)) {
             choices.retain(|(address, _)| !state.is_down(address));
         } else if let Some(error) = state.version_mismatch(&choices) {
-            return Err(DialError { our_certificate_rejected: true, ..error });
+            return Err(DialError { is_cluster_wide: true, ..error });
         }
         // All requests stick to one working node; `retry` rotates to the next after a failure.
         Ok(choices.swap_remove(state.next % choices.len()))
@@ -459,7 +485,7 @@ impl State {
     /// Returns the version mismatch error if all these nodes have incompatible protocol versions.
     fn version_mismatch(&self, nodes: &[(String, Option<String>)]) -> Option<DialError> {
         let errors = nodes.iter().map(|(address, _)| match self.slots.get(address)? {
-            Slot::Down { error, .. } if matches!(error.mismatch, Some(Mismatch::Versions(_))) => {
+            Slot::Down { error, .. } if matches!(error.cause, Cause::Versions(_)) => {
                 Some(error.clone())
             }
             _ => None,
@@ -534,10 +560,9 @@ impl State {
         let TailWith(fingerprint) = &hello.tail;
         let has = |known: &String| {
             let agrees = |slot: &Slot| match slot {
-                Slot::Down {
-                    error: DialError { mismatch: Some(Mismatch::Cluster(found)), .. },
-                    ..
-                } => !found.mark.conflicts_with(fingerprint),
+                Slot::Down { error: DialError { cause: Cause::Cluster(found), .. }, .. } => {
+                    !found.mark.conflicts_with(fingerprint)
+                }
                 Slot::Down { .. } | Slot::Dialling { .. } | Slot::Up(_) => false,
             };
             known == address

@@ -82,12 +82,14 @@ impl Transport {
         };
         let mut carrying = Box::pin(upgraded.run(connection.clone()));
         let (link, reader) = tokio::select! {
+            biased;
             greeted = greet(address, &connection, None) => greeted?,
             () = &mut carrying => return Err(DialError::unreachable(address, CLOSED)),
         };
         let own = Arc::clone(&link);
         task::spawn(async move {
             tokio::select! {
+                biased;
                 () = own.read(reader) => {}
                 () = carrying => own.close(CLOSED),
             }

@@ -18,7 +18,7 @@
 //! By its own clock, a client loses the lock before the cluster grants it to the next waiter (see
 //! [`Lease`](crate::client::Lease)). That does not protect a process that is paused in the middle
 //! of a write to an external service. Each holder therefore has a fencing revision, greater than
-//! that of all earlier holders, and the external service should reject lower ones. Writes to this
+//! any earlier holder's, and the external service should reject lower ones. Writes to this
 //! cluster can use the [`Lock::is_mine`] condition instead.
 
 use std::ops::Deref;
@@ -112,8 +112,8 @@ impl Client {
 }
 
 impl Lock {
-    /// The revision at which this client joined the wait queue. It is greater than that of every
-    /// earlier holder, so it can serve as a fencing token.
+    /// The revision at which this client joined the wait queue. It is greater than every earlier
+    /// holder's revision, so it can serve as a fencing token.
     pub fn fencing_revision(&self) -> Revision {
         self.entry.revision
     }

@@ -7,7 +7,7 @@
 //!
 //! - The key layout and order match etcd's recipes ([`Queue`]), so native and etcd clients exclude
 //!   each other.
-//! - A key's create revision exceeds that of all earlier holders, and is the fencing revision.
+//! - A key's create revision is the fencing revision, which increases with each holder.
 //! - A waiter that loses its entry holds nothing yet, so it can safely rejoin at the end.
 
 use std::time::Duration;

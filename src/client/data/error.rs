@@ -232,17 +232,10 @@ impl Error {
         }
     }
 
-    /// Whether the cluster has revoked this client's certificate.
+    /// Why access was denied, if it was.
     #[cfg(feature = "server")]
-    pub(crate) fn is_revoked(&self) -> bool {
-        match self {
-            Error::Denied { role } => Denial::decode(role) == Denial::Revoked,
-            // The variant's fields are part of the released API, so it holds its cause as text.
-            Error::Rejected { reason, .. } => {
-                *reason == crate::quic::Disconnect::CertificateRevoked.to_string()
-            }
-            _ => false,
-        }
+    pub(crate) fn denial(&self) -> Option<Denial<'_>> {
+        if let Error::Denied { role } = self { Some(Denial::decode(role)) } else { None }
     }
 
     /// Converts the outcome of a write that was not applied to an error; `None` for other outcomes.

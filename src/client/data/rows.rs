@@ -116,9 +116,6 @@ impl Change {
 
 /// Converts a row from its wire format, sharing the frame's buffer.
 pub(in crate::client) fn owned_row(body: &Bytes, row: &WireRow<'_>) -> Row {
-    let Meta { revision, create_revision, version, lease } = row.meta;
-    let key = body.slice_ref(row.key);
     // A decoded row borrows its value from the frame.
-    let value = body.slice_ref(&row.value);
-    Row { key, value, revision, create_revision, version, lease }
+    Row::new(body.slice_ref(row.key), Value::new(body.slice_ref(&row.value), row.meta))
 }

@@ -158,7 +158,7 @@ impl Service {
     /// # Errors
     /// If the owner is a member or the caller itself, or the revocation cannot be committed.
     pub async fn revoke(&self, caller: &Caller, owner: CertificateOwner) -> Result<(), Refusal> {
-        check_name(&owner.name).map_err(|problem| invalid(problem.to_string()))?;
+        check_name(&owner.name).map_err(invalid)?;
         let CertificateOwner { is_node, name } = &owner;
         if *is_node && self.members().iter().any(|member| member.name == *name) {
             return Err(invalid(format!(

@@ -239,7 +239,7 @@ fn set_log_level(
     let level = level.to_string().parse().expect("tracing must parse every log level");
     let client = caller.display_name();
     let changed = own_diagnostics()?.set_level(client, target, level, time.min(WAIT_MAX));
-    changed.map_err(|error| invalid(error.to_string()))
+    changed.map_err(invalid)
 }
 
 fn json(name: &'static str, content: &impl Serialize) -> AdminResponse {
@@ -277,8 +277,7 @@ fn findings(facts: &CheckInputs) -> Vec<CheckResult> {
 
 /// Returns this process's diagnostics, which retain its recent log messages.
 fn own_diagnostics() -> Result<&'static Diagnostics, Refusal> {
-    let reason = "this process does not retain its logs".to_owned();
-    diagnostics::global().ok_or(Refusal::Invalid { reason })
+    diagnostics::global().ok_or_else(|| invalid("this process does not retain its logs"))
 }
 
 const NEEDS_CA: &str = "this request needs Quicraft's CA, and is not available on the etcd port";

@@ -31,14 +31,14 @@ impl Service {
         name: String,
         change: Option<AccessChange>,
     ) -> Result<Option<Vec<Permission>>, Refusal> {
-        check_name(&name).map_err(|problem| invalid(problem.to_string()))?;
+        check_name(&name).map_err(invalid)?;
         let until = Instant::now() + TIMEOUT;
         if let Some(change) = change {
             let change = self.checked_change(caller, &name, change).await?;
             let op = Op::Users(MetadataOp::ChangeClient(change));
             match self.apply(caller, &op, until).await? {
                 Outcome::Done => {}
-                Outcome::MigrationRefused(refusal) => return Err(invalid(refusal.to_string())),
+                Outcome::MigrationRefused(refusal) => return Err(invalid(refusal)),
                 _ => return Err(invalid("too many users, roles or permissions")),
             }
         }

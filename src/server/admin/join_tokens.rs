@@ -71,11 +71,10 @@ impl Service {
         let own = self.members().into_iter().find(|member| member.id == id);
         let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
         let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
-        let role = role.map(str::parse::<Role>).transpose();
-        let role = role.map_err(|problem| invalid(problem.to_string()))?;
+        let role = role.map(str::parse::<Role>).transpose().map_err(invalid)?;
         let name = name.or_else(|| role.map(|_| "client".to_owned()));
         if let Some(name) = &name {
-            check_leaf_name(name).map_err(|error| invalid(error.to_string()))?;
+            check_leaf_name(name).map_err(invalid)?;
         }
         let credentials = self.credentials();
         let token =

@@ -1,9 +1,8 @@
 //! The texts of audit records, and the JSON form that logs and `quicraft audit` share.
 
-use std::time::{Duration, SystemTime};
-
 use serde_json::{Value as Json, json};
 
+use crate::backup::format_time;
 use crate::proto::audit::{Actor, AuditRecord, TEXT_BYTES_MAX};
 use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::text;
@@ -11,10 +10,9 @@ use crate::text;
 /// The JSON form of a record. Fields that do not apply are `null`.
 pub fn record_json(record: &AuditRecord) -> Json {
     let Actor { client, user, port, address } = &record.actor;
-    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(record.time_ms.min(TIME_MS_MAX));
     let unless_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
     json!({
-        "time": humantime::format_rfc3339_millis(time).to_string(),
+        "time": format_time(record.time_ms),
         "client": client, "user": user, "address": address, "port": port, "node": record.node,
         "action": record.action, "target": unless_empty(&record.target),
         "result": record.result, "error": unless_empty(&record.error),
@@ -54,9 +52,6 @@ pub fn describe_range(range: &KeyRange<'_>) -> String {
         End::Before(end) => format!("keys from {from} to {}", String::from_utf8_lossy(end)),
     }
 }
-
-/// The last time that RFC 3339 can express: the end of the year 9999.
-const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Runs the replicated backup schedule: continuous archiving and full backups.
 //!
-//! Every node runs the same tasks, and compares its status report with those of the other members
+//! Every node runs the same tasks, and compares its status report with the other members' reports
 //! once per second. From the reports it learns the progress, and whether it is the *uploader*
 //! (`uploader`). The uploader archives committed entries (`archiver`) and takes the full backups
 //! (`full`). It also repairs, prunes and merges the archive (`maintenance`). `requests` handles

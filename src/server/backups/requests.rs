@@ -20,6 +20,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::level;
 use crate::proto::users::MetadataOp;
+use crate::server::service::caller::invalid;
 use crate::server::{Caller, Service};
 
 impl Service {
@@ -146,7 +147,7 @@ impl Service {
     async fn set_schedule(&self, caller: &Caller, schedule: Schedule) -> Result<(), Refusal> {
         let op = Op::Users(MetadataOp::SetBackupSchedule(Box::new(schedule)));
         if self.apply(caller, &op, Instant::now() + TIMEOUT).await? != Outcome::Done {
-            return Err(invalid("the backup schedule is invalid".to_owned()));
+            return Err(invalid("the backup schedule is invalid"));
         }
         // Let the members notice the change, so that the client's next command sees it.
         sleep(super::SCHEDULE_POLL * 2).await;
@@ -156,7 +157,7 @@ impl Service {
     /// Has this node take a full backup, and returns the number of the request.
     fn request_backup(&self, schedule: Option<Schedule>) -> Result<u64, Refusal> {
         let schedule = schedule.filter(|schedule| schedule.is_enabled && self.owns(schedule));
-        let schedule = schedule.ok_or_else(|| invalid("backups are not enabled".to_owned()))?;
+        let schedule = schedule.ok_or_else(|| invalid("backups are not enabled"))?;
         let known = &mut self.monitoring.backups.lock().known;
         // The backup tasks may not have noticed a new schedule yet.
         if known.schedule != schedule {
@@ -170,7 +171,7 @@ impl Service {
 /// Checks that a target may enter the log: only its canonical form is sure to have no credentials,
 /// and to mean the same on every node.
 fn check_target(target: &str) -> Result<(), Refusal> {
-    let location = Location::parse(target).map_err(|error| invalid(error.to_string()))?;
+    let location = Location::parse(target).map_err(invalid)?;
     if location.to_string() != target || target.len() > TARGET_BYTES_MAX {
         let rule = format!("an absolute path or an S3 URL of at most {TARGET_BYTES_MAX} bytes");
         return Err(invalid(format!("the backup target must be {rule}")));
@@ -181,10 +182,6 @@ fn check_target(target: &str) -> Result<(), Refusal> {
 /// The options for a request that a client waits for.
 fn options() -> Options {
     Options { retry_timeout: Duration::from_secs(15), ..Options::default() }
-}
-
-fn invalid(reason: String) -> Refusal {
-    Refusal::Invalid { reason }
 }
 
 /// The timeout for each step that needs a quorum.

@@ -6,7 +6,7 @@
 //! | working memory of reads that cannot be streamed | `working` | requests wait, or are rejected if they can never fit |
 //! | QUIC handshakes, per address and in total | `gate` | the sender must validate its address, or is ignored |
 //! | QUIC connections, per principal and in total | `gate` | new connections are refused (a client needs only one) |
-//! | memory of etcd connections, streams and watches | `client_memory` | new ones wait or are rejected, first those of heavy users |
+//! | memory of etcd connections, streams and watches | `client_memory` | new ones wait or are rejected, starting with heavy users |
 //! | TCP connections, by memory and file descriptors | `tcp` | new connections serve only monitoring and backups |
 //! | threads for slow work, per class | `slow_work` | requests wait |
 //! | CPU time for watch responses | `pace` | watch responses are delayed |

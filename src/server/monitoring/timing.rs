@@ -175,8 +175,9 @@ fn confirmed(node: &Node) -> BTreeMap<NodeId, Index> {
 }
 
 /// Picks the acknowledgement that completed an entry's quorum, among those handled in the
-/// event-loop iteration that committed it. This node's own takes precedence, because those of peers
-/// may have arrived earlier and been queued. Otherwise, the one with the slowest fsync is chosen.
+/// event-loop iteration that committed it. This node's own takes precedence, because peer
+/// acknowledgements may have arrived earlier and been queued. Otherwise, the one with the slowest
+/// fsync is chosen.
 fn decisive(
     entry: Index,
     own: NodeId,

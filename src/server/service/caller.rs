@@ -120,7 +120,7 @@ impl Caller {
         }
     }
 
-    /// Separates the sessions of the caller's etcd user from those of other users.
+    /// Separates the sessions of the caller's etcd user from other users' sessions.
     pub(super) fn with_user_sessions(self) -> Caller {
         let Login::User { name, .. } = &self.client.login else { return self };
         let principal = self.identity.principal_of_user(name);
@@ -276,8 +276,8 @@ impl Caller {
     }
 }
 
-pub(crate) fn invalid(reason: impl Into<String>) -> Refusal {
-    Refusal::Invalid { reason: reason.into() }
+pub(crate) fn invalid(reason: impl ToString) -> Refusal {
+    Refusal::Invalid { reason: reason.to_string() }
 }
 
 /// Who has encoded a write.
@@ -358,8 +358,7 @@ fn authorize_command(
     encoder: Encoder<'_>,
     responder: &mut Responder,
 ) -> Result<(), Refusal> {
-    let decoded: Command<'_> = crate::proto::decode(command, "command")
-        .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
+    let decoded: Command<'_> = crate::proto::decode(command, "command").map_err(invalid)?;
     let is_from_client = matches!(encoder, Encoder::Client(_));
     match decoded {
         Command::Write { op, .. } | Command::WriteOnce { op, .. }

@@ -1,7 +1,7 @@
 //! Maintains the URLs that members advertise to etcd clients.
 //!
-//! The URLs are replicated through the Raft log, so every node also knows those of members that are
-//! down. Each node writes its own URL. The leader removes the URLs of former members, and those
+//! The URLs are replicated through the Raft log, so every node also knows the URLs of members that
+//! are down. Each node writes its own URL. The leader removes the URLs of former members, and those
 //! restored from another cluster's snapshot.
 
 use std::sync::Arc;

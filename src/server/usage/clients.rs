@@ -150,7 +150,7 @@ impl ClientLoads {
         Ranking { rows: rows.collect(), other: ranking.other }
     }
 
-    /// The counters of the clients that have a label in the metrics, and those of all others.
+    /// The counters of the clients that have a label in the metrics, and the sum for all others.
     pub fn scrape(&self, now: Instant) -> Ranking<ClientName, Load> {
         let State { clients, labels, .. } = &mut *self.0.lock();
         let increases = clients.iter_mut().map(|(name, entry)| {

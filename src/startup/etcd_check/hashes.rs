@@ -14,7 +14,7 @@ use super::survey::{name_of, peer_urls};
 use crate::migration::{EtcdFiles, EtcdMember, Imported, KeyHash};
 use crate::proto::command::Revision;
 use crate::server::{EtcdUrl, Settings};
-use crate::startup::etcd_peer_port::{self, Response};
+use crate::startup::etcd_peer_port::fetch;
 use crate::task;
 
 /// The members whose etcd responds within `limit`, each with a working peer URL.
@@ -28,7 +28,7 @@ pub(crate) async fn running_members(
         |it: &&EtcdMember| state.has_peers() && (files.is_live() || it.id != state.member_id);
     for member in state.members_at(state.last_index).iter().filter(is_wanted) {
         probes.extend(peer_urls(member).into_iter().map(|url| async move {
-            let response = timeout(limit, get(&url, settings, "/members", String::new())).await;
+            let response = timeout(limit, fetch(&url, settings, "/members", String::new())).await;
             (response.ok()??.cluster_id == Some(state.cluster_id)).then(|| (member.clone(), url))
         }));
     }
@@ -103,21 +103,12 @@ async fn request_up_to(
 
 /// A member's hash and its revision. Revision 0 selects the latest.
 async fn request(url: &EtcdUrl, settings: &Settings, revision: u64) -> Option<(u64, KeyHash)> {
-    let response = get(url, settings, "/members/hashkv", json!({"revision": revision}).to_string());
+    let response =
+        fetch(url, settings, "/members/hashkv", json!({"revision": revision}).to_string());
     let body = timeout(HASH_TIMEOUT, response).await.ok()??.body;
     let body: Value = serde_json::from_slice(&body).ok()?;
     let latest = body["header"]["revision"].as_u64()?;
     Some((if revision == 0 { latest } else { revision }, serde_json::from_value(body).ok()?))
-}
-
-pub(super) async fn get(
-    url: &EtcdUrl,
-    settings: &Settings,
-    path: &str,
-    body: String,
-) -> Option<Response> {
-    let connection = etcd_peer_port::connect(url, settings, true).await.ok()?;
-    etcd_peer_port::get(connection, url, path, body).await
 }
 
 /// etcd reads its whole database for a hash.

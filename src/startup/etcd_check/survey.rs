@@ -4,7 +4,7 @@
 //! fails, and a standby is not ready. They never keep a majority of standbys from taking over,
 //! because etcd has no quorum by then.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,6 +16,7 @@ use crate::migration::{EtcdMember, Imported, MemberState};
 use crate::quic::{DescriptorBudget, connect_tcp, lookup};
 use crate::server::{EtcdUrl, Settings};
 use crate::startup::etcd_peer_port;
+use crate::startup::listeners::source_ip;
 use crate::text::{human_bytes, sanitize_fragment, sanitize_line};
 use crate::tls::{self, PeerTls};
 
@@ -92,7 +93,7 @@ impl Survey {
             return Ok(());
         }
         if bound.is_unspecified() {
-            for source in self.peer_addresses().await.into_iter().filter_map(source_for) {
+            for source in self.peer_addresses().await.into_iter().flat_map(source_ip) {
                 if peers.chain_proves(&chain, source, &urls).await {
                     return Ok(());
                 }
@@ -326,15 +327,6 @@ pub(crate) fn client_urls(member: &EtcdMember) -> Vec<EtcdUrl> {
         Some(url)
     };
     member.client_urls.iter().filter_map(dialable).collect()
-}
-
-/// The local address of the route to `peer`. Nothing is sent.
-fn source_for(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(peer).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 fn gauge(metrics: &str, name: &str) -> Option<usize> {

@@ -4,7 +4,6 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::api::etcd::keys::end;
@@ -48,14 +47,14 @@ pub(crate) async fn authenticate(
     let pb::AuthenticateRequest { name, password } = request;
     let hash = match users.users.get(&name) {
         Some(user) if user.password.is_none() => {
-            return Err(Status::unknown(errors::NO_PASSWORD));
+            return Err(errors::no_password());
         }
         user => user.and_then(|user| user.password.clone()),
     };
     // Each login creates a new version of the users, which a waiting login must not retain.
     drop(users);
     if !call.shared.passwords.verify(password, hash.clone()).await? {
-        return Err(errors::WRONG_PASSWORD.into());
+        return Err(errors::wrong_password());
     }
     call.reset_deadline();
     if call.caller.client().issued_ms.is_some() {
@@ -73,7 +72,7 @@ pub(crate) async fn authenticate(
     };
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
-        return Err(errors::WRONG_PASSWORD.into());
+        return Err(errors::wrong_password());
     }
     Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token })
 }

@@ -154,7 +154,7 @@ pub(crate) async fn move_leader(
     })?;
     while service.position().leader != Some(to) {
         if Instant::now() >= call.deadline {
-            return Err(errors::TRANSFER_TIMED_OUT.into());
+            return Err(errors::transfer_timed_out());
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -337,7 +337,7 @@ async fn has_quorum(call: &Call) -> Result<bool> {
 
 /// How long a snapshot waits for an election before it settles for a state that may be stale.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
-/// The highest storage version that every etcd since 3.4 can open. Its schema is also that of 3.7.
+/// The highest storage version that every etcd since 3.4 can open. etcd 3.7 has the same schema.
 const PORTABLE_VERSION: &str = "3.6.0";
 /// How often to check whether a leadership transfer has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

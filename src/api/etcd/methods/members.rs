@@ -129,7 +129,7 @@ fn check_stable_quorum(call: &Call, removed: Option<u64>) -> Result<()> {
          {resulting} voters have been connected for {} s",
         STABLE_AFTER.as_secs()
     );
-    Err(errors::UNHEALTHY.into())
+    Err(errors::unhealthy())
 }
 
 /// Promotes a learner to voter.

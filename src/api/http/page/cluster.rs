@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
@@ -99,8 +99,7 @@ pub(super) struct Node {
     /// The member's client address, as `host:port`.
     pub(super) address: String,
     pub(super) peer_address: String,
-    #[serde(serialize_with = "kind")]
-    pub(super) kind: MemberKind,
+    pub(super) kind: &'static str,
     pub(super) role: Option<&'static str>,
     #[serde(rename = "answers")]
     pub(super) is_reachable: bool,
@@ -145,7 +144,7 @@ pub(super) fn node(
         name: text::sanitize_fragment(&member.name),
         address: text::sanitize_fragment(&member.client_address),
         peer_address: text::sanitize_fragment(&member.peer_address),
-        kind: member.kind,
+        kind: member.kind.name(),
         is_reachable: seen.report.is_ok(),
         error: seen.report.as_ref().err().map(|silence| silence.why.clone()),
         heard_ms_ago: last_report
@@ -194,14 +193,6 @@ fn role(kind: MemberKind, role: RoleName) -> &'static str {
         (_, RoleName::Follower) => "follower",
         (_, RoleName::PreCandidate | RoleName::Candidate) => "candidate",
     }
-}
-
-fn kind<S: Serializer>(kind: &MemberKind, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(match kind {
-        MemberKind::Voter => "voter",
-        MemberKind::Learner => "learner",
-        MemberKind::Leaving => "leaving",
-    })
 }
 
 /// A connected client, as shown on the status page.

@@ -57,7 +57,7 @@ use crate::node::ReadView;
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::proto::range::{KeyRange, prefix_end};
-use crate::server::{Caller, Overview, Service};
+use crate::server::{Caller, Overview, Service, invalid};
 
 pub(super) use files::File;
 pub(super) use status_cache::StatusCache;
@@ -245,10 +245,6 @@ pub(super) fn error_response(refusal: Refusal) -> Response<Body> {
         }
     };
     text(status, reason + "\n")
-}
-
-fn invalid(reason: impl Into<String>) -> Refusal {
-    Refusal::Invalid { reason: reason.into() }
 }
 
 /// Parses a base64url query parameter.

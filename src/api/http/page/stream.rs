@@ -2,15 +2,13 @@
 //!
 //! At most one event is queued, so a slow browser applies backpressure to the sender.
 
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::poll_fn;
 use http::{HeaderValue, Response, StatusCode};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::{Sender, channel};
 
 use crate::api::http::response::{Body, full};
 
@@ -20,13 +18,12 @@ pub(super) struct EventSender(Sender<Bytes>);
 /// The browser has disconnected.
 pub(super) struct Disconnected;
 
-struct Stream(Receiver<Bytes>);
-
 /// Creates a streaming response and the sender for its events.
 pub(super) fn open() -> (EventSender, Response<Body>) {
-    let (sender, receiver) = channel(1);
+    let (sender, mut receiver) = channel(1);
+    let frames = poll_fn(move |context| receiver.poll_recv(context)).map(Frame::data).map(Ok);
     let response = full(StatusCode::OK, "text/event-stream", "");
-    let mut response = response.map(|_| Stream(receiver).boxed_unsync());
+    let mut response = response.map(|_| StreamBody::new(frames).boxed_unsync());
     // Disable buffering in reverse proxies.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     (EventSender(sender), response)
@@ -55,17 +52,5 @@ impl EventSender {
     /// Completes when the browser has disconnected.
     pub(super) async fn disconnected(&self) {
         self.0.closed().await;
-    }
-}
-
-impl hyper::body::Body for Stream {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|event| event.map(|event| Ok(Frame::data(event))))
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value as Json, json};
 
-use super::{TargetArgs, WITHHELD, collect, failure, progress_bar, show_progress};
+use super::{TargetArgs, WITHHELD, collect, progress_bar, show_progress};
 use crate::backup::{Backup, Listing, Location, Options, Progress, Target, Timeline, format_time};
 use crate::cli::admin::health;
 use crate::cli::console::{
@@ -31,7 +31,7 @@ fn open(target: &str, bar: &ProgressBar) -> Result<Target> {
         show_progress(&bar, progress.phase, progress.done, progress.total);
     });
     let options = Options { on_progress, on_retry: retry_warnings(), ..Options::default() };
-    Target::open(&Location::parse(target).map_err(failure)?, options).map_err(failure)
+    Target::open(&Location::parse(target)?, options).map_err(Failure::from)
 }
 
 /// Opens the given target with all its timelines, or else the cluster's target with its timeline.
@@ -51,7 +51,7 @@ fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<T
         }
     };
     let target = open(&name, bar)?;
-    let mut timelines = target.timelines().map_err(failure)?;
+    let mut timelines = target.timelines()?;
     // A restored cluster has no timeline until backups are enabled again.
     if timelines.iter().any(|timeline| Some(timeline.id) == own) {
         timelines.retain(|timeline| Some(timeline.id) == own);
@@ -97,10 +97,10 @@ pub(super) fn list(args: &TargetArgs) -> Result {
     let own = archived_by_cluster(args)?;
     let (mut lines, mut objects) = (Vec::new(), Vec::new());
     for timeline in &timelines {
-        let listing = target.backups(timeline).map_err(failure)?;
-        let ranges = target.archived_ranges(timeline, Index(0)).map_err(failure)?;
+        let listing = target.backups(timeline)?;
+        let ranges = target.archived_ranges(timeline, Index(0))?;
         let lacks_withdrawals = listing.lacks_withdrawals(&ranges);
-        let times = target.restorable_times(&listing.backups, &ranges).map_err(failure)?;
+        let times = target.restorable_times(&listing.backups, &ranges)?;
         let missing = listing.missing_through(ranges.last().map_or(Index(0), |it| *it.end()));
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
@@ -168,7 +168,7 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let own = archived_by_cluster(args)?;
     for timeline in &timelines {
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
-        let verified = target.verify(timeline, through).map_err(failure)?;
+        let verified = target.verify(timeline, through)?;
         needs_backup |= verified.needs_backup;
         incomplete.extend(verified.lacks_withdrawals.then(|| timeline.to_string()));
         closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
@@ -264,7 +264,7 @@ async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
     };
     let (downloaded, uploaded) = tokio::join!(download, upload);
     downloaded?;
-    uploaded.map_err(Failure::refused)?.map_err(failure)
+    uploaded.map_err(Failure::refused)?.map_err(Failure::from)
 }
 
 const TRIES_MAX: u32 = 3;

@@ -37,11 +37,14 @@ pub(super) struct CpuUsage {
 pub(super) type Machine = [u64; 3];
 
 impl CpuSampler {
-    /// Finds the local node processes by looking up the owners of the members' client ports.
+    /// Finds the local node processes by looking up the owners of the members' UDP ports.
     pub(super) fn find(members: &[MemberInfo]) -> CpuSampler {
         let mut nodes = Vec::new();
         for member in members {
-            let Ok(mut addresses) = member.client_address.to_socket_addrs() else { continue };
+            // A member with etcd's flags binds a UDP port only for its peer URLs.
+            let peer_url = member.peer_address.split(',').find_map(|url| url.split_once("://"));
+            let address = peer_url.map_or(&*member.client_address, |(_, address)| address);
+            let Ok(mut addresses) = address.to_socket_addrs() else { continue };
             let inodes = addresses.find(|address| address.ip().is_loopback()).map(sockets);
             if let Some(pid) = inodes.and_then(|inodes| holder(&inodes)) {
                 nodes.push((member.name.clone(), pid));

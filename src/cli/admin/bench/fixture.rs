@@ -26,7 +26,7 @@ impl Fixture {
     /// Connects to the cluster and installs signal handlers, so that cleanup can run after Ctrl-C.
     pub(super) fn connect(builder: Builder, keys: BenchKeys) -> Result<Fixture> {
         let runtime = runtime()?;
-        let client = runtime.block_on(builder.connect())?;
+        let client = runtime.block_on(Client::open(builder))?;
         let signals = runtime.block_on(async { Signals::new() })?;
         Ok(Fixture { runtime, client, signals, keys, wrote: false })
     }

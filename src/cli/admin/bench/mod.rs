@@ -279,7 +279,7 @@ fn connect(args: &BenchArgs, builder: &Builder) -> Result<Vec<(Runtime, Vec<Clie
             let clients = runtime.block_on(async {
                 let mut clients = Vec::new();
                 for _ in (thread..args.conns).step_by(args.threads as usize) {
-                    clients.push(builder.clone().connect().await?);
+                    clients.push(Client::open(builder.clone()).await?);
                 }
                 Ok::<_, Failure>(clients)
             })?;

@@ -28,6 +28,7 @@ use crate::pki::{
     self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, LEAF_DAYS_DEFAULT, Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
+use crate::proto::client::Denial;
 use crate::text::sanitize_line;
 
 /// Arguments of `quicraft cert renew`.
@@ -266,8 +267,10 @@ impl Renewal<'_> {
 /// Whether retrying is futile. Any other rejection may be the fault of a single node.
 fn is_permanent(failure: &Failure) -> bool {
     match failure {
-        Failure::Client(client::Error::Endpoint { .. }) => true,
-        Failure::Client(error) => error.is_revoked(),
+        Failure::Connect(it) => {
+            it.is_revoked() || matches!(it.error, client::Error::Endpoint { .. })
+        }
+        Failure::Client(error) => error.denial() == Some(Denial::Revoked),
         _ => false,
     }
 }

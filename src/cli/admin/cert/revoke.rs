@@ -64,7 +64,7 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
         // An older cluster has no ranges.
         let ranges = async || ranges_of(client, name).await.unwrap_or_default();
         let before = ranges().await;
-        client.revoke(owner.clone()).await?;
+        client.revoke(CertificateRequest::Revoke { owner: owner.clone() }).await?;
         if before.is_some() && ranges().await != before {
             eprint_line(format_args!(
                 "Also withdrew its prefixes: {}",

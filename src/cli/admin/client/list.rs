@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value as Json, json};
 
-use super::{describe, permissions_json};
+use super::{describe, permissions_json, query_since};
 use crate::cli::console::{
     Column, Output, Result, print_line, table, terminal_text, terminal_width,
 };
-use crate::client::{Client, Error};
+use crate::client::Client;
 use crate::proto::certificate_use::{CertificateRecord, CertificateState};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CERTIFICATE_USE;
@@ -27,17 +27,8 @@ const COLUMNS: [Column; 7] = [
 ];
 
 pub(super) async fn run(client: &Client, output: &Output) -> Result {
-    let clients: Vec<ClientInfo> = match client.query_leader(CertificateRequest::ListClients).await
-    {
-        // A leader of an older version cannot decode the request.
-        Err(error @ Error::Invalid { .. }) => match client.local_status().await {
-            Ok(status) if status.level < CERTIFICATE_USE => {
-                Err(Error::LevelTooLow { needed: CERTIFICATE_USE.0, level: status.level.0 })
-            }
-            _ => Err(error),
-        },
-        result => result,
-    }?;
+    let clients: Vec<ClientInfo> =
+        query_since(client, CERTIFICATE_USE, CertificateRequest::ListClients).await?;
     if output.is_json() {
         let clients: Vec<Json> = clients.iter().filter_map(client_json).collect();
         return print_line(output.json(&json!({"clients": clients})));

@@ -1,6 +1,6 @@
 //! The etcd cluster that is migrated: its flags, the choice of a member, and the requests to it.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tonic::{Code, Status};
 
 use super::error::{Error, Result};
 use crate::api::etcd::messages::etcdserverpb::{self as pb, alarm_request, watch_request};
-use crate::api::etcd_client;
 use crate::api::etcd_client::grpc::{Channel, Options, Responses};
 use crate::cli::console::{self, Failure};
 use crate::text::sanitize_line;
+use crate::tls::etcd_connector;
 
 /// The flags with which `etcdctl` would reach the source.
 #[derive(Clone, Debug, Args)]
@@ -57,7 +57,9 @@ pub(super) struct Source {
 
 impl Endpoints {
     pub(super) fn new(flags: &SourceFlags, timeout: Duration) -> console::Result<Endpoints> {
-        let tls = flags.cacert.as_deref().map(|ca| connector(ca, flags)).transpose()?;
+        let pair = flags.cert.as_deref().zip(flags.key.as_deref());
+        let connector = |ca| etcd_connector(Some(ca), pair, false, &[b"h2"]);
+        let tls = flags.cacert.as_deref().map(connector).transpose().map_err(Failure::usage)?;
         let member = |url: &String| -> console::Result<_> {
             let (is_tls, address) = match url.trim().trim_end_matches('/').split_once("://") {
                 Some(("https", address)) => (true, address),
@@ -128,12 +130,6 @@ impl Endpoints {
         source.cluster_id = source.header().await?.cluster_id;
         Ok(source)
     }
-}
-
-fn connector(ca: &Path, flags: &SourceFlags) -> console::Result<TlsConnector> {
-    let pair = flags.cert.as_deref().zip(flags.key.as_deref());
-    etcd_client::connector(Some(ca), pair, false, &[b"h2"])
-        .map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Converts the status of a failed call to the member at `address`.

@@ -3,7 +3,7 @@
 use aws_lc_rs::rand;
 
 use super::error::{Error, Result};
-use crate::cli::console::{self, Exit, Failure};
+use crate::cli::console::{self, Failure};
 use crate::client::Client;
 use crate::migration::Batch;
 use crate::proto::migration::{MigrationOp, MigrationStatus, Runner};
@@ -20,8 +20,7 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(client: Client) -> console::Result<Target> {
         let mut id = [0; 8];
-        rand::fill(&mut id)
-            .map_err(|_| Failure::new(Exit::FAILED, "cannot generate random bytes"))?;
+        rand::fill(&mut id).map_err(|_| Failure::failed("cannot generate random bytes"))?;
         let runner = Runner { id: u64::from_le_bytes(id), attempt: 0 };
         Ok(Target { client, revision: 0, runner, has_begun: false })
     }

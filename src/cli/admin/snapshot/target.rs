@@ -95,5 +95,5 @@ fn failure(error: backup::Error) -> Failure {
             "{url} contains backups of several clusters: specify one of the URLs above instead"
         ));
     }
-    if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
+    error.into()
 }

@@ -11,7 +11,7 @@ use super::child::{self, Event};
 use super::control::Control;
 use super::files::Plan;
 use super::show::{self, format_log_line, shell_word};
-use crate::cli::console::{Exit, Failure, Result, Signals, counted, runtime};
+use crate::cli::console::{Failure, Result, Signals, counted, runtime};
 use crate::pki::CA_CERT_FILE;
 use crate::startup::{self, Intent, Obstacle};
 
@@ -131,7 +131,7 @@ impl Supervisor {
             }
             self.on_event(event);
             if self.nodes.iter().all(|node| node.process.is_none() && !node.stop_requested) {
-                return Err(Failure::new(Exit::FAILED, ALL_EXITED));
+                return Err(Failure::failed(ALL_EXITED));
             }
         }
         Ok(())

@@ -111,20 +111,19 @@ fn silence_after(before: Duration, since_frame: Duration, since_check: Duration)
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     routes.transport.on_silence(link);
     let (own, other) =
-        tokio::join!(timeout(PROBE_TIMEOUT, link.ping()), other_leader(routes, link.node_id()));
-    let own_term = match own {
-        Ok(Ok(frame)) => match Response::from_frame(&frame) {
-            Ok(Response::Status(status)) => status.term,
-            Ok(_) | Err(_) => 0,
-        },
-        Ok(Err(_)) | Err(_) => 0,
-    };
+        tokio::join!(timeout(PROBE_TIMEOUT, status_of(link)), other_leader(routes, link.node_id()));
+    let own_term = own.ok().flatten().map_or(0, |status| status.term);
     if let Some(other) = other
         && other.term > own_term
         && routes.set_leader(other.node_id)
     {
         link.abort_pending();
     }
+}
+
+async fn status_of(link: &Link) -> Option<Box<Status>> {
+    let response = Response::from_frame(&link.ping().await.ok()?).ok()?;
+    if let Response::Status(status) = response { Some(status) } else { None }
 }
 
 /// Queries nodes other than `node_id`, and returns the status of the one that claims leadership
@@ -141,10 +140,7 @@ async fn other_leader(routes: &Arc<Routes>, node_id: u64) -> Option<Status> {
         let routes = Arc::clone(routes);
         probes.spawn(timeout(PROBE_TIMEOUT, async move {
             let link = routes.link_to_member(&member).await.ok()?;
-            match Response::from_frame(&link.ping().await.ok()?) {
-                Ok(Response::Status(status)) => Some(status),
-                Ok(_) | Err(_) => None,
-            }
+            status_of(&link).await
         }));
     }
     let mut best: Option<Status> = None;
