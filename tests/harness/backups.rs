@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value as Json;
 
-use super::{Cluster, until};
+use super::{Bootstrap, Cluster, until};
 
 /// Standard output and standard error of a command.
 pub fn printed(output: &Output) -> String {
@@ -52,6 +52,20 @@ impl Cluster {
         .await
     }
 
+    /// Runs `quicraft snapshot restore` for the data directory of node `i`.
+    pub fn restore(&self, i: usize, source: &str, flags: &[&str]) -> Output {
+        let name = format!("n{}", i + 1);
+        let mut command = self.command();
+        command.args(["snapshot", "restore", source]).args(flags);
+        if self.bootstrap == Bootstrap::EtcdFlags {
+            command.args(["--name", &name, "--data-dir", &format!("data/{name}")]);
+            command.arg(self.initial_cluster_flag(self.len())).arg("--segment=4MiB");
+        } else {
+            command.args(["--config", &format!("{name}.toml")]);
+        }
+        command.output().unwrap()
+    }
+
     /// Waits until a node is the uploader, and returns its index.
     pub async fn uploader(&self) -> usize {
         let status = self.until_backups("an uploader", |it| it["uploader"].is_string()).await;
@@ -71,10 +85,15 @@ impl Cluster {
 
 /// Restores a target into a new single-node cluster, or returns the error message.
 pub async fn restore_target(target: &str, flags: &[&str]) -> Result<Cluster, String> {
+    restore_in(Bootstrap::Configuration, target, flags).await
+}
+
+/// Like [`restore_target`], for a backup of a cluster in this mode.
+pub async fn restore_in(mode: Bootstrap, target: &str, flags: &[&str]) -> Result<Cluster, String> {
+    let mode = if mode == Bootstrap::Tokens { Bootstrap::Configuration } else { mode };
     let restore = |cluster: &Cluster| {
-        let args = ["snapshot", "restore", target, "--config", "n1.toml"];
-        let output = cluster.cli(&[&args, flags].concat());
+        let output = cluster.restore(0, target, flags);
         if output.status.success() { Ok(()) } else { Err(printed(&output)) }
     };
-    Cluster::builder().settings("segment = \"64KiB\"").start_from(restore).await
+    Cluster::builder().mode(mode).settings("segment = \"64KiB\"").start_from(restore).await
 }

@@ -3,7 +3,9 @@
 //! The difference matters after a failure: a node that was set up with a join token has a
 //! configuration that lists only itself, and a certificate directory of its own.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 
 use serde_json::Value as Json;
 
@@ -20,6 +22,18 @@ pub enum Bootstrap {
     EtcdFlags,
 }
 
+impl Bootstrap {
+    /// How a node ends when `quicraft node` would exit with `code`. As etcd does, `quicraft etcd`
+    /// exits with 1 after any error, and is terminated by SIGTERM after a graceful shutdown.
+    pub fn exit_status(self, code: i32) -> ExitStatus {
+        ExitStatus::from_raw(match (self, code) {
+            (Bootstrap::EtcdFlags, 0) => libc::SIGTERM,
+            (Bootstrap::EtcdFlags, _) => 1 << 8,
+            _ => code << 8,
+        })
+    }
+}
+
 /// Defines the tests `NAME::configuration` and `NAME::tokens` for each
 /// `async fn NAME(bootstrap: Bootstrap)`.
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
@@ -33,15 +47,16 @@ macro_rules! test_each_bootstrap {
     )+};
 }
 
-/// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`.
+/// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`. For an entry `NAME: slow`, that
+/// test is `NAME::slow_etcd_flags`, which `.ci/run` skips.
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
 macro_rules! test_each_mode {
-    ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
+    ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
         mod $name {
             use $crate::harness::bootstrap::test_with;
             test_with!($(#[$attribute])* configuration, $name, Configuration);
             test_with!($(#[$attribute])* tokens, $name, Tokens);
-            test_with!($(#[$attribute])* etcd_flags, $name, EtcdFlags);
+            test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
         }
     )+};
 }
@@ -50,17 +65,20 @@ macro_rules! test_each_mode {
 /// certificates makes no difference.
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
 macro_rules! test_native_and_etcd {
-    ($($name:ident),+ $(,)?) => {$(
+    ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
         mod $name {
             use $crate::harness::bootstrap::test_with;
-            test_with!(configuration, $name, Configuration);
-            test_with!(etcd_flags, $name, EtcdFlags);
+            test_with!($(#[$attribute])* configuration, $name, Configuration);
+            test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
         }
     )+};
 }
 
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
 macro_rules! test_with {
+    ($(#[$attribute:meta])* slow etcd_flags, $name:ident, $bootstrap:ident) => {
+        test_with!($(#[$attribute])* slow_etcd_flags, $name, $bootstrap);
+    };
     ($(#[$attribute:meta])* $test:ident, $name:ident, $bootstrap:ident) => {
         #[tokio::test]
         $(#[$attribute])*
@@ -101,10 +119,7 @@ impl Cluster {
         ];
         // The default HTTP port is not one of the ports that this test has reserved.
         flags.extend((!settings.contains("http_listen")).then(|| "--http-listen=off".to_owned()));
-        for (key, value) in settings.parse::<toml::Table>().unwrap() {
-            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            flags.push(format!("--{}={value}", key.replace('_', "-")));
-        }
+        flags.extend(native_flags(settings));
         flags
     }
 
@@ -126,4 +141,17 @@ pub(super) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
         Bootstrap::Tokens if name != "n1" => format!("certs-{name}"),
         _ => "certs".to_owned(),
     }
+}
+
+/// The keys and values of TOML `settings`, as a command line has them.
+pub(super) fn parse_settings(settings: &str) -> impl Iterator<Item = (String, String)> {
+    let table: toml::Table = settings.parse().unwrap();
+    table
+        .into_iter()
+        .map(|(key, value)| (key, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+}
+
+/// The flags of `quicraft node` for TOML `settings`.
+pub(super) fn native_flags(settings: &str) -> impl Iterator<Item = String> {
+    parse_settings(settings).map(|(key, value)| format!("--{}={value}", key.replace('_', "-")))
 }

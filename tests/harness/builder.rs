@@ -69,6 +69,7 @@ impl ClusterBuilder {
             extra: self.settings.clone(),
             ports: free_ports(self.size),
             children: (0..self.size).map(|_| None).collect(),
+            advertised: Vec::new(),
             monitor: None,
             relay: None,
             bootstrap: self.mode,
@@ -188,7 +189,15 @@ impl Cluster {
     /// The address at which its peers reach node `i`.
     pub fn advertised_peer(&self, i: usize) -> String {
         let port = self.relay.as_ref().map_or(self.ports[i].1, |relay| relay.front_ports[i]);
-        format!("127.0.0.1:{port}")
+        self.advertised.get(i).cloned().unwrap_or_else(|| format!("127.0.0.1:{port}"))
+    }
+
+    /// Changes the addresses at which the nodes reach each other, before they are initialized.
+    pub fn advertise_peers(&mut self, addresses: Vec<String>) {
+        self.advertised = addresses;
+        if self.bootstrap == Bootstrap::Configuration {
+            self.write_configs();
+        }
     }
 
     /// The `[[members]]` entry of node `i`.
@@ -227,7 +236,7 @@ impl Cluster {
     }
 
     /// Initializes the data directories. With etcd's flags, the first start does that.
-    fn initialize(&self) {
+    pub fn initialize(&self) {
         if self.bootstrap == Bootstrap::Configuration {
             for i in 0..self.len() {
                 let output = self.node_command(i).arg("--init").output().unwrap();

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
+use quicraft::pki::{Authority, Issue, Role};
 
 use super::poll::Poll;
 use super::{Bootstrap, Cluster, POLL, WAIT_TIMEOUT, until};
@@ -27,11 +28,25 @@ impl Cluster {
     }
 
     fn client_builder(&self, endpoints: Vec<String>, timeout: Duration) -> Builder {
-        let builder = Client::builder().endpoints(endpoints).timeout(timeout);
+        self.client_as("client").endpoints(endpoints).timeout(timeout)
+    }
+
+    /// The options of a client with the certificate `name`, without endpoints.
+    pub fn client_as(&self, name: &str) -> Builder {
+        let builder = Client::builder().timeout(WAIT_TIMEOUT);
         match self.bootstrap {
-            Bootstrap::EtcdFlags => builder.etcd_port(self.etcd_credentials()),
-            _ => builder.certs(self.path("certs"), "client"),
+            Bootstrap::EtcdFlags => builder.etcd_port(self.etcd_credentials(name)),
+            _ => builder.certs(self.path("certs"), name),
         }
+    }
+
+    /// Issues a client certificate. The certificates of an external CA have no role.
+    pub fn issue_client(&self, name: &str, role: Role) {
+        if self.bootstrap == Bootstrap::EtcdFlags {
+            return self.issue_external(name);
+        }
+        let authority = Authority::load(&self.path("certs")).unwrap();
+        authority.issue_client(name, role, Issue::default()).unwrap();
     }
 
     /// Returns the status of each reachable node, sorted by member ID.

@@ -9,6 +9,7 @@ use quicraft::client::Client;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use super::bootstrap::native_flags;
 use super::process::{print_log_on_failure, read_log};
 use super::relay::Relay;
 use super::{Bootstrap, Process, clear_env, etcd_flags, until};
@@ -19,6 +20,8 @@ pub struct Cluster {
     pub(super) dir: TempDir,
     pub(super) extra: String,
     pub(super) ports: Vec<(u16, u16)>,
+    /// The peer addresses from [`Cluster::advertise_peers`].
+    pub(super) advertised: Vec<String>,
     pub(super) children: Vec<Option<Process>>,
     pub(super) monitor: Option<Client>,
     /// The relay that carries the traffic between the nodes, if the test uses one.
@@ -39,6 +42,12 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
+    /// Resolves a path among the files of node `i`, such as `wal` or `snapshots`.
+    pub fn node_path(&self, i: usize, name: &str) -> PathBuf {
+        let subdir = if self.bootstrap == Bootstrap::EtcdFlags { "member/quicraft/" } else { "" };
+        self.path(&format!("data/n{}/{subdir}{name}", i + 1))
+    }
+
     /// The client address of node `i`.
     pub fn endpoint(&self, i: usize) -> String {
         format!("127.0.0.1:{}", self.ports[i].0)
@@ -51,14 +60,22 @@ impl Cluster {
 
     /// Builds the command that starts node `i`.
     pub fn node_command(&self, i: usize) -> Command {
+        self.node_command_with(i, "")
+    }
+
+    /// Builds the command that starts node `i` with TOML settings that override the cluster's.
+    pub fn node_command_with(&self, i: usize, overrides: &str) -> Command {
         let mut command;
         if self.bootstrap == Bootstrap::EtcdFlags {
             let settings = format!("data = 'data/n{}'\n{}", i + 1, self.settings());
+            let mut words = self.etcd_arguments(i, self.len(), &settings);
+            etcd_flags::add_settings(&mut words, overrides);
             command = Command::new("env");
-            command.args(self.etcd_arguments(i, self.len(), &settings));
+            command.args(words);
         } else {
             command = Command::new(&self.binary);
             command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
+            command.args(native_flags(overrides));
         }
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
         clear_env(&mut command);
@@ -87,6 +104,11 @@ impl Cluster {
     /// Starts node `i` with additional command-line arguments.
     pub fn spawn_with(&mut self, i: usize, args: &[&str]) {
         self.spawn_command(i, self.node_command(i).args(args));
+    }
+
+    /// Starts node `i` with TOML settings that override the cluster's.
+    pub fn spawn_with_settings(&mut self, i: usize, overrides: &str) {
+        self.spawn_command(i, &mut self.node_command_with(i, overrides));
     }
 
     /// Runs any command as node `i`.

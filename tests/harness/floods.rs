@@ -1,28 +1,26 @@
 //! Clients that flood a node: they never read responses, or never complete their requests or
 //! handshakes. Each client has a read-only certificate or no certificate.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quicraft::pki::{Authority, Credentials, Issue, Role};
+use quicraft::pki::Role;
 use quicraft::proto::client::{Consistency, Get, Scan, ScanMode};
 use quicraft::proto::encode;
 use quicraft::proto::frame::{FrameKind, encode_frame, encode_header};
 use quicraft::proto::txn::Filter;
-use quicraft::quic::{PortKind, client_endpoint, dial};
-use quinn::{Connection, Endpoint, RecvStream, SendStream};
+use quicraft::quic::PortKind;
+use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinHandle;
 
 use super::Cluster;
+use super::dialer::Dialer;
 use super::rng::Rng;
 
 /// A misbehaving client with a read-only certificate.
 pub struct HostileClient {
-    credentials: Credentials,
-    endpoint: Endpoint,
-    address: SocketAddr,
-    name: String,
+    dialer: Dialer,
 }
 
 /// Both halves of a QUIC stream, held to keep the stream open.
@@ -31,22 +29,13 @@ pub type Stream = (SendStream, RecvStream);
 impl HostileClient {
     /// Issues a certificate for a new principal, and creates a client that targets node `i`.
     pub fn new(cluster: &Cluster, principal: &str, i: usize) -> HostileClient {
-        let certs = cluster.path("certs");
-        let authority = Authority::load(&certs).unwrap();
-        authority.issue_client(principal, Role::ReadOnly, Issue::default()).unwrap();
-        HostileClient {
-            credentials: Credentials::load(&certs, principal).unwrap(),
-            endpoint: client_endpoint().unwrap(),
-            address: cluster.endpoint(i).parse().unwrap(),
-            name: format!("n{}", i + 1),
-        }
+        cluster.issue_client(principal, Role::ReadOnly);
+        HostileClient { dialer: cluster.dialer(i, PortKind::Client, principal) }
     }
 
     /// Opens another connection to the node.
     pub async fn connect(&self) -> Result<Connection, quicraft::quic::Error> {
-        let endpoint = &self.endpoint;
-        let credentials = &self.credentials;
-        dial(endpoint, self.address, &self.name, credentials, PortKind::Client).await
+        self.dialer.dial().await
     }
 
     /// Sends `requests` on each stream of each connection, and never reads a response. Large values
@@ -132,8 +121,7 @@ pub async fn initial_packets(hostile: &HostileClient, count: usize) -> Vec<Vec<u
     let mut last = Vec::new();
     for _ in 0..count {
         let mut packet = vec![0; 2000];
-        let dialed =
-            dial(&hostile.endpoint, address, &hostile.name, &hostile.credentials, PortKind::Client);
+        let dialed = hostile.dialer.dial_at(address);
         let received = async {
             loop {
                 let received = sink.recv(&mut packet).await.unwrap();

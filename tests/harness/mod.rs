@@ -18,6 +18,7 @@ pub mod bootstrap;
 mod builder;
 mod clients;
 mod cluster;
+pub mod dialer;
 pub mod documents;
 pub mod drop_in;
 mod environment;

@@ -9,12 +9,17 @@ use quicraft::proto::peer::PeerHello;
 use quicraft::raft::NodeId;
 use quicraft::wal;
 
-use super::Cluster;
+use super::{Bootstrap, Cluster};
 
 impl Cluster {
+    /// A peer address in the form that the member list has.
+    pub fn member_address(&self, address: String) -> String {
+        if self.bootstrap == Bootstrap::EtcdFlags { format!("https://{address}") } else { address }
+    }
+
     /// The frame with which node `from` identifies itself to node `to`.
     pub fn peer_hello(&self, from: usize, to: usize) -> Vec<u8> {
-        let wal = self.path(&format!("data/n{}/wal", from + 1));
+        let wal = self.node_path(from, "wal");
         let hello = PeerHello {
             versions: VERSIONS,
             from: NodeId(from as u64 + 1),
@@ -22,7 +27,7 @@ impl Cluster {
             to: NodeId(to as u64 + 1),
             to_data: None,
             bootstrap: None,
-            peer_address: self.peer_endpoint(from),
+            peer_address: self.member_address(self.peer_endpoint(from)),
             client_address: self.endpoint(from),
             level: Levels::OWN.highest,
             tail: TailWith::default(),

@@ -1,5 +1,7 @@
 //! A client accepts the response to a node-specific request only from that node, not from another
 //! node that has taken over its address.
+//!
+//! Modes: native only, because only a native client dials the addresses in the member list.
 
 use std::fs::{self};
 use std::process::Stdio;

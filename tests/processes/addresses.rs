@@ -1,4 +1,6 @@
 //! Nodes of a cluster that was created with join tokens move to new addresses.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -2,17 +2,30 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use quicraft::pki::{Authority, Issue, Role};
+use quicraft::pki::Role;
 use serde_json::Value as Json;
 
-use crate::harness::backups::{printed, restore_target};
+use crate::harness::backups::{printed, restore_in};
 use crate::harness::s3::{FakeS3, Fault};
 use crate::harness::values::incompressible;
 use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
-test_native_and_etcd!(an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory);
+test_native_and_etcd! {
+    an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory,
+    a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing: slow,
+    backups_are_enabled_only_to_a_target_that_all_nodes_share,
+    an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes: slow,
+    backups_to_s3_survive_errors_and_credentials_appear_nowhere,
+    an_idle_cluster_refills_an_emptied_bucket,
+    the_uploader_merges_old_segments: slow,
+    lost_segments_are_uploaded_again_or_replaced_by_a_backup: slow,
+    stopping_and_disabling_archive_the_last_writes: slow,
+    a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
+    a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
+}
 
 /// All files below a directory.
 fn files(dir: impl AsRef<Path>) -> BTreeSet<PathBuf> {
@@ -37,9 +50,10 @@ async fn value(cluster: &Cluster, key: &str) -> Option<Vec<u8>> {
     cluster.client().await.get(key).await.unwrap().map(|value| value.bytes.to_vec())
 }
 
-#[tokio::test]
-async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing(
+    mode: Bootstrap,
+) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     assert_eq!(cluster.backup(&["status"]).await["enabled"], false);
     fails(&cluster, &["backup", "now"], 4, "backups are not enabled").await;
     let target = cluster.enable_backups(&["--every", "1s"]).await;
@@ -101,16 +115,30 @@ async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_n
     fails(&cluster, &["backup", "verify", &target], 4, "found 1 problem").await;
 }
 
+// Modes: native only, because only its certificates have roles. `etcd_port.rs` covers etcd users.
 #[tokio::test]
-async fn only_an_administrator_enables_backups_and_only_to_a_target_that_all_nodes_share() {
-    let mut cluster = Cluster::start(2).await;
-    let authority = Authority::load(&cluster.path("certs")).unwrap();
-    authority.issue_client("app", Role::ReadWrite, Issue::default()).unwrap();
+async fn only_an_administrator_enables_backups() {
+    let cluster = Cluster::start(1).await;
+    cluster.issue_client("app", Role::ReadWrite);
     fs::create_dir(cluster.path("backups")).unwrap();
     for command in [&["enable", "backups"][..], &["disable"], &["now"]] {
         fails(&cluster, &[&["backup"], command, &["--name", "app"]].concat(), 4, "admin").await;
     }
     assert!(files(cluster.path("backups")).is_empty());
+
+    // A single backup needs neither a schedule nor the admin role.
+    let revision = cluster.client().await.put("key", "value").await.unwrap();
+    fs::create_dir(cluster.path("single")).unwrap();
+    let taken = cluster.backup(&["now", "--to", "single", "--name", "app"]).await;
+    assert_eq!(taken["revision"], revision);
+    let restored =
+        restore_in(cluster.bootstrap, cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"value");
+}
+
+async fn backups_are_enabled_only_to_a_target_that_all_nodes_share(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(2).start().await;
+    fs::create_dir(cluster.path("backups")).unwrap();
     fails(&cluster, &["backup", "enable", "missing"], 4, "backups were not enabled: n1").await;
     let with_secret = ["backup", "enable", "s3://key:hunter2@bucket/prefix"];
     assert!(!fails(&cluster, &with_secret, 2, "credentials").await.contains("hunter2"));
@@ -118,27 +146,18 @@ async fn only_an_administrator_enables_backups_and_only_to_a_target_that_all_nod
     // The same path leads to a different directory on each node, as on separate machines.
     cluster.kill9(1);
     fs::create_dir_all(cluster.path("machine2/backups")).unwrap();
-    let mut node = std::process::Command::new(&cluster.binary);
-    crate::harness::clear_env(&mut node);
-    node.arg("node").arg("--config").arg(cluster.path("n2.toml"));
-    node.arg("--data").arg(cluster.path("data/n2")).arg("--certs").arg(cluster.path("certs"));
-    cluster.spawn_command(1, node.current_dir(cluster.path("machine2")));
+    for name in ["n2.toml", "certs", "data"] {
+        symlink(cluster.path(name), cluster.path("machine2").join(name)).unwrap();
+    }
+    cluster.spawn_command(1, cluster.node_command(1).current_dir(cluster.path("machine2")));
     let unshared = ["backup", "enable", "/proc/self/cwd/backups"];
     fails(&cluster, &unshared, 4, "backups were not enabled: n2").await;
     assert_eq!(cluster.backup(&["status"]).await["enabled"], false);
-
-    // A single backup needs neither a schedule nor the admin role.
-    let revision = cluster.client().await.put("key", "value").await.unwrap();
-    fs::create_dir(cluster.path("single")).unwrap();
-    let taken = cluster.backup(&["now", "--to", "single", "--name", "app"]).await;
-    assert_eq!(taken["revision"], revision);
-    let restored = restore_target(cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
-    assert_eq!(value(&restored, "key").await.unwrap(), b"value");
 }
 
-#[tokio::test]
-async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes() {
+async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes(mode: Bootstrap) {
     let cluster = Cluster::builder()
+        .mode(mode)
         .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
         .start()
         .await;
@@ -184,8 +203,9 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     assert!(printed(&cluster.cli(&["backup", "list"])).contains("gap: entries "));
     assert!(cluster.backup(&["verify"]).await["closed_gaps"][0].is_string());
 
-    let at =
-        async |revision: u64| restore_target(&target, &["--revision", &revision.to_string()]).await;
+    let at = async |revision: u64| {
+        restore_in(mode, &target, &["--revision", &revision.to_string()]).await
+    };
     assert_eq!(value(&at(early).await.unwrap(), "key").await.unwrap(), [b'a'; 8 << 10]);
     let error = at(missing).await.err().unwrap();
     assert!(error.contains("gap"), "{error}");
@@ -193,24 +213,23 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     // The restored cluster inherits the schedule, and must not write to the target on its own.
     drop(client);
     let before = files(&target);
-    let restored = restore_target(&target, &[]).await.unwrap();
+    let restored = restore_in(mode, &target, &[]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"after the gap");
     restored.client().await.put("key", "restored").await.unwrap();
     restored.until_finding("backups_suspended").await;
     fails(&restored, &["backup", "now"], 4, "backups are not enabled").await;
     assert_eq!(files(&target), before);
-    let again = Cluster::builder().configure();
-    let note = printed(&again.cli(&["snapshot", "restore", &target, "--config", "n1.toml"]));
+    let again = Cluster::builder().mode(mode).configure();
+    let note = printed(&again.restore(0, &target, &[]));
     assert!(note.contains(&format!("run `quicraft backup enable '{target}'`")), "{note}");
     restored.backup(&["enable", &target]).await;
     restored.until_backups("a backup", |status| status["last_backup"].is_object()).await;
     assert!(files(&target).is_superset(&before));
 }
 
-#[tokio::test]
-async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere() {
+async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere(mode: Bootstrap) {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::builder().settings("log_level = \"debug\"").prepare();
+    let mut cluster = Cluster::builder().mode(mode).settings("log_level = \"debug\"").prepare();
     cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     cluster.backup(&["enable", &s3.url("prod")]).await;
     cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
@@ -256,13 +275,15 @@ async fn an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory(mod
     assert!(files(&target).is_empty());
     cluster.backup(&["enable", &target]).await;
     until("a backup after enabling again", has_backup).await;
-    assert_eq!(value(&restore_target(&target, &[]).await.unwrap(), "key").await.unwrap(), b"value");
+    assert_eq!(
+        value(&restore_in(mode, &target, &[]).await.unwrap(), "key").await.unwrap(),
+        b"value"
+    );
 }
 
-#[tokio::test]
-async fn an_idle_cluster_refills_an_emptied_bucket() {
+async fn an_idle_cluster_refills_an_emptied_bucket(mode: Bootstrap) {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::builder().prepare();
+    let mut cluster = Cluster::builder().mode(mode).prepare();
     cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     cluster.backup(&["enable", &s3.url("prod"), "--every", "1s"]).await;
     let first = cluster.until_backups("a backup", |it| it["last_backup"].is_object()).await;
@@ -281,9 +302,8 @@ fn with_suffix(target: &str, suffix: &str) -> Vec<PathBuf> {
     files(target).into_iter().filter(|path| path.extension() == Some(suffix.as_ref())).collect()
 }
 
-#[tokio::test]
-async fn the_uploader_merges_old_segments() {
-    let cluster = Cluster::start(1).await;
+async fn the_uploader_merges_old_segments(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let target = cluster.enable_backups(&[]).await;
     let client = cluster.client().await;
     let revision = client.put("key", "merged").await.unwrap();
@@ -297,13 +317,13 @@ async fn the_uploader_merges_old_segments() {
     cluster.backup(&["now"]).await;
     let is_merged = || !oldest.exists() && !with_suffix(&target, "pack").is_empty();
     until("a pack", async || is_merged().then_some(())).await;
-    let restored = restore_target(&target, &["--revision", &revision.to_string()]).await;
+    let restored = restore_in(mode, &target, &["--revision", &revision.to_string()]).await;
     assert_eq!(value(&restored.unwrap(), "key").await.unwrap(), b"merged");
 }
 
-#[tokio::test]
-async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
+async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup(mode: Bootstrap) {
     let cluster = Cluster::builder()
+        .mode(mode)
         .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
         .start()
         .await;
@@ -328,15 +348,14 @@ async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
     .await;
     cluster.until_archived().await;
     assert!(lose_all_but_the_last("3h").await["backups"].as_u64() > Some(1));
-    let restored = restore_target(&target, &[]).await.unwrap();
+    let restored = restore_in(mode, &target, &[]).await.unwrap();
     assert_eq!(value(&restored, "last").await.unwrap(), b"3h");
 }
 
-#[tokio::test]
-async fn stopping_and_disabling_archive_the_last_writes() {
-    let mut cluster = Cluster::start(1).await;
+async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let target = cluster.enable_backups(&[]).await;
-    let latest = async || value(&restore_target(&target, &[]).await.unwrap(), "key").await;
+    let latest = async || value(&restore_in(mode, &target, &[]).await.unwrap(), "key").await;
     cluster.client().await.put("key", "stopped").await.unwrap();
     cluster.term(0).await;
     assert_eq!(latest().await.unwrap(), b"stopped");
@@ -353,9 +372,8 @@ async fn stopping_and_disabling_archive_the_last_writes() {
     assert!(printed(&output).contains("may not be archived"), "{output:?}");
 }
 
-#[tokio::test]
-async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete() {
-    let cluster = Cluster::start(1).await;
+async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let target = cluster.enable_backups(&[]).await;
     let client = cluster.client().await;
     client.put("key", "old").await.unwrap();
@@ -365,16 +383,15 @@ async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete() {
     let time = line.split('\t').nth(1).unwrap();
     client.delete("key").await.unwrap();
     cluster.until_archived().await;
-    let restored = restore_target(&target, &["--at", time]).await.unwrap();
+    let restored = restore_in(mode, &target, &["--at", time]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"wanted");
     let output = cluster.cli(&["undelete", "--prefix", "key", "--at", time, "--yes"]);
     assert_eq!(value(&cluster, "key").await.as_deref(), Some(&b"wanted"[..]), "{output:?}");
 }
 
-#[tokio::test]
-async fn a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept() {
+async fn a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept(mode: Bootstrap) {
     let s3 = FakeS3::start();
-    let mut cluster = Cluster::builder().prepare();
+    let mut cluster = Cluster::builder().mode(mode).prepare();
     cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
     let url = s3.url("prod");
     let flags = ["--every", "5h", "--keep-hourly", "0", "--keep-daily", "0"];

@@ -8,7 +8,14 @@ use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
-test_native_and_etcd!(invalid_arguments_are_rejected);
+test_native_and_etcd! {
+    invalid_arguments_are_rejected,
+    every_workload_runs_without_errors: slow,
+    a_run_removes_what_it_wrote_and_nothing_else,
+    a_run_that_is_interrupted_removes_what_it_wrote,
+    a_run_with_only_errors_fails: slow,
+    an_open_loop_run_does_not_exceed_its_rate: slow,
+}
 
 /// Runs a benchmark that is too short to measure anything but completes some operations.
 fn bench(cluster: &Cluster, args: &[&str]) -> Json {
@@ -25,9 +32,8 @@ fn bench(cluster: &Cluster, args: &[&str]) -> Json {
     panic!("{args:?}: no operation completed");
 }
 
-#[tokio::test]
-async fn every_workload_runs_without_errors() {
-    let cluster = Cluster::start(3).await;
+async fn every_workload_runs_without_errors(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).size(3).start().await;
     let others = ["txn", "lease", "lock", "watch", "watch-keys"];
     for workload in ["put", "get", "scan", "mixed", "append"].into_iter().chain(others) {
         let report = bench(&cluster, &[workload, "--clients", "8", "--conns", "2", "--rows", "10"]);
@@ -45,9 +51,8 @@ fn key_count(cluster: &Cluster) -> u64 {
     String::from_utf8_lossy(&count.stdout).trim().parse().unwrap()
 }
 
-#[tokio::test]
-async fn a_run_removes_what_it_wrote_and_nothing_else() {
-    let cluster = Cluster::start(1).await;
+async fn a_run_removes_what_it_wrote_and_nothing_else(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     assert!(cluster.cli(&["put", "bench/mine", "x"]).status.success());
     bench(&cluster, &["get", "--keep", "--clients", "4", "--conns", "1"]);
     assert_eq!(key_count(&cluster), 201);
@@ -59,9 +64,8 @@ async fn a_run_removes_what_it_wrote_and_nothing_else() {
     assert_eq!(key_count(&cluster), 0);
 }
 
-#[tokio::test]
-async fn a_run_that_is_interrupted_removes_what_it_wrote() {
-    let cluster = Cluster::start(1).await;
+async fn a_run_that_is_interrupted_removes_what_it_wrote(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     for signal in [Signal::INT, Signal::TERM] {
         let mut command = cluster.command();
         command.args(["bench", "put", "--keys", "200", "--duration", "1h"]);
@@ -77,9 +81,8 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
     }
 }
 
-#[tokio::test]
-async fn a_run_with_only_errors_fails() {
-    let cluster = Cluster::builder().settings("value_max = 100").start().await;
+async fn a_run_with_only_errors_fails(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = 100").start().await;
     let too_long = ["--no-load", "--keys", "9", "--value-size", "101"];
     let output = cluster.cli(
         &[&["bench", "put"], &too_long[..], &["--duration", "1s", "--warmup", "100ms"]].concat(),
@@ -89,9 +92,8 @@ async fn a_run_with_only_errors_fails() {
     assert!(text.contains("times: value too large: the limit is"), "{text}");
 }
 
-#[tokio::test]
-async fn an_open_loop_run_does_not_exceed_its_rate() {
-    let cluster = Cluster::start(1).await;
+async fn an_open_loop_run_does_not_exceed_its_rate(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let args = ["put", "--rate", "100", "--clients", "4", "--conns", "1"];
     let report = bench(&cluster, &args);
     let operations = report["operations"].as_u64().unwrap();

@@ -1,5 +1,7 @@
 //! Certificates in a cluster that was set up with join tokens: automatic renewal, revocation and CA
 //! rotation.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs;
 use std::path::{Path, PathBuf};

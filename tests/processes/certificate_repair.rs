@@ -1,5 +1,7 @@
 //! Certificates that were issued for join tokens and are not valid at the current time, and CA
 //! rotation while a member is down.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::time::{Duration, SystemTime};
 

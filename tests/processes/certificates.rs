@@ -1,5 +1,8 @@
 //! Certificates in a running cluster: expiry warnings, renewal without a restart, and closing of
 //! connections whose certificate has expired.
+//!
+//! Modes: native only, because these certificates come from Quicraft's CA. `etcd_cluster.rs` and
+//! `launchers/settings.rs` cover external certificates.
 
 use std::fs::{self};
 use std::time::{Duration, Instant, SystemTime};

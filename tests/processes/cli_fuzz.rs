@@ -4,6 +4,8 @@
 //! Commands and flags are discovered from `--help`, so new ones are covered automatically. The
 //! arguments are generated from a seed that is printed on failure. To reproduce a failure, set
 //! `QUICRAFT_LINES_SEED=N`.
+//!
+//! Modes: none, because no cluster runs.
 
 use std::ffi::OsString;
 use std::fs::{self};

@@ -1,5 +1,7 @@
 //! `quicraft client list`, `quicraft cert renew` at a client, and the finding for a client that
 //! does not renew its certificate.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs;
 use std::net::SocketAddr;

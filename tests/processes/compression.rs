@@ -8,9 +8,13 @@ use std::sync::LazyLock;
 use quicraft::client::{Client, Error, ScanRequest, Txn, key, prefix};
 use tokio::task::JoinSet;
 
-use crate::harness::backups::{printed, restore_target};
+use crate::harness::backups::{printed, restore_in};
 use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    no_deleted_password_is_in_a_backup_after_a_compaction: slow,
+}
 
 test_each_mode! {
     values_survive_dictionary_changes_kills_and_restores,
@@ -27,8 +31,8 @@ fn value(kind: u8, number: usize) -> Vec<u8> {
     value
 }
 
-async fn start(bootstrap: Bootstrap, nodes: usize, settings: &str) -> Cluster {
-    Cluster::builder().size(nodes).mode(bootstrap).settings(settings).start().await
+async fn start(mode: Bootstrap, nodes: usize, settings: &str) -> Cluster {
+    Cluster::builder().size(nodes).mode(mode).settings(settings).start().await
 }
 
 /// Writes values of one kind until they take little space in the log. Returns the last revision.
@@ -59,8 +63,8 @@ async fn read(cluster: &Cluster) -> Rows {
     rows
 }
 
-async fn values_survive_dictionary_changes_kills_and_restores(bootstrap: Bootstrap) {
-    let mut cluster = start(bootstrap, 3, "").await;
+async fn values_survive_dictionary_changes_kills_and_restores(mode: Bootstrap) {
+    let mut cluster = start(mode, 3, "").await;
     let target = cluster.enable_backups(&[]).await;
     let (client, mut rows) = (cluster.client().await, Rows::new());
     let first = write_until_compressed(&client, 1, &mut rows).await;
@@ -81,14 +85,14 @@ async fn values_survive_dictionary_changes_kills_and_restores(bootstrap: Bootstr
 
     cluster.until_archived().await;
     for (revision, expected) in [(first, first_rows), (last, rows)] {
-        let restored = restore_target(&target, &["--revision", &revision.to_string()]).await;
+        let restored = restore_in(mode, &target, &["--revision", &revision.to_string()]).await;
         assert!(read(&restored.unwrap()).await == expected, "revision {revision}");
     }
 }
 
 /// The plain bytes that fit into a store with a limit of 48 MiB, up to twice as many.
-async fn capacity_mib(bootstrap: Bootstrap) -> usize {
-    let cluster = start(bootstrap, 1, "store_max = \"48MiB\"\n").await;
+async fn capacity_mib(mode: Bootstrap) -> usize {
+    let cluster = start(mode, 1, "store_max = \"48MiB\"\n").await;
     let client = cluster.client().await;
     let value = vec![b'v'; 1 << 20];
     for mib in 0..96 {
@@ -104,12 +108,14 @@ async fn capacity_mib(bootstrap: Bootstrap) -> usize {
     96
 }
 
+// Modes: both, which the test compares.
 #[tokio::test]
 async fn the_quota_counts_plain_bytes_and_store_max_counts_stored_bytes() {
     assert_eq!(capacity_mib(Bootstrap::EtcdFlags).await, 48);
     assert_eq!(capacity_mib(Bootstrap::Configuration).await, 96);
 }
 
+// Modes: native only, because etcd's quota limits the plain size.
 #[tokio::test]
 async fn undelete_restores_compressed_values_whose_plain_size_exceeds_store_max() {
     let cluster = start(Bootstrap::Configuration, 1, "store_max = \"20MiB\"\n").await;
@@ -160,9 +166,8 @@ fn count_secrets(path: &Path, passwords: &BTreeSet<Vec<u8>>) -> [usize; 2] {
     counts
 }
 
-#[tokio::test]
-async fn no_deleted_password_is_in_a_backup_after_a_compaction() {
-    let cluster = start(Bootstrap::Configuration, 1, "").await;
+async fn no_deleted_password_is_in_a_backup_after_a_compaction(mode: Bootstrap) {
+    let cluster = start(mode, 1, "").await;
     let client = cluster.client().await;
     for first in (0..12_000).step_by(100) {
         if first == 11_000 {

@@ -8,19 +8,32 @@ use tokio::task::JoinSet;
 
 use crate::harness::joiner::Joiner;
 use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::harness::{
+    Bootstrap, Cluster, test_each_bootstrap, test_each_mode, test_native_and_etcd, until,
+};
 use crate::members::wait_for;
 use quicraft::client::{Client, RoleName};
 
+test_native_and_etcd! {
+    three_nodes_without_memory_mapped_wals_repair_each_other: slow,
+    offline_tools_dump_verify_and_salvage_a_wal: slow,
+    truncating_a_mapped_segment_stops_the_node_with_an_error,
+}
+
+// Modes: native only, because the etcd port serves no status during a repair.
 test_each_bootstrap! {
-    three_nodes_with_different_corrupt_entries_repair_each_other,
-    a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member,
-    a_node_recovers_from_files_corrupted_while_it_runs,
     a_repairing_node_reports_its_state_and_serves_no_reads,
-    a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command,
-    a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer,
-    a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot,
-    two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted,
+}
+
+test_each_mode! {
+    three_nodes_with_different_corrupt_entries_repair_each_other: slow,
+    a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member: slow,
+    a_node_recovers_from_files_corrupted_while_it_runs: slow,
+    a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command: slow,
+    a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer: slow,
+    a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot: slow,
+    two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted: slow,
+    two_nodes_without_any_snapshot_fetch_one_that_the_third_has_rewritten: slow,
 }
 
 const KEYS: usize = 300;
@@ -54,7 +67,7 @@ async fn check(client: &Client, round: usize) {
 
 /// Lists the WAL segments or snapshot files in a subdirectory of node `i`'s data directory.
 fn files(cluster: &Cluster, i: usize, subdir: &str) -> Vec<PathBuf> {
-    let dir = cluster.path(&format!("data/n{}/{subdir}", i + 1));
+    let dir = cluster.node_path(i, subdir);
     let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -89,9 +102,9 @@ fn corrupt_third(cluster: &Cluster, i: usize) {
     }
 }
 
-async fn repair_disjoint_corruption(bootstrap: Bootstrap, extra: &str) {
+async fn repair_disjoint_corruption(mode: Bootstrap, extra: &str) {
     let extra = format!("segment = \"64KiB\"\n{extra}");
-    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(&extra).start().await;
+    let mut cluster = Cluster::builder().size(3).mode(mode).settings(&extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -108,23 +121,22 @@ async fn repair_disjoint_corruption(bootstrap: Bootstrap, extra: &str) {
     }
 }
 
-async fn three_nodes_with_different_corrupt_entries_repair_each_other(bootstrap: Bootstrap) {
-    repair_disjoint_corruption(bootstrap, "").await;
+async fn three_nodes_with_different_corrupt_entries_repair_each_other(mode: Bootstrap) {
+    repair_disjoint_corruption(mode, "").await;
 }
 
-#[tokio::test]
-async fn three_nodes_without_memory_mapped_wals_repair_each_other() {
-    repair_disjoint_corruption(Bootstrap::Configuration, "log_io = \"write\"\n").await;
+async fn three_nodes_without_memory_mapped_wals_repair_each_other(mode: Bootstrap) {
+    repair_disjoint_corruption(mode, "log_io = \"write\"\n").await;
 }
 
-async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Bootstrap) {
+async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(mode: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(extra).start().await;
+    let mut cluster = Cluster::builder().size(3).mode(mode).settings(extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(2);
     let all = files(&cluster, 2, "wal").into_iter().chain(files(&cluster, 2, "snapshots"));
-    for path in all.chain([cluster.path("data/n3/wal/wal.mark")]) {
+    for path in all.chain([cluster.node_path(2, "wal/wal.mark")]) {
         let bytes = fs::metadata(&path).unwrap().len() as usize;
         corrupt(&path, 0, bytes);
     }
@@ -138,7 +150,7 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Boo
     })
     .await;
     until("the log line", async || cluster.log(2).contains("as new member 4").then_some(())).await;
-    assert!(cluster.path("data/n3/lost-1/wal").is_dir());
+    assert!(cluster.node_path(2, "lost-1/wal").is_dir());
     check(&client, 2).await;
     until("the new n3 has replaced the old voter", async || {
         let list = cluster.cli(&["member", "list", "-o", "json"]);
@@ -154,9 +166,9 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Boo
     check(&client, 3).await;
 }
 
-async fn a_node_recovers_from_files_corrupted_while_it_runs(bootstrap: Bootstrap) {
+async fn a_node_recovers_from_files_corrupted_while_it_runs(mode: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::builder().size(3).mode(bootstrap).settings(extra).start().await;
+    let mut cluster = Cluster::builder().size(3).mode(mode).settings(extra).start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     let leader = cluster.leader().await;
@@ -185,9 +197,9 @@ async fn a_node_recovers_from_files_corrupted_while_it_runs(bootstrap: Bootstrap
     check(&client, 3).await;
 }
 
-async fn a_repairing_node_reports_its_state_and_serves_no_reads(bootstrap: Bootstrap) {
+async fn a_repairing_node_reports_its_state_and_serves_no_reads(mode: Bootstrap) {
     let mut cluster =
-        Cluster::builder().size(3).mode(bootstrap).settings("segment = \"64KiB\"\n").start().await;
+        Cluster::builder().size(3).mode(mode).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -212,10 +224,9 @@ async fn a_repairing_node_reports_its_state_and_serves_no_reads(bootstrap: Boots
 }
 
 async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command(
-    bootstrap: Bootstrap,
+    mode: Bootstrap,
 ) {
-    let mut cluster =
-        Cluster::builder().mode(bootstrap).settings("segment = \"64KiB\"\n").start().await;
+    let mut cluster = Cluster::builder().mode(mode).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(0);
@@ -246,9 +257,8 @@ async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_comm
     check(&client, 1).await;
 }
 
-#[tokio::test]
-async fn offline_tools_dump_verify_and_salvage_a_wal() {
-    let mut cluster = Cluster::builder().settings("segment = \"64KiB\"\n").start().await;
+async fn offline_tools_dump_verify_and_salvage_a_wal(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     let busy = cluster.cli(&["log", "verify", "data/n1"]);
@@ -296,9 +306,9 @@ async fn offline_tools_dump_verify_and_salvage_a_wal() {
     assert_eq!(none.status.code(), Some(2), "{none:?}");
 }
 
-#[tokio::test]
-async fn truncating_a_mapped_segment_stops_the_node_with_an_error() {
+async fn truncating_a_mapped_segment_stops_the_node_with_an_error(mode: Bootstrap) {
     let mut cluster = Cluster::builder()
+        .mode(mode)
         .settings("segment = \"64KiB\"\nlog_io = \"map\"\nlog_format = \"json\"\n")
         .start()
         .await;
@@ -312,24 +322,28 @@ async fn truncating_a_mapped_segment_stops_the_node_with_an_error() {
     assert_eq!(status.code(), Some(75), "{}", cluster.log(0));
     let log = cluster.log(0);
     let last: serde_json::Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
-    assert_eq!(last["level"], "ERROR", "{log}");
+    assert_eq!(
+        last["level"],
+        if mode == Bootstrap::EtcdFlags { "error" } else { "ERROR" },
+        "{log}"
+    );
     assert!(last["message"].as_str().unwrap().contains("SIGBUS"), "{log}");
 }
 
 /// Starts three nodes with snapshots and a compacted Raft log, then kills the third node and
 /// corrupts all snapshot files that hold its keys and values.
-async fn with_corrupt_keys(bootstrap: Bootstrap, extra: &str) -> (Cluster, Client) {
-    let (mut cluster, client) = with_purged_wal(bootstrap, 3, extra).await;
+async fn with_corrupt_keys(mode: Bootstrap, extra: &str) -> (Cluster, Client) {
+    let (mut cluster, client) = with_purged_wal(mode, 3, extra).await;
     cluster.converge().await;
     cluster.kill9(2);
-    corrupt_keys(&cluster, "n3");
+    corrupt_keys(&cluster, 2);
     (cluster, client)
 }
 
 /// Starts a cluster and writes until the last node has purged its first WAL segment.
-async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cluster, Client) {
+async fn with_purged_wal(mode: Bootstrap, nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
-    let cluster = Cluster::builder().size(nodes).mode(bootstrap).settings(&extra).start().await;
+    let cluster = Cluster::builder().size(nodes).mode(mode).settings(&extra).start().await;
     let client = cluster.client().await;
     let first = files(&cluster, nodes - 1, "wal").remove(0);
     until("the first WAL segment is purged", async || {
@@ -341,21 +355,21 @@ async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cl
 }
 
 /// Corrupts all shared snapshot files (`*.values`) of a node, beyond what parity corrects.
-fn corrupt_keys(cluster: &Cluster, name: &str) {
-    let all = fs::read_dir(cluster.path(&format!("data/{name}/snapshots"))).unwrap();
+fn corrupt_keys(cluster: &Cluster, i: usize) {
+    let all = fs::read_dir(cluster.node_path(i, "snapshots")).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|it| it == "values"))
         .for_each(|path| corrupt(&path, 0, fs::metadata(&path).unwrap().len() as usize));
 }
 
-async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer(bootstrap: Bootstrap) {
-    let (mut cluster, client) = with_corrupt_keys(bootstrap, "").await;
+async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer(mode: Bootstrap) {
+    let (mut cluster, client) = with_corrupt_keys(mode, "").await;
     fill(&client, 2).await;
     cluster.spawn(2);
     until("the repair", async || cluster.log(2).contains("snapshot was repaired").then_some(()))
         .await;
     cluster.converge().await;
-    assert!(!cluster.path("data/n3/lost-1").exists(), "the node should keep its member identity");
+    assert!(!cluster.node_path(2, "lost-1").exists(), "the node should keep its member identity");
     for key in 0..KEYS {
         let found = client.get_local(format!("k{key:03}"), Some(3)).await.unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&found.bytes), value(2, key));
@@ -365,29 +379,27 @@ async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer(bootstr
     check(&client, 3).await;
 }
 
-async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot(
-    bootstrap: Bootstrap,
-) {
-    let (cluster, _client) = with_purged_wal(bootstrap, 1, "").await;
+async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot(mode: Bootstrap) {
+    let (cluster, _client) = with_purged_wal(mode, 1, "").await;
     let mut n2 = Joiner::prepare(&cluster, "n2");
     let mut n3 = Joiner::prepare(&cluster, "n3");
-    n2.spawn(&["--join", &cluster.endpoint(0)]);
+    n2.join("").await;
     wait_for(&cluster, "n2", 2, "voter").await;
-    n3.spawn(&["--join", &cluster.endpoint(0)]);
+    n3.join("").await;
     wait_for(&cluster, "n3", 3, "voter").await;
     assert!(cluster.cli(&["member", "remove", "n1"]).status.success());
     n2.kill9();
-    corrupt_keys(&cluster, "n2");
-    n2.spawn(&[]);
+    corrupt_keys(&cluster, 1);
+    n2.restart();
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
     until("the repair", async || log().contains("snapshot was repaired").then_some(())).await;
 }
 
 /// The intact node alone is no quorum, so the other nodes could not rejoin as new members.
 async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted(
-    bootstrap: Bootstrap,
+    mode: Bootstrap,
 ) {
-    let (mut cluster, client) = with_purged_wal(bootstrap, 3, "").await;
+    let (mut cluster, client) = with_purged_wal(mode, 3, "").await;
     cluster.converge().await;
     cluster.kill9(2);
     let compact = async || client.compact(client.put("k", "v").await.ok()?).await.ok();
@@ -403,17 +415,41 @@ async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_c
     .await;
     // A restart discards the compacted revisions that are still in memory.
     (0..2).for_each(|i| cluster.kill9(i));
-    ["n2", "n3"].into_iter().for_each(|name| corrupt_keys(&cluster, name));
+    (1..3).for_each(|i| corrupt_keys(&cluster, i));
     [0, 2].into_iter().for_each(|i| cluster.spawn(i));
     let has_fetched = || cluster.log(2).contains("fetched the snapshot at index");
     until("n3 has fetched a snapshot", async || has_fetched().then_some(())).await;
     cluster.spawn(1);
     cluster.converge().await;
     check(&client, 2).await;
-    assert!(["n2", "n3"].iter().all(|name| !cluster.path(&format!("data/{name}/lost-1")).exists()));
+    assert!((1..3).all(|i| !cluster.node_path(i, "lost-1").exists()));
+}
+
+async fn two_nodes_without_any_snapshot_fetch_one_that_the_third_has_rewritten(mode: Bootstrap) {
+    let (mut cluster, client) = with_purged_wal(mode, 3, "").await;
+    let first = [0, 1].map(|i| files(&cluster, i, "wal").remove(0));
+    until("all nodes have purged their WALs", async || {
+        fill_concurrently(&client, 1).await;
+        first.iter().all(|path| !path.exists()).then_some(())
+    })
+    .await;
+    cluster.converge().await;
+    (1..3).for_each(|i| cluster.kill9(i));
+    // The running node may remove a file itself.
+    files(&cluster, 0, "snapshots").iter().for_each(|path| _ = fs::remove_file(path));
+    fs::remove_dir_all(cluster.node_path(1, "snapshots")).unwrap();
+    for entry in fs::read_dir(cluster.node_path(2, "snapshots")).unwrap() {
+        fs::write(entry.unwrap().path(), [0xA5; 4096]).unwrap();
+    }
+    (1..3).for_each(|i| cluster.spawn(i));
+    cluster.converge().await;
+    check(&client, 1).await;
+    assert!((1..3).all(|i| !cluster.node_path(i, "lost-1").exists()));
 }
 
 /// At this transfer rate, the shard would pin the peer's memory for several minutes.
+// Modes: native only, because with etcd's flags, a full store rejects writes instead of compacting
+// its history.
 #[tokio::test]
 async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
     let extra = "store_max = \"12MiB\"\n";
@@ -437,8 +473,8 @@ async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
     .await;
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
-    corrupt_keys(&cluster, "n3");
-    (0..3).for_each(|i| cluster.spawn_with(i, &["--transfer-rate", "16KiB"]));
+    corrupt_keys(&cluster, 2);
+    (0..3).for_each(|i| cluster.spawn_with_settings(i, "transfer_rate = '16KiB'"));
     cluster.leader().await;
     let is_logged = |text: &str| (0..2).any(|i| cluster.log(i).contains(text));
     until("the transfer", async || is_logged("sending a shard to n3").then_some(())).await;

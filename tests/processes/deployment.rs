@@ -1,5 +1,7 @@
 //! Runs the manual's procedures for deploying and recovering a three-machine cluster, using the
 //! `documents` harness. Directories simulate the machines, and local ports their addresses.
+//!
+//! Modes: native only, because the procedures use `node.toml`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -8,21 +8,35 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 
+use crate::harness::backups::printed;
 use crate::harness::web::free_address;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use crate::revocation::succeeds;
 
+test_native_and_etcd! {
+    an_administrator_can_change_the_log_level_temporarily,
+    a_debug_bundle_is_complete_and_contains_no_secrets,
+}
+
+// Modes: native only, because only its certificates have roles. `etcd_port.rs` covers etcd users.
 #[tokio::test]
-async fn an_administrator_can_change_the_log_level_temporarily() {
+async fn only_an_administrator_can_change_the_log_level() {
     let cluster = Cluster::start(1).await;
+    succeeds(&cluster, "quicraft cert client app");
+    let denied = cluster.cli(&["log-level", "n1", "debug", "--name", "app"]);
+    assert_eq!(denied.status.code(), Some(4), "{denied:?}");
+    assert!(printed(&denied).contains("with role \"readwrite\""), "{denied:?}");
+}
+
+async fn an_administrator_can_change_the_log_level_temporarily(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("log_format = 'text'").start().await;
     assert!(!cluster.log(0).contains("DEBUG"));
     let run = |args: &str| {
         let output = cluster.cli(&args.split(' ').collect::<Vec<_>>());
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code(), text(output.stdout) + &text(output.stderr))
     };
-    assert!(run("cert client app").0 == Some(0));
-    let (code, denied) = run("log-level n1 debug --name app");
-    assert!(code == Some(4) && denied.contains("with role \"readwrite\""), "{denied}");
+
     let (code, unknown) = run("log-level n7 debug");
     assert!(code == Some(2) && unknown.contains("the members are n1"), "{unknown}");
 
@@ -30,7 +44,9 @@ async fn an_administrator_can_change_the_log_level_temporarily() {
     let reset = "restored log level info";
     let logged = "client set the log level for quinn to trace for 10m";
     until("a trace line", async || cluster.log(0).contains("TRACE").then_some(())).await;
-    assert!(cluster.log(0).contains(logged) && !cluster.log(0).contains(reset));
+    // The change is logged after it takes effect, so a trace line can precede it.
+    until(logged, async || cluster.log(0).contains(logged).then_some(())).await;
+    assert!(!cluster.log(0).contains(reset));
     // A new override replaces the previous one and expires automatically.
     let (code, text) = run("log-level n1 warn --for 1ms");
     assert_eq!((code, text.as_str()), (Some(0), "set the log level of n1 to warn for 1ms\n"));
@@ -38,14 +54,17 @@ async fn an_administrator_can_change_the_log_level_temporarily() {
     assert!(cluster.log(0).contains("client set the log level to warn for 1ms"));
 }
 
-#[tokio::test]
-async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
+async fn a_debug_bundle_is_complete_and_contains_no_secrets(mode: Bootstrap) {
     let etcd = free_address();
     let extra = format!(
         "etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nlog_level = \"trace\"\n\
-         slow_request = \"1us\"\n"
+         slow_request = \"1us\"\nlog_format = \"text\"\n"
     );
-    let cluster = Cluster::builder().settings(&extra).start().await;
+    let cluster = Cluster::builder().mode(mode).settings(&extra).start().await;
+    if mode == Bootstrap::EtcdFlags {
+        // etcd's flags have no trace level.
+        assert!(cluster.cli(&["log-level", "n1", "trace"]).status.success());
+    }
     // Only the last write of a batch is logged, which may be the node's certificate record.
     until("the key in the slow-request log", async || {
         assert!(cluster.cli(&["put", "customer", "value-of-ann"]).status.success());
@@ -65,16 +84,24 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
     let root = r#"{"name": "root", "password": "password-of-root"}"#;
     post("/v3/auth/user/add", root);
     post("/v3/auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+    if mode == Bootstrap::EtcdFlags {
+        post("/v3/auth/user/add", r#"{"name": "client", "options": {"no_password": true}}"#);
+        post("/v3/auth/user/grant", r#"{"user": "client", "role": "root"}"#);
+    }
     post("/v3/auth/enable", "");
     let response = post("/v3/auth/authenticate", root);
     let token = response.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
 
     let output = cluster.cli(&["debug", "n1", "-o", "n1.tar.gz", "--wait", "0s"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let (setting, keys) = match mode {
+        Bootstrap::EtcdFlags => ("log_level = \"debug\"", ["pki/peer", "pki/server", "pki/client"]),
+        _ => ("log_level = \"trace\" # n1.toml:", ["certs/ca", "certs/n1", "certs/client"]),
+    };
     let mut files = unpack(&cluster.path("n1.tar.gz"));
     for (name, needle) in [
         ("version.txt", env!("CARGO_PKG_VERSION")),
-        ("node.toml", "log_level = \"trace\" # n1.toml:"),
+        ("node.toml", setting),
         ("log.txt", " TRACE "),
         ("wal.txt", ".wal: incarnation "),
         ("disk.txt", "fsyncs of 4096 bytes took"),
@@ -89,8 +116,7 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
     }
     assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
     let mut secrets = vec!["value-of-ann", "password-of-root", token];
-    let keys = ["ca", "n1", "client"].map(|name| cluster.path(&format!("certs/{name}.key")));
-    let keys = keys.map(|path| fs::read_to_string(path).unwrap());
+    let keys = keys.map(|name| fs::read_to_string(cluster.path(&format!("{name}.key"))).unwrap());
     secrets.extend(keys.iter().flat_map(|key| key.lines().filter(|line| !line.contains("---"))));
     assert!(secrets.len() > 5 && secrets.iter().all(|secret| secret.len() > 8), "{secrets:?}");
     files.insert("standard error".to_owned(), cluster.log(0));
@@ -101,6 +127,7 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
     }
 }
 
+// Modes: native only, because `--report` is a flag of `quicraft node`.
 #[tokio::test]
 async fn a_node_that_cannot_start_can_still_write_a_debug_bundle() {
     let mut cluster = Cluster::start(1).await;

@@ -1,5 +1,8 @@
 //! `quicraft node --new --restore`: the drill of `docs/restore.md`, and what it means for clients,
 //! old nodes and repeated commands.
+//!
+//! Modes: native only, because `--new --restore` is a form of `quicraft node`. `restore.rs` and
+//! `etcd_cluster/restored.rs` restore with etcd's flags.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,5 +1,8 @@
 //! Corrupt, cloned and rolled-back disks in clusters that were built with join tokens, whose first
 //! node's configuration lists no other member.
+//!
+//! Modes: native only, because the tests use join tokens and `--rejoin`. `etcd_cluster.rs` covers
+//! lost data with etcd's flags.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::disk::OsDisk;
 use quicraft::proto::command::{Command, Op, Principal, SessionId};
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{Options, Pace, Store};
 
-test_each_bootstrap! {
-    a_diverged_node_exits_and_the_cluster_stays_available,
+test_each_mode! {
+    a_diverged_node_exits_and_the_cluster_stays_available: slow,
 }
 
 /// Replaces each of the node's snapshots with a valid snapshot of a different state.
 fn forge_snapshots(cluster: &Cluster, node: usize) {
-    let dir = cluster.path(&format!("data/n{}/snapshots", node + 1));
+    let dir = cluster.node_path(node, "snapshots");
     let dir = Dir::new(Arc::new(OsDisk), dir);
     let all = dir.list().unwrap();
     assert!(!all.is_empty(), "the node has no snapshot to replace");
@@ -35,10 +35,10 @@ fn forge_snapshots(cluster: &Cluster, node: usize) {
     }
 }
 
-async fn a_diverged_node_exits_and_the_cluster_stays_available(bootstrap: Bootstrap) {
+async fn a_diverged_node_exits_and_the_cluster_stays_available(mode: Bootstrap) {
     let mut cluster = Cluster::builder()
         .size(3)
-        .mode(bootstrap)
+        .mode(mode)
         .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
         .start()
         .await;
@@ -66,7 +66,7 @@ async fn a_diverged_node_exits_and_the_cluster_stays_available(bootstrap: Bootst
     // After each restart, the node replays its WAL, detects the divergence and exits again.
     for _ in 0..2 {
         cluster.spawn(diverged);
-        assert_eq!(cluster.exit(diverged).await.code(), Some(76));
+        assert_eq!(cluster.exit(diverged).await, mode.exit_status(76));
         let log = cluster.log(diverged);
         assert!(log.contains("state diverged from its peers"), "{log}");
     }

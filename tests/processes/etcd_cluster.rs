@@ -1,5 +1,7 @@
 //! Clusters of `quicraft etcd` processes: a static `--initial-cluster`, peer certificates from
 //! another CA, and membership changes through the etcd API.
+//!
+//! Modes: etcd's flags only.
 
 mod restored;
 mod rollback;

@@ -1,4 +1,6 @@
 //! The command line and the Rust client through the etcd port of `quicraft etcd`.
+//!
+//! Modes: etcd's flags only.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -6,7 +6,12 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{Bootstrap, Cluster, free_ports, test_each_mode, until};
+use crate::harness::{Bootstrap, Cluster, free_ports, test_each_mode, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    errors_without_quorum_list_the_voters_that_are_down,
+    status_check_waits_for_an_election,
+}
 
 test_each_mode! {
     a_script_stops_when_the_cluster_is_unreachable,
@@ -18,6 +23,7 @@ fn run(cluster: &Cluster, line: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
+// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers.rs` covers.
 #[test]
 fn invalid_input_gives_the_same_exit_code_in_every_command() {
     let cluster = Cluster::builder().prepare();
@@ -67,6 +73,7 @@ fn invalid_input_gives_the_same_exit_code_in_every_command() {
     assert!(code == 2 && error.contains("test.conf:4: node1 is missing"), "{error}");
 }
 
+// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers.rs` covers.
 #[test]
 fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
     let cluster = Cluster::builder().prepare();
@@ -83,9 +90,20 @@ fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
     assert!(code == 1 && last["level"] == "ERROR" && message.contains(reason), "{code}: {error}");
 }
 
-#[tokio::test]
-async fn errors_without_quorum_list_the_voters_that_are_down() {
-    let mut cluster = Cluster::start(3).await;
+/// Waits until the surviving node has found the ports of both peers closed. A client of the etcd
+/// port depends on that node's report, whereas a native client probes the ports itself.
+async fn until_survivor_reports_peers_down(cluster: &Cluster) {
+    if cluster.bootstrap == Bootstrap::EtcdFlags {
+        until("two voters that are down", async || {
+            let status = cluster.cli(&["status", "-o", "json"]).stdout;
+            String::from_utf8_lossy(&status).contains("2 of 3 voters are down").then_some(())
+        })
+        .await;
+    }
+}
+
+async fn errors_without_quorum_list_the_voters_that_are_down(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     others.iter().for_each(|i| cluster.kill9(*i));
@@ -112,9 +130,8 @@ async fn errors_without_quorum_list_the_voters_that_are_down() {
     }
 }
 
-#[tokio::test]
-async fn status_check_waits_for_an_election() {
-    let mut cluster = Cluster::start(3).await;
+async fn status_check_waits_for_an_election(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let leader = cluster.leader().await;
     cluster.kill9(leader);
     let (code, error) = run(&cluster, "status --check --timeout 30s");
@@ -124,6 +141,7 @@ async fn status_check_waits_for_an_election() {
     // No election can restore the quorum, so the check fails without waiting for its timeout.
     let other = (0..3).find(|i| *i != leader).unwrap();
     cluster.kill9(other);
+    until_survivor_reports_peers_down(&cluster).await;
     assert_eq!(run(&cluster, "status --check --timeout 1h").0, 3);
 }
 

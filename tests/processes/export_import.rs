@@ -10,11 +10,12 @@ use crate::harness::values::incompressible;
 use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Error, prefix};
 
-test_native_and_etcd!(
+test_native_and_etcd! {
     export_import_and_undelete_skip_leased_keys_and_report_the_count,
     a_time_resolves_to_a_revision_or_is_rejected,
     import_suggests_a_command_to_convert_other_formats,
-);
+    a_range_delete_prints_the_command_that_undoes_it,
+}
 
 /// Returns the exit code, standard output and standard error of a command.
 fn outcome(output: Output) -> (Option<i32>, String, String) {
@@ -133,6 +134,7 @@ async fn import_suggests_a_command_to_convert_other_formats(mode: Bootstrap) {
     assert_eq!(cluster.client().await.get("a").await.unwrap(), None);
 }
 
+// Modes: native only, because a full store does not compact its history with etcd's flags.
 #[tokio::test]
 async fn undelete_outlasts_the_compaction_that_it_causes() {
     let cluster = Cluster::builder().settings("store_max = \"16MiB\"").start().await;
@@ -158,13 +160,13 @@ async fn undelete_outlasts_the_compaction_that_it_causes() {
     assert!(error.contains("compacted") && error.contains("backup"), "{error}");
 }
 
-#[tokio::test]
-async fn a_range_delete_prints_the_command_that_undoes_it() {
-    let cluster = Cluster::start(1).await;
+async fn a_range_delete_prints_the_command_that_undoes_it(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     client.put("-it's/a", "1").await.unwrap();
     fs::write(cluster.path("txn"), "del --from + --to a\n").unwrap();
-    for delete in [&["del", "--prefix=-it's/", "--yes", "--certs", "certs"][..], &["txn", "txn"]] {
+    let flag = if mode == Bootstrap::EtcdFlags { "--cacert=pki/ca.crt" } else { "--certs=certs" };
+    for delete in [&["del", "--prefix=-it's/", "--yes", flag][..], &["txn", "txn"]] {
         let (_, _, notes) = outcome(cluster.cli(delete));
         let (_, text) =
             documents::run(&cluster.path(""), notes.trim().strip_prefix("to undo: ").unwrap());

@@ -3,12 +3,16 @@
 //!
 //! `FAILOVER_KILLS` and `FAILOVER_RESETS` set the number of repetitions.
 
-use std::fs;
 use std::net::TcpListener;
 
 use crate::harness::tcp_proxy::TcpProxy;
 use crate::harness::workload::{self, Workload};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    a_killed_leader_without_a_tcp_port_is_replaced_early: slow,
+    over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not: slow,
+}
 
 /// Long enough that no leader steps down on a busy machine while the timeouts differ.
 const INITIAL_TIMEOUT: &str = "election_timeout = \"2s\"";
@@ -18,8 +22,7 @@ fn repetitions(variable: &str, default: usize) -> usize {
 }
 
 fn spawn_with_long_timeout(cluster: &mut Cluster, node: usize) {
-    let timeout = if cluster.bootstrap == Bootstrap::EtcdFlags { "50000" } else { "50s" };
-    cluster.spawn_with(node, &["--election-timeout", timeout]);
+    cluster.spawn_with_settings(node, "election_timeout = '50s'");
 }
 
 /// Waits until every node has acknowledged a new write, and returns the leader.
@@ -40,9 +43,8 @@ async fn connected_leader(cluster: &mut Cluster) -> usize {
 async fn lengthen_timeouts(cluster: &mut Cluster) {
     for node in 0..cluster.len() {
         // A node that starts without this file does not vote for one election timeout.
-        let files = ["promise", "member/quicraft/promise"];
-        let files = files.map(|file| cluster.path(&format!("data/n{}/{file}", node + 1)));
-        until("the promise file", async || files.iter().find(|it| it.exists()).map(drop)).await;
+        let file = cluster.node_path(node, "promise");
+        until("the promise file", async || file.exists().then_some(())).await;
         connected_leader(cluster).await;
         cluster.kill9(node);
         cluster.leader().await;
@@ -72,6 +74,7 @@ async fn kill_leaders(cluster: &mut Cluster) {
     workload::check(cluster, &load.finish().await).await;
 }
 
+// Modes: both, together with the next test.
 #[tokio::test]
 async fn five_voters_replace_a_killed_leader_early_and_lose_no_write() {
     let mut cluster =
@@ -80,6 +83,7 @@ async fn five_voters_replace_a_killed_leader_early_and_lose_no_write() {
     kill_leaders(&mut cluster).await;
 }
 
+// Modes: both, together with the previous test.
 #[tokio::test]
 async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write() {
     let mut cluster = Cluster::builder()
@@ -93,9 +97,8 @@ async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write
 }
 
 /// Older versions have no TCP port either.
-#[tokio::test]
-async fn a_killed_leader_without_a_tcp_port_is_replaced_early() {
-    let mut cluster = Cluster::builder().size(3).settings(INITIAL_TIMEOUT).prepare();
+async fn a_killed_leader_without_a_tcp_port_is_replaced_early(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(INITIAL_TIMEOUT).prepare();
     let _taken = [0, 1, 2].map(|node| TcpListener::bind(cluster.peer_endpoint(node)).unwrap());
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.converge().await;
@@ -105,21 +108,12 @@ async fn a_killed_leader_without_a_tcp_port_is_replaced_early() {
     cluster.leader().await;
 }
 
-#[tokio::test]
-async fn over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not() {
-    let mut cluster = Cluster::builder().size(3).settings(INITIAL_TIMEOUT).configure();
+async fn over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(INITIAL_TIMEOUT).configure();
     let proxies = [0, 1, 2].map(|node| TcpProxy::start(cluster.peer_endpoint(node)));
-    for node in 0..3 {
-        let path = cluster.path(&format!("n{}.toml", node + 1));
-        let mut config = fs::read_to_string(&path).unwrap();
-        for (peer, proxy) in proxies.iter().enumerate() {
-            let line = |address: &str| format!("peer = \"{address}\"");
-            config = config.replace(&line(&cluster.peer_endpoint(peer)), &line(&proxy.address));
-        }
-        fs::write(path, config).unwrap();
-        assert!(cluster.node_command(node).arg("--init").status().unwrap().success());
-        cluster.spawn(node);
-    }
+    cluster.advertise_peers(proxies.iter().map(|proxy| proxy.address.clone()).collect());
+    cluster.initialize();
+    (0..3).for_each(|node| cluster.spawn(node));
     cluster.converge().await;
     lengthen_timeouts(&mut cluster).await;
     kill_leaders(&mut cluster).await;

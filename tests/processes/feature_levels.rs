@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::disk::OsDisk;
 use quicraft::pki::Credentials;
 use quicraft::proto::closing::Closing;
@@ -14,12 +14,17 @@ use quicraft::proto::frame::{FrameKind, encode_frame};
 use quicraft::proto::handshake::{TailWith, VERSIONS};
 use quicraft::proto::level::Levels;
 use quicraft::proto::peer::PeerHello;
-use quicraft::quic::{PortKind, accept, client_endpoint, dial, server_endpoint};
+use quicraft::quic::{PortKind, accept, server_endpoint};
 use quicraft::raft::{EntryKind, HardState, NodeId};
 use quicraft::wal::{self, BatchBuilder, LogIo};
 
+test_native_and_etcd! {
+    a_node_exits_if_its_wal_needs_a_newer_version,
+    a_member_below_the_cluster_feature_level_is_rejected,
+}
+
 /// Exit code of a node that must be upgraded.
-const UPGRADE_REQUIRED: Option<i32> = Some(77);
+const UPGRADE_REQUIRED: i32 = 77;
 
 /// Appends a committed `RaiseLevel` entry to a WAL, as a newer version would.
 fn raise_level(dir: &Path, to: Level) {
@@ -40,19 +45,18 @@ fn raise_level(dir: &Path, to: Level) {
     writer.write_and_sync(log.take_pending()).unwrap();
 }
 
-#[tokio::test]
-async fn a_node_exits_if_its_wal_needs_a_newer_version() {
-    let mut cluster = Cluster::start(1).await;
+async fn a_node_exits_if_its_wal_needs_a_newer_version(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let status = cluster.cli(&["status", "-o", "json"]);
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
     let levels = u64::from(Level::FIRST.0)..=u64::from(Levels::OWN.highest.0);
     assert!(levels.contains(&status["nodes"][0]["level"].as_u64().unwrap()), "{status}");
     cluster.term(0).await;
     let needed = Level(Levels::OWN.highest.0 + 1);
-    raise_level(&cluster.path("data/n1/wal"), needed);
+    raise_level(&cluster.node_path(0, "wal"), needed);
     for _ in 0..2 {
         cluster.spawn(0);
-        assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
+        assert_eq!(cluster.exit(0).await, mode.exit_status(UPGRADE_REQUIRED), "{}", cluster.log(0));
     }
     let log = cluster.log(0);
     let highest = Levels::OWN.highest;
@@ -60,14 +64,10 @@ async fn a_node_exits_if_its_wal_needs_a_newer_version() {
     assert!(log.contains(&line), "{log}");
 }
 
-#[tokio::test]
-async fn a_member_below_the_cluster_feature_level_is_rejected() {
-    let cluster = Cluster::start(3).await;
-    let data = wal::identity(&OsDisk, &cluster.path("data/n2/wal")).unwrap().data;
-    let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
-    let address = cluster.peer_endpoint(0).parse().unwrap();
-    let endpoint = client_endpoint().unwrap();
-    let connection = dial(&endpoint, address, "n1", &credentials, PortKind::Peer).await.unwrap();
+async fn a_member_below_the_cluster_feature_level_is_rejected(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).size(3).start().await;
+    let data = wal::identity(&OsDisk, &cluster.node_path(1, "wal")).unwrap().data;
+    let connection = cluster.connect(0, PortKind::Peer, "n2").await;
     let hello = PeerHello {
         versions: VERSIONS,
         from: NodeId(2),
@@ -75,7 +75,7 @@ async fn a_member_below_the_cluster_feature_level_is_rejected() {
         to: NodeId(1),
         to_data: None,
         bootstrap: None,
-        peer_address: cluster.peer_endpoint(1),
+        peer_address: cluster.member_address(cluster.peer_endpoint(1)),
         client_address: cluster.endpoint(1),
         level: Level(0),
         tail: TailWith::default(),
@@ -90,6 +90,7 @@ async fn a_member_below_the_cluster_feature_level_is_rejected() {
     until(line, async || cluster.log(0).contains(line).then_some(())).await;
 }
 
+// Modes: native only, because the simulated peer has only the native handshake.
 #[tokio::test]
 async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     let mut cluster = Cluster::builder().size(2).prepare();
@@ -102,7 +103,7 @@ async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     connection.accept_uni().await.unwrap();
     let reason = "it supports feature levels up to 1, and the cluster has level 2";
     connection.close(Closing::TooOld.into(), reason.as_bytes());
-    assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
+    assert_eq!(cluster.exit(0).await.code(), Some(UPGRADE_REQUIRED), "{}", cluster.log(0));
     let log = cluster.log(0);
     assert!(log.contains(&format!("n2 rejected this node: {reason}")), "{log}");
 }

@@ -11,12 +11,16 @@ use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
-test_native_and_etcd!(
+test_native_and_etcd! {
     backups_and_exports_work_with_pipes_devices_and_symlinks,
     an_existing_file_is_safe_until_the_new_one_is_complete,
     an_output_error_is_distinguished_from_a_failed_change,
     an_import_waits_for_stalled_input,
-);
+    concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file: slow,
+    read_only_commands_follow_symlinks_and_need_no_write_permission,
+    an_import_writes_all_lines_before_the_first_bad_one_and_counts_them,
+    a_scan_with_a_stalled_reader_resumes_after_a_node_restart,
+}
 
 fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = cluster.command();
@@ -117,9 +121,8 @@ async fn an_existing_file_is_safe_until_the_new_one_is_complete(mode: Bootstrap)
     assert!(names(&cluster.path("")).iter().all(|name| !name.contains("tmp")));
 }
 
-#[tokio::test]
-async fn concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file() {
-    let cluster = Cluster::builder().settings("transfer_rate = \"2MiB\"").start().await;
+async fn concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("transfer_rate = \"2MiB\"").start().await;
     // A save takes five seconds, so that even a busy machine can interrupt it midway.
     fill(&cluster.client().await, 200, 50_000).await;
     let out = cluster.path("out");
@@ -168,9 +171,8 @@ async fn interrupt_save(cluster: &Cluster, signal: Signal) -> Option<i32> {
     output_of(save).await.status.code()
 }
 
-#[tokio::test]
-async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
-    let mut cluster = Cluster::start(1).await;
+async fn read_only_commands_follow_symlinks_and_need_no_write_permission(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     fill(&cluster.client().await, 20, 100).await;
     assert_exit(&cluster.cli(&["snapshot", "save", "real.snap"]), 0);
     fs::set_permissions(cluster.path("real.snap"), Permissions::from_mode(0o400)).unwrap();
@@ -179,8 +181,8 @@ async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
     cluster.term(0).await;
     // Make a copy of the WAL directory that has only symlinks and no `LOCK` file.
     fs::create_dir_all(cluster.path("copy/wal")).unwrap();
-    for name in names(&cluster.path("data/n1/wal")) {
-        let real = cluster.path("data/n1/wal").join(&name);
+    for name in names(&cluster.node_path(0, "wal")) {
+        let real = cluster.node_path(0, "wal").join(&name);
         symlink(real, cluster.path("copy/wal").join(name)).unwrap();
     }
     fs::remove_file(cluster.path("copy/wal/LOCK")).unwrap();
@@ -189,14 +191,12 @@ async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
         assert_exit(&cluster.cli(&["log", command, "linked"]), 0);
     }
     assert!(!cluster.path("copy/wal/LOCK").exists());
-    let restore = ["snapshot", "restore", "link.snap", "--config", "n1.toml", "--data", "new"];
-    let text = assert_exit(&cluster.cli(&restore), 4);
-    assert!(text.contains("create a new CA"), "the backup should have been read: {text}");
+    let new = Cluster::builder().mode(mode).configure();
+    assert_exit(&new.restore(0, cluster.path("link.snap").to_str().unwrap(), &[]), 0);
 }
 
-#[tokio::test]
-async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
-    let cluster = Cluster::builder().settings("value_max = \"1KiB\"").start().await;
+async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"1KiB\"").start().await;
     let client = cluster.client().await;
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let long_value = format!("{{\"key\": \"b\", \"value\": \"{}\"}}\n", "v".repeat(2000));
@@ -227,7 +227,7 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
         );
         assert!(text.contains("x.json line 1: ") && text.contains("no other lines"), "{text}");
     }
-    assert_eq!(assert_exit(&cluster.cli(&["import", "certs"]), 2).lines().count(), 1);
+    assert_eq!(assert_exit(&cluster.cli(&["import", "data"]), 2).lines().count(), 1);
     assert!(
         assert_exit(&cluster.cli(&["import", "none.json"]), 2).contains("cannot read none.json")
     );
@@ -261,9 +261,8 @@ async fn an_output_error_is_distinguished_from_a_failed_change(mode: Bootstrap) 
     assert_eq!(&client.get("k").await.unwrap().unwrap().bytes[..], b"01");
 }
 
-#[tokio::test]
-async fn a_scan_with_a_stalled_reader_resumes_after_a_node_restart() {
-    let mut cluster = Cluster::start(1).await;
+async fn a_scan_with_a_stalled_reader_resumes_after_a_node_restart(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     // Write more than all the buffers between the node and the reader can hold.
     fill(&client, 60, 50_000).await;

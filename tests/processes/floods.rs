@@ -11,13 +11,21 @@ use crate::harness::floods::{
     Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan,
 };
 use crate::harness::values::seeded;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, FrontendStats};
 use quicraft::proto::client::Reply;
 use quicraft::proto::decode;
 use quicraft::quic::{FrameReader, explain};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+
+test_native_and_etcd! {
+    unread_responses_use_bounded_memory: slow,
+    unread_responses_on_many_connections_use_bounded_memory: slow,
+    unread_scans_use_bounded_memory: slow,
+    incomplete_requests_use_bounded_memory: slow,
+    a_client_that_reads_late_gets_every_response: slow,
+}
 
 /// Maximum memory that a flood may use in addition to the node's data.
 const FLOOD_BYTES_MAX: u64 = 256 << 20;
@@ -66,8 +74,8 @@ impl NormalClient {
 }
 
 /// Starts a node with large values. Returns the cluster, a client and the node's baseline memory.
-async fn node_with_data() -> (Cluster, Client, u64) {
-    let cluster = Cluster::start(1).await;
+async fn node_with_data(mode: Bootstrap) -> (Cluster, Client, u64) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = '4MiB'").start().await;
     let client = cluster.client().await;
     for number in 0..48 {
         client.put(&format!("long{number}"), seeded(number, VALUE_BYTES)).await.unwrap();
@@ -104,8 +112,13 @@ async fn wait_for_release(cluster: &Cluster, baseline: u64, peak: u64) {
     until("memory is released", async || (memory(cluster, 0) < limit).then_some(())).await;
 }
 
-async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> FrontendStats {
-    let (cluster, client, baseline) = node_with_data().await;
+async fn run_flood(
+    mode: Bootstrap,
+    connections: usize,
+    streams: usize,
+    requests: &[u8],
+) -> FrontendStats {
+    let (cluster, client, baseline) = node_with_data(mode).await;
     let normal = NormalClient::start(&cluster).await;
     let hostile = HostileClient::new(&cluster, "hostile", 0);
     let flood: Flood = hostile.flood(connections, streams, requests).await;
@@ -121,34 +134,31 @@ async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> Front
     seen
 }
 
-#[tokio::test]
-async fn unread_responses_use_bounded_memory() {
-    let stats = run_flood(3, 30, &gets(b"long7", 200)).await;
+async fn unread_responses_use_bounded_memory(mode: Bootstrap) {
+    let stats = run_flood(mode, 3, 30, &gets(b"long7", 200)).await;
     assert!(stats.held_reads > 100, "{stats:?}");
     assert!(stats.reply_bytes < 32 << 20, "{stats:?}");
 }
 
-#[tokio::test]
-async fn unread_responses_on_many_connections_use_bounded_memory() {
-    let stats = run_flood(100, 4, &gets(b"long7", 100)).await;
-    assert!(stats.held_reads > 100 && stats.client.connections >= 100, "{stats:?}");
+async fn unread_responses_on_many_connections_use_bounded_memory(mode: Bootstrap) {
+    let stats = run_flood(mode, 100, 4, &gets(b"long7", 100)).await;
+    assert!(stats.held_reads > 100, "{stats:?}");
+    // This counter excludes the connections of the etcd port.
+    assert!(mode == Bootstrap::EtcdFlags || stats.client.connections >= 100, "{stats:?}");
 }
 
-#[tokio::test]
-async fn unread_scans_use_bounded_memory() {
-    let stats = run_flood(20, 30, &scan()).await;
+async fn unread_scans_use_bounded_memory(mode: Bootstrap) {
+    let stats = run_flood(mode, 20, 30, &scan()).await;
     assert!(stats.reply_bytes < 32 << 20, "{stats:?}");
 }
 
-#[tokio::test]
-async fn incomplete_requests_use_bounded_memory() {
-    let stats = run_flood(20, 30, &partial_frame(4 << 20)).await;
+async fn incomplete_requests_use_bounded_memory(mode: Bootstrap) {
+    let stats = run_flood(mode, 20, 30, &partial_frame(4 << 20)).await;
     assert!(stats.half_frame_bytes >= 1 << 20 && stats.half_frame_bytes < 64 << 20, "{stats:?}");
 }
 
-#[tokio::test]
-async fn a_client_that_reads_late_gets_every_response() {
-    let (cluster, client, _) = node_with_data().await;
+async fn a_client_that_reads_late_gets_every_response(mode: Bootstrap) {
+    let (cluster, client, _) = node_with_data(mode).await;
     let hostile = HostileClient::new(&cluster, "late", 0);
     let mut flood = hostile.flood(1, 2, &gets(b"long7", 100)).await;
     let blocked =
@@ -175,9 +185,10 @@ async fn a_client_that_reads_late_gets_every_response() {
     until("no read is blocked", is_drained).await;
 }
 
+// Modes: native only, because the etcd port has its own handshakes and connection limits.
 #[tokio::test]
 async fn half_open_handshakes_are_limited_and_do_not_block_new_clients() {
-    let (cluster, client, baseline) = node_with_data().await;
+    let (cluster, client, baseline) = node_with_data(Bootstrap::Configuration).await;
     let hostile = HostileClient::new(&cluster, "hostile", 0);
     let packets = initial_packets(&hostile, 500).await;
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -205,9 +216,10 @@ async fn half_open_handshakes_are_limited_and_do_not_block_new_clients() {
     assert!(used < 64 << 20, "{} MiB", used >> 20);
 }
 
+// Modes: native only, because the etcd port has its own handshakes and connection limits.
 #[tokio::test]
 async fn connections_are_limited_per_principal() {
-    let (cluster, client, _) = node_with_data().await;
+    let (cluster, client, _) = node_with_data(Bootstrap::Configuration).await;
     let hostile = Arc::new(HostileClient::new(&cluster, "hostile", 0));
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..20 {

@@ -5,15 +5,21 @@ use std::fs;
 use std::time::Duration;
 
 use crate::harness::workload::{Workload, check};
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
-use quicraft::client::{Builder, Client, Manage};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use quicraft::client::{Builder, Manage};
+
+test_native_and_etcd! {
+    any_node_serves_any_request,
+    pinned_clients_write_exactly_once_across_leader_changes: slow,
+    pinned_clients_wait_for_a_partitioned_follower: slow,
+}
 
 const NODES: usize = 3;
 
-#[tokio::test]
-async fn any_node_serves_any_request() {
-    let mut cluster = Cluster::builder().size(NODES).prepare();
-    for i in 0..NODES {
+async fn any_node_serves_any_request(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(NODES).prepare();
+    // A client of the etcd port dials only its endpoints. Others must not find the other nodes.
+    for i in (0..NODES).filter(|_| mode != Bootstrap::EtcdFlags) {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let mut text = fs::read_to_string(&path).unwrap();
         for j in 0..NODES {
@@ -22,12 +28,11 @@ async fn any_node_serves_any_request() {
             text = text.replace(&format!("\nclient = {real:?}"), &format!("\nclient = {bogus:?}"));
         }
         fs::write(&path, text).unwrap();
-        cluster.spawn(i);
     }
+    (0..NODES).for_each(|i| cluster.spawn(i));
     let mut clients = Vec::new();
     for i in 0..NODES {
-        let client = Client::builder().endpoints([cluster.endpoint(i)]);
-        let client = client.certs(cluster.path("certs"), "client").timeout(Duration::from_secs(10));
+        let client = cluster.client_as("client").endpoints([cluster.endpoint(i)]);
         clients.push(until("a connection", async || client.clone().connect().await.ok()).await);
     }
     for client in &clients {
@@ -48,8 +53,7 @@ async fn any_node_serves_any_request() {
 }
 
 fn pinned(cluster: &Cluster, i: usize) -> Builder {
-    let client = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
-    client.certs(cluster.path("certs"), "client").timeout(WAIT_TIMEOUT)
+    cluster.client_as("client").endpoints([cluster.endpoint(i)]).pinned()
 }
 
 /// Starts a workload whose clients are each pinned to one of `nodes`.
@@ -69,9 +73,8 @@ async fn stop_and_check(mut cluster: Cluster, load: Workload) {
     assert!(check(&mut cluster, &records).await > 0);
 }
 
-#[tokio::test]
-async fn pinned_clients_write_exactly_once_across_leader_changes() {
-    let mut cluster = Cluster::start(3).await;
+async fn pinned_clients_write_exactly_once_across_leader_changes(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let load = pinned_workload(&cluster, &[0, 1, 2]).await;
     load.wait_for_more(300).await;
     for _ in 0..3 {
@@ -98,9 +101,8 @@ async fn pinned_clients_write_exactly_once_across_leader_changes() {
     stop_and_check(cluster, load).await;
 }
 
-#[tokio::test]
-async fn pinned_clients_wait_for_a_partitioned_follower() {
-    let mut cluster = Cluster::builder().size(3).relay().start().await;
+async fn pinned_clients_wait_for_a_partitioned_follower(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).relay().start().await;
     let leader = cluster.leader().await;
     let isolated = (leader + 1) % 3;
     let other = (leader + 2) % 3;

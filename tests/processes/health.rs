@@ -3,15 +3,27 @@
 
 use std::net::{SocketAddr, TcpStream};
 
-use quicraft::client::{Error, Manage};
+use quicraft::client::Error;
 use rustix::process::Signal;
 
 use crate::harness::joiner::Joiner;
 use crate::harness::suspend::SuspendedThread;
 use crate::harness::values::incompressible;
 use crate::harness::web::{free_address, get};
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::status_page::Page;
+
+test_native_and_etcd! {
+    a_node_without_quorum_is_live_but_not_ready,
+    a_node_with_a_full_store_is_ready_for_reads,
+    a_node_that_cannot_join_yet_is_live,
+    a_learner_is_not_ready,
+    a_node_that_repairs_its_wal_is_live: slow,
+    a_stopping_node_reports_not_ready_before_it_exits,
+    #[ignore = "privileged: needs ptrace"]
+    probes_and_the_status_page_respond_while_the_event_loop_hangs,
+    idle_connections_do_not_block_probes,
+}
 
 /// Returns the HTTP status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
 fn codes(address: SocketAddr) -> Option<[u16; 4]> {
@@ -27,20 +39,25 @@ async fn wait_for(address: SocketAddr, expected: [u16; 4]) {
     until(&format!("{expected:?}"), async || (codes(address)? == expected).then_some(())).await;
 }
 
+fn http_listen(address: SocketAddr) -> String {
+    format!("http_listen = '{address}'")
+}
+
 /// Starts a cluster with the HTTP port enabled, and returns the HTTP address of each node.
-async fn start(n: usize, extra: &str) -> (Cluster, Vec<SocketAddr>) {
-    let mut cluster = Cluster::builder().size(n).settings(extra).prepare();
+async fn start(mode: Bootstrap, n: usize, extra: &str) -> (Cluster, Vec<SocketAddr>) {
+    let mut cluster = Cluster::builder().mode(mode).size(n).settings(extra).prepare();
     let addresses: Vec<_> = (0..n).map(|_| free_address()).collect();
     for (i, address) in addresses.iter().enumerate() {
-        cluster.spawn_with(i, &["--http-listen", &address.to_string()]);
+        cluster.spawn_with_settings(i, &http_listen(*address));
     }
     cluster.leader().await;
     (cluster, addresses)
 }
 
+// Modes: native only, because the sample and the node certificate are native.
 #[tokio::test]
 async fn the_manual_shows_the_checks_of_a_healthy_node() {
-    let (cluster, addresses) = start(1, "").await;
+    let (cluster, addresses) = start(Bootstrap::Configuration, 1, "").await;
     wait_for(addresses[0], [200; 4]).await;
     let checks = get(addresses[0], "/readyz?verbose").unwrap().body;
     assert!(include_str!("../../docs/monitor.md").contains(&checks), "{checks}");
@@ -51,9 +68,8 @@ async fn the_manual_shows_the_checks_of_a_healthy_node() {
     assert!(cluster.cli(&["health", "--name", "n1"]).status.success());
 }
 
-#[tokio::test]
-async fn a_node_without_quorum_is_live_but_not_ready() {
-    let (mut cluster, addresses) = start(3, "").await;
+async fn a_node_without_quorum_is_live_but_not_ready(mode: Bootstrap) {
+    let (mut cluster, addresses) = start(mode, 3, "").await;
     wait_for(addresses[0], [200; 4]).await;
     cluster.kill9(1);
     cluster.kill9(2);
@@ -72,9 +88,8 @@ async fn a_node_without_quorum_is_live_but_not_ready() {
     assert_eq!(cluster.cli(&["health"]).status.code(), Some(3));
 }
 
-#[tokio::test]
-async fn a_node_with_a_full_store_is_ready_for_reads() {
-    let (cluster, addresses) = start(1, "store_max = \"1MiB\"").await;
+async fn a_node_with_a_full_store_is_ready_for_reads(mode: Bootstrap) {
+    let (cluster, addresses) = start(mode, 1, "store_max = \"1MiB\"").await;
     let client = cluster.client().await;
     for bytes in [64 << 10, 1 << 10, 0] {
         for key in 0.. {
@@ -91,31 +106,25 @@ async fn a_node_with_a_full_store_is_ready_for_reads() {
     assert_eq!(get(addresses[0], "/health?exclude=NOSPACE").unwrap().code, 200);
 }
 
-#[tokio::test]
-async fn a_node_that_cannot_join_yet_is_live() {
-    let cluster = Cluster::builder().configure();
+async fn a_node_that_cannot_join_yet_is_live(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).configure();
     let address = free_address();
     let mut joiner = Joiner::prepare(&cluster, "n2");
-    joiner.spawn(&["--join", "127.0.0.1:9", "--http-listen", &address.to_string()]);
+    joiner.spawn_joining(&http_listen(address));
+    // Before the join starts, the probes return the same codes with another reason.
+    until("the node reports that it is joining", async || {
+        get(address, "/startupz").filter(|it| it.body == "the node is joining the cluster\n")
+    })
+    .await;
     wait_for(address, [200, 503, 503, 503]).await;
-    let body = get(address, "/startupz").unwrap().body;
-    assert_eq!(body, "the node is joining the cluster\n");
 }
 
-#[tokio::test]
-async fn a_learner_is_not_ready() {
-    let (cluster, _) = start(1, "").await;
+async fn a_learner_is_not_ready(mode: Bootstrap) {
+    let (cluster, _) = start(mode, 1, "").await;
     let address = free_address();
     let mut joiner = Joiner::prepare(&cluster, "n2");
-    let [client_address, peer_address] =
-        [joiner.ports.0, joiner.ports.1].map(|port| format!("127.0.0.1:{port}"));
-    let name = "n2".to_owned();
-    let data = 0;
-    let stays = true;
-    let rejoins = false;
-    let add = Manage::Add { name, peer_address, client_address, data, stays, rejoins };
-    cluster.client().await.manage(&add).await.unwrap();
-    joiner.spawn(&["--join", &cluster.endpoint(0), "--http-listen", &address.to_string()]);
+    joiner.add(&["--learner"]).await;
+    joiner.spawn_joining(&http_listen(address));
     wait_for(address, [200, 503, 200, 200]).await;
     assert_eq!(
         get(address, "/readyz/non_learner").unwrap().body,
@@ -123,9 +132,8 @@ async fn a_learner_is_not_ready() {
     );
 }
 
-#[tokio::test]
-async fn a_node_that_repairs_its_wal_is_live() {
-    let (mut cluster, addresses) = start(2, "segment = \"64KiB\"").await;
+async fn a_node_that_repairs_its_wal_is_live(mode: Bootstrap) {
+    let (mut cluster, addresses) = start(mode, 2, "segment = \"64KiB\"").await;
     let client = cluster.client().await;
     for key in 0..100 {
         client.put(format!("{key}"), incompressible(4096)).await.unwrap();
@@ -133,20 +141,19 @@ async fn a_node_that_repairs_its_wal_is_live() {
     cluster.converge().await;
     cluster.kill9(0);
     cluster.kill9(1);
-    let log = std::fs::read_dir(cluster.path("data/n1/wal")).unwrap();
+    let log = std::fs::read_dir(cluster.node_path(0, "wal")).unwrap();
     let mut segments: Vec<_> = log.map(|entry| entry.unwrap().path()).collect();
     segments.retain(|path| path.extension().is_some_and(|it| it == "wal"));
     segments.sort();
     std::fs::remove_file(&segments[segments.len() / 2]).unwrap();
-    cluster.spawn_with(0, &["--http-listen", &addresses[0].to_string()]);
+    cluster.spawn_with_settings(0, &http_listen(addresses[0]));
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     assert_eq!(get(addresses[0], "/readyz/not_repairing").unwrap().code, 503);
 }
 
-#[tokio::test]
-async fn a_stopping_node_reports_not_ready_before_it_exits() {
+async fn a_stopping_node_reports_not_ready_before_it_exits(mode: Bootstrap) {
     // With its followers paused, the leader's shutdown blocks on the leadership transfer.
-    let (mut cluster, addresses) = start(3, "election_timeout = \"1s\"").await;
+    let (mut cluster, addresses) = start(mode, 3, "election_timeout = \"1s\"").await;
     // Leadership is only transferred to a follower that has caught up.
     cluster.client().await.put("key", "value").await.unwrap();
     cluster.converge().await;
@@ -161,28 +168,27 @@ async fn a_stopping_node_reports_not_ready_before_it_exits() {
         (response.code == 503).then_some(())
     };
     until("the node reports that it is stopping", is_stopping).await;
-    assert!(cluster.exit(leader).await.success());
+    assert_eq!(cluster.exit(leader).await, mode.exit_status(0));
 }
 
-#[tokio::test]
-#[ignore = "privileged: needs ptrace"]
-async fn probes_and_the_status_page_respond_while_the_event_loop_hangs() {
-    let (cluster, addresses) = start(1, "").await;
+async fn probes_and_the_status_page_respond_while_the_event_loop_hangs(mode: Bootstrap) {
+    let (cluster, addresses) = start(mode, 1, "").await;
     wait_for(addresses[0], [200; 4]).await;
-    let page = Page::new(&cluster, 0, addresses[0]);
+    let page = Page::new(&cluster, 0);
     let suspended = SuspendedThread::new(cluster.pid(0), "quicraft");
     // A short stall does not fail liveness, but linearizable reads fail immediately.
     wait_for(addresses[0], [200, 503, 503, 200]).await;
-    for path in ["status", "history", "keys", "settings"] {
+    // With etcd's flags, `quicraft ui` serves the page, and its requests need the event loop.
+    let paths = ["status", "history", "keys", "settings"];
+    for path in paths.into_iter().filter(|_| mode != Bootstrap::EtcdFlags) {
         assert_eq!(page.get(path).0, 200, "{path}");
     }
     drop(suspended);
     wait_for(addresses[0], [200; 4]).await;
 }
 
-#[tokio::test]
-async fn idle_connections_do_not_block_probes() {
-    let (_cluster, addresses) = start(1, "").await;
+async fn idle_connections_do_not_block_probes(mode: Bootstrap) {
+    let (_cluster, addresses) = start(mode, 1, "").await;
     let idle: Vec<_> = (0..200).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
     until("healthy probes", async || (codes(addresses[0])? == [200; 4]).then_some(())).await;
     drop(idle);

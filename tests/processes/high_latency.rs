@@ -3,15 +3,20 @@
 
 use std::time::Duration;
 
-use crate::harness::Cluster;
 use crate::harness::values::seeded;
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 use tokio::task::JoinSet;
+
+test_native_and_etcd! {
+    bulk_replication_over_a_slow_link_causes_no_election: slow,
+    a_single_node_stops_gracefully_and_keeps_its_data,
+}
 
 const WAN_TIMEOUTS: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"";
 
-#[tokio::test]
-async fn bulk_replication_over_a_slow_link_causes_no_election() {
+async fn bulk_replication_over_a_slow_link_causes_no_election(mode: Bootstrap) {
     let mut cluster = Cluster::builder()
+        .mode(mode)
         .size(2)
         .settings(WAN_TIMEOUTS)
         .delay(Duration::from_millis(35))
@@ -39,12 +44,11 @@ async fn bulk_replication_over_a_slow_link_causes_no_election() {
 }
 
 /// `cargo bench --bench recovery` checks that this shutdown skips the leadership transfer.
-#[tokio::test]
-async fn a_single_node_stops_gracefully_and_keeps_its_data() {
-    let mut cluster = Cluster::start(1).await;
+async fn a_single_node_stops_gracefully_and_keeps_its_data(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
-    assert!(cluster.term(0).await.success());
+    assert_eq!(cluster.term(0).await, mode.exit_status(0));
     cluster.spawn(0);
     assert_eq!(client.get("key").await.unwrap().unwrap().bytes, "value");
 }

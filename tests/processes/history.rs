@@ -7,15 +7,27 @@ use quicraft::proto::level;
 use serde_json::Value as Json;
 
 use crate::harness::web::free_address;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::status_page::Page;
 use crate::watch::WatchProcess;
 
+test_native_and_etcd! {
+    history_lists_the_newest_changes_first_and_reports_what_it_omits,
+    every_view_shows_the_same_author_and_time_after_a_restart,
+}
+
 /// Starts one node, and waits until it records authors.
-async fn start(settings: &str) -> Cluster {
-    let mut cluster = Cluster::builder().settings(settings).start().await;
+async fn start(mode: Bootstrap, settings: &str) -> Cluster {
+    let mut cluster = Cluster::builder().mode(mode).settings(settings).start().await;
     until("the feature level", async || {
         cluster.statuses().await.iter().any(|it| it.level >= level::AUTHORS).then_some(())
+    })
+    .await;
+    // A client of an external CA is shown under its common name only once it is listed.
+    until("the client's certificate record", async || {
+        let listed = cluster.cli(&["client", "list"]).stdout;
+        let listed = String::from_utf8(listed).unwrap();
+        listed.lines().any(|line| line.starts_with("client")).then_some(())
     })
     .await;
     cluster
@@ -34,9 +46,8 @@ fn history(cluster: &Cluster, args: &[&str]) -> (Vec<String>, String) {
     (String::from_utf8(output.stdout).unwrap().lines().map(without_time).collect(), errors)
 }
 
-#[tokio::test]
-async fn history_lists_the_newest_changes_first_and_reports_what_it_omits() {
-    let cluster = start("").await;
+async fn history_lists_the_newest_changes_first_and_reports_what_it_omits(mode: Bootstrap) {
+    let cluster = start(mode, "").await;
     let client = cluster.client().await;
     client.put("a/1", "x\n").await.unwrap();
     client.put("a/2", "y").await.unwrap();
@@ -63,10 +74,9 @@ async fn history_lists_the_newest_changes_first_and_reports_what_it_omits() {
     check(&["b"], &[], "no changes found; revisions before 5 were compacted");
 }
 
-#[tokio::test]
-async fn every_view_shows_the_same_author_and_time_after_a_restart() {
+async fn every_view_shows_the_same_author_and_time_after_a_restart(mode: Bootstrap) {
     let address = free_address();
-    let mut cluster = start(&format!("http_listen = \"{address}\"")).await;
+    let mut cluster = start(mode, &format!("http_listen = \"{address}\"")).await;
     let client = cluster.client().await;
     let before = SystemTime::now() - Duration::from_millis(1);
     client.write("k").ttl(Duration::from_secs(2)).put("v").await.unwrap();
@@ -89,7 +99,7 @@ async fn every_view_shows_the_same_author_and_time_after_a_restart() {
     let listed = cluster.cli(&["history", "k", "-o", "json"]).stdout;
     let listed = serde_json::Deserializer::from_slice(&listed).into_iter::<Json>();
     assert_eq!(listed.map(Result::unwrap).collect::<Vec<_>>(), [expiry.clone(), put.clone()]);
-    let (_, details) = Page::new(&cluster, 0, address).get("key?key=aw");
+    let (_, details) = Page::new(&cluster, 0).get("key?key=aw");
     let versions = &details["versions"];
     assert_eq!(
         [&versions[0]["author"], &versions[1]["author"]],

@@ -1,4 +1,6 @@
 //! Access control on the HTTP port: UI tokens, metrics tokens, client certificates and host names.
+//!
+//! Modes: native only, because the HTTP port and its settings do not exist with etcd's flags.
 
 use std::fs;
 use std::io::Write;

@@ -7,7 +7,10 @@ use std::time::Duration;
 use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, LeaseId, key, prefix};
 
-test_native_and_etcd!(unused_granted_leases_remain_until_they_are_revoked);
+test_native_and_etcd! {
+    unused_granted_leases_remain_until_they_are_revoked,
+    an_implicit_lease_is_revoked_with_its_last_key,
+}
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -24,9 +27,8 @@ async fn until_level(client: &Client, level: u32) {
     .await;
 }
 
-#[tokio::test]
-async fn an_implicit_lease_is_revoked_with_its_last_key() {
-    let mut cluster = Cluster::start(1).await;
+async fn an_implicit_lease_is_revoked_with_its_last_key(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     until_level(&client, 2).await;
     // Each put's lease replaces the previous one.
@@ -50,7 +52,7 @@ async fn an_implicit_lease_is_revoked_with_its_last_key() {
     assert_eq!(client.leases().keys(implicit).await.unwrap(), ["c"]);
 
     // The lease is still implicit after a restart from a snapshot.
-    assert_eq!(cluster.term(0).await.code(), Some(0));
+    assert_eq!(cluster.term(0).await, mode.exit_status(0));
     cluster.spawn(0);
     cluster.leader().await;
     assert_eq!(client.leases().keys(implicit).await.unwrap(), ["c"]);

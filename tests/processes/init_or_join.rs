@@ -1,4 +1,6 @@
 //! `--init-or-join`: nodes that an orchestrator always starts with the same arguments.
+//!
+//! Modes: native only, because this is a flag of `quicraft node`.
 
 use std::fs;
 

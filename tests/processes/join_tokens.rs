@@ -1,5 +1,7 @@
 //! Setting up a cluster with join tokens, as described in `docs/machines.md`. Each simulated
 //! machine has its own directory and loopback address.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

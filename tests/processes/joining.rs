@@ -1,5 +1,8 @@
 //! The cluster validates joining nodes: a reused name, a copied data directory or a mistyped
 //! address does not get a node admitted. Clients detect a second cluster that uses the same CA.
+//!
+//! Modes: native only, because `--join`, `--rejoin` and `--init` are flags of `quicraft node`.
+//! `etcd_cluster.rs` covers joins with etcd's flags.
 
 use std::fs;
 use std::process::{Command, Output};

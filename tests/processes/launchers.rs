@@ -1,6 +1,8 @@
 //! The binary under the name `etcd`, started twice with the command line of each program that
 //! starts etcd. Only addresses, ports and paths differ from the originals, which
 //! `tests/compat/launchers` runs unchanged.
+//!
+//! Modes: etcd's flags only.
 
 mod settings;
 

@@ -4,24 +4,29 @@ use std::time::{Duration, Instant};
 
 use quicraft::client::{Client, Manage};
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout: slow,
+}
 
 /// Connects a client that is pinned to node `i`.
 async fn pinned_client(cluster: &Cluster, i: usize, timeout: Duration) -> Client {
-    let client = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
-    let client = client.certs(cluster.path("certs"), "client").timeout(timeout);
-    until("a connection", async || client.clone().connect().await.ok()).await
+    let client = cluster.client_as("client").endpoints([cluster.endpoint(i)]).pinned();
+    until("a connection", async || client.clone().connect().await.ok()).await.with_timeout(timeout)
 }
 
 /// The first node is the leader, has a long election timeout, and is partitioned. The other nodes
 /// elect a new leader and acknowledge a new value. After that, no read may return the old value.
-#[tokio::test]
-async fn a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout() {
+async fn a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout(
+    mode: Bootstrap,
+) {
     let mut cluster =
-        Cluster::builder().size(3).settings("lease_reads = true").relay().start().await;
+        Cluster::builder().mode(mode).size(3).settings("lease_reads = true").relay().start().await;
     for (node, election_timeout) in [(0, "9s"), (1, "300ms"), (2, "300ms")] {
         cluster.term(node).await;
-        cluster.spawn_with(node, &["--election-timeout", election_timeout]);
+        let settings = format!("heartbeat = '50ms'\nelection_timeout = '{election_timeout}'");
+        cluster.spawn_with_settings(node, &settings);
         cluster.leader().await;
     }
     for round in 0..3 {

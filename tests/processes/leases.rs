@@ -13,10 +13,16 @@ use tokio::time::timeout;
 
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
-test_native_and_etcd!(
+test_native_and_etcd! {
     a_command_runs_under_the_lock_and_its_exit_code_is_passed_on,
     invalid_input_gets_a_clear_error,
-);
+    a_lease_survives_leader_changes_and_never_expires_early: slow,
+    a_lease_survives_a_full_restart_and_then_expires: slow,
+    concurrent_transfers_preserve_the_total_while_leaders_are_killed: slow,
+    a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed: slow,
+    a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock,
+    undelete_restores_keys_in_batches_and_keeps_existing_ones,
+}
 
 const SHORT: Duration = Duration::from_secs(4);
 /// A lease TTL that outlasts an election, even on a machine that runs all tests concurrently.
@@ -30,9 +36,8 @@ async fn replace_leader(cluster: &mut Cluster) {
     cluster.spawn(leader);
 }
 
-#[tokio::test]
-async fn a_lease_survives_leader_changes_and_never_expires_early() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_lease_survives_leader_changes_and_never_expires_early(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     let renewed = client.lease(LONG).await.unwrap();
     client.write("kept").lease(renewed.id()).put("").await.unwrap();
@@ -63,9 +68,8 @@ async fn a_lease_survives_leader_changes_and_never_expires_early() {
     cluster.converge().await;
 }
 
-#[tokio::test]
-async fn a_lease_survives_a_full_restart_and_then_expires() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_lease_survives_a_full_restart_and_then_expires(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     let started = Instant::now();
     let (lease, _) = client.leases().grant(SHORT).await.unwrap();
@@ -106,9 +110,8 @@ async fn pay(client: Client, first: usize, rounds: usize) {
     }
 }
 
-#[tokio::test]
-async fn concurrent_transfers_preserve_the_total_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(3).await;
+async fn concurrent_transfers_preserve_the_total_while_leaders_are_killed(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     for account in 0..ACCOUNTS {
         client.put(format!("account/{account}"), MONEY.to_string()).await.unwrap();
@@ -158,9 +161,8 @@ async fn increment(client: Client, rounds: usize) -> usize {
     counted
 }
 
-#[tokio::test]
-async fn a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let mut workers = JoinSet::new();
     for _ in 0..4 {
         let client = cluster.client().await.with_lock_ttl(SHORT);
@@ -194,9 +196,8 @@ fn spawn_holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
     (holder, line.trim().parse().unwrap())
 }
 
-#[tokio::test]
-async fn a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock() {
-    let cluster = Cluster::start(1).await;
+async fn a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     // The command prints its fencing revision, records its PID and runs forever.
     let script = "echo $LOCK_REVISION; echo $$ > pid; while :; do sleep 1; done";
@@ -290,10 +291,9 @@ async fn invalid_input_gets_a_clear_error(mode: Bootstrap) {
     assert_eq!(cluster.cli(&["get", "a"]).stdout, b"1", "the key was modified");
 }
 
-#[tokio::test]
-async fn undelete_restores_keys_in_batches_and_keeps_existing_ones() {
+async fn undelete_restores_keys_in_batches_and_keeps_existing_ones(mode: Bootstrap) {
     // The transaction limit is smaller than one page of keys.
-    let cluster = Cluster::builder().settings("txn_max = 50").start().await;
+    let cluster = Cluster::builder().mode(mode).settings("txn_max = 50").start().await;
     let client = cluster.client().await;
     for i in 0..300 {
         client.put(format!("user/{i}"), "old").await.unwrap();

@@ -1,4 +1,6 @@
 //! `quicraft cluster` as a user runs it: a supervised local cluster that is killed and restarted.
+//!
+//! Modes: native only, because `quicraft cluster` starts native nodes.
 
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};

@@ -3,12 +3,23 @@
 
 use std::fs;
 use std::io::Write;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
 
 use quicraft::client::{Client, prefix};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    losing_the_lock_kills_all_descendants_of_the_command,
+    the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended,
+    a_command_is_supervised_from_its_start,
+    a_command_stopped_for_missed_keep_alives_reports_a_lost_lock: slow,
+    a_command_under_a_lock_can_use_the_terminal,
+    signals_are_forwarded_to_the_command_with_or_without_a_terminal,
+    terminal_settings_are_restored_if_the_command_is_killed,
+    a_suspended_command_never_resumes_without_its_lock,
+}
 
 /// A long-running script that spawns processes in various ways. Each appends its PID to `pids`.
 const JOB: &str = "\
@@ -35,16 +46,12 @@ impl Shell {
         let _ = fs::remove_file(cluster.path("pids"));
         fs::write(cluster.path("job.sh"), JOB).unwrap();
         fs::write(cluster.path("line.sh"), line.replace("quicraft", QUICRAFT)).unwrap();
-        let mut command = match on_terminal {
-            true => Command::new("script"),
-            false => Command::new("sh"),
-        };
-        clear_env(&mut command);
+        let mut command = cluster.command_of(if on_terminal { "script" } else { "sh" });
         match on_terminal {
             true => command.args(["-qec", "sh line.sh", "/dev/null"]).env("SHELL", "/bin/sh"),
             false => command.arg("line.sh"),
         };
-        command.current_dir(cluster.path("")).stdin(Stdio::piped());
+        command.stdin(Stdio::piped());
         command.stdout(fs::File::create(cluster.path("output")).unwrap()).stderr(Stdio::null());
         let mut process = command.spawn().unwrap();
         let input = process.stdin.take().unwrap();
@@ -83,9 +90,8 @@ async fn break_lock(client: &Client) {
     client.delete_keys(prefix("job/")).await.unwrap();
 }
 
-#[tokio::test]
-async fn losing_the_lock_kills_all_descendants_of_the_command() {
-    let cluster = Cluster::start(1).await;
+async fn losing_the_lock_kills_all_descendants_of_the_command(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     const LOCK: &str = "quicraft lock job -- sh job.sh";
     for (on_terminal, line) in [
@@ -106,9 +112,8 @@ async fn losing_the_lock_kills_all_descendants_of_the_command() {
     }
 }
 
-#[tokio::test]
-async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
-    let cluster = Cluster::start(1).await;
+async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let line = "quicraft lock job --ttl 2s -- sh job.sh & echo $! > lock; wait $!; echo $? > code";
     for signal in [Signal::KILL, Signal::STOP] {
@@ -134,9 +139,8 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
     }
 }
 
-#[tokio::test]
-async fn a_command_is_supervised_from_its_start() {
-    let cluster = Cluster::start(1).await;
+async fn a_command_is_supervised_from_its_start(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let job = "echo $$ >> pids; kill -KILL $PPID; exec sleep 60";
     let line = format!("for n in $(seq 20); do quicraft lock job$n -- sh -c '{job}'; done");
     let _shell = Shell::start(&cluster, false, &line);
@@ -145,9 +149,8 @@ async fn a_command_is_supervised_from_its_start() {
         .await;
 }
 
-#[tokio::test]
-async fn a_command_stopped_for_missed_keep_alives_reports_a_lost_lock() {
-    let cluster = Cluster::start(1).await;
+async fn a_command_stopped_for_missed_keep_alives_reports_a_lost_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let plain = "sh -c 'echo $$ > pids; exec sleep 600'";
     let polite = "sh -c 'trap \"exit 0\" TERM; echo $$ > pids; sleep 600 & wait'";
     // Use two lock names, because the first lock is still held for a while after the node resumes.
@@ -161,9 +164,8 @@ async fn a_command_stopped_for_missed_keep_alives_reports_a_lost_lock() {
     }
 }
 
-#[tokio::test]
-async fn a_command_under_a_lock_can_use_the_terminal() {
-    let cluster = Cluster::start(1).await;
+async fn a_command_under_a_lock_can_use_the_terminal(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     // Standard input is not the terminal. Ctrl-C must be delivered exactly once, whenever it comes.
     let prompt = "trap 'echo int >> ints' INT; read answer < /dev/tty; echo $answer > answer; \
                echo > pids; until [ -e ints ]; do sleep 0.1; done; sleep 0.2; exit 3";
@@ -178,9 +180,8 @@ async fn a_command_under_a_lock_can_use_the_terminal() {
     assert_eq!(lines(&cluster, "ints", 1).await, ["int"]);
 }
 
-#[tokio::test]
-async fn signals_are_forwarded_to_the_command_with_or_without_a_terminal() {
-    let cluster = Cluster::start(1).await;
+async fn signals_are_forwarded_to_the_command_with_or_without_a_terminal(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     for on_terminal in [false, true] {
         for signal in [Signal::INT, Signal::HUP, Signal::QUIT, Signal::TERM] {
             let job = "echo $PPID > lock; echo > pids; exec sleep 600";
@@ -196,9 +197,8 @@ async fn signals_are_forwarded_to_the_command_with_or_without_a_terminal() {
     }
 }
 
-#[tokio::test]
-async fn terminal_settings_are_restored_if_the_command_is_killed() {
-    let cluster = Cluster::start(1).await;
+async fn terminal_settings_are_restored_if_the_command_is_killed(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     // An interactive shell makes itself the terminal's foreground process group.
     let line = "stty -a > before; quicraft lock job -- bash --norc -i; echo $? > code; \
@@ -214,9 +214,8 @@ async fn terminal_settings_are_restored_if_the_command_is_killed() {
     assert_eq!(lines(&cluster, "answer", 1).await, ["mine"]);
 }
 
-#[tokio::test]
-async fn a_suspended_command_never_resumes_without_its_lock() {
-    let cluster = Cluster::start(1).await;
+async fn a_suspended_command_never_resumes_without_its_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let mut shell = Shell::start(&cluster, true, "exec bash --norc -i");
     let line = format!("{QUICRAFT} lock job --ttl 2s -- sh job.sh\n");

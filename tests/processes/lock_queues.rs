@@ -13,11 +13,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
-test_native_and_etcd!(
+test_native_and_etcd! {
     a_waiter_whose_key_is_deleted_requeues,
     unrelated_keys_under_the_prefix_do_not_block_a_lock,
     overwriting_the_key_of_a_holder_breaks_its_lock,
-);
+    waiters_survive_a_cluster_pause_without_duplicate_queue_entries: slow,
+    waiting_and_rejected_clients_report_the_lock_holder,
+    a_lock_call_that_is_dropped_at_any_step_leaves_no_key,
+}
 
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(120);
@@ -34,9 +37,8 @@ fn start(cluster: &Cluster, line: &str) -> Child {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-#[tokio::test]
-async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries() {
-    let mut cluster = Cluster::start(3).await;
+async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     let holder = client.with_lock_ttl(LONG).lock("job").await.unwrap();
     let mut waiting = JoinSet::new();
@@ -132,9 +134,8 @@ async fn overwriting_the_key_of_a_holder_breaks_its_lock(mode: Bootstrap) {
     assert_eq!(leader.proclaim("c").await, Err(Error::Lost));
 }
 
-#[tokio::test]
-async fn waiting_and_rejected_clients_report_the_lock_holder() {
-    let cluster = Cluster::start(1).await;
+async fn waiting_and_rejected_clients_report_the_lock_holder(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     client.put("job/last", "today").await.unwrap();
     let holder = start(&cluster, "lock job -- sleep 600");
@@ -155,9 +156,8 @@ async fn waiting_and_rejected_clients_report_the_lock_holder() {
     assert_eq!(holder.wait_with_output().unwrap().status.code(), Some(9));
 }
 
-#[tokio::test]
-async fn a_lock_call_that_is_dropped_at_any_step_leaves_no_key() {
-    let cluster = Cluster::start(1).await;
+async fn a_lock_call_that_is_dropped_at_any_step_leaves_no_key(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await.with_lock_ttl(Duration::from_secs(3600));
     for polls in 1.. {
         let mut lock = Box::pin(client.lock("job"));

@@ -2,6 +2,7 @@
 //! membership changes, floods, and every subcommand with valid and invalid input.
 //!
 //! `cargo test --test processes members::` runs one file. Plain `cargo test` does not run these.
+//! Each test runs in both modes, or has a `Modes:` comment; see `docs/testing.md`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

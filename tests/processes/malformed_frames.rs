@@ -4,38 +4,21 @@
 use std::time::Duration;
 
 use crate::harness::rng::Rng;
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
-use quicraft::pki::Credentials;
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::proto::client::{Consistency, Get, Refusal, Reply};
 use quicraft::proto::frame::{Frame, FrameKind, encode_frame};
 use quicraft::proto::peer::SnapshotDone;
 use quicraft::proto::{decode, encode};
-use quicraft::quic::{Error, FrameReader, PortKind, client_endpoint, dial};
+use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
 use tokio::time::timeout;
 
-pub(crate) async fn connect(
-    cluster: &Cluster,
-    i: usize,
-    kind: PortKind,
-    principal: &str,
-) -> Connection {
-    let credentials = Credentials::load(&cluster.path("certs"), principal).unwrap();
-    let address = match kind {
-        PortKind::Client => cluster.endpoint(i),
-        PortKind::Peer => cluster.peer_endpoint(i),
-    };
-    let address = address.parse().unwrap();
-    let endpoint = client_endpoint().unwrap();
-    let name = format!("n{}", i + 1);
-    // Peer handshakes time out after one second, which a busy machine can exceed, so retry.
-    until("a connection", async || {
-        match dial(&endpoint, address, &name, &credentials, kind).await {
-            Err(Error::TimedOut { .. }) => None,
-            dialed => Some(dialed.unwrap()),
-        }
-    })
-    .await
+test_native_and_etcd! {
+    a_malformed_frame_closes_the_connection,
+    resetting_a_stream_mid_request_does_not_affect_other_requests,
+    an_invalid_request_is_rejected_with_a_reason,
+    garbage_from_a_peer_does_not_affect_the_cluster: slow,
+    a_large_value_does_not_block_small_ones,
 }
 
 /// Sends `bytes` on a new stream. Returns the frames received until the stream or the connection
@@ -64,9 +47,8 @@ pub(crate) async fn assert_serving(cluster: &Cluster, key: &str) {
     assert_eq!(&client.get(key).await.unwrap().unwrap().bytes[..], b"yes");
 }
 
-#[tokio::test]
-async fn a_malformed_frame_closes_the_connection() {
-    let cluster = Cluster::start(1).await;
+async fn a_malformed_frame_closes_the_connection(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let valid = frame(FrameKind::Status, b"");
     let mut wrong_kind = valid.clone();
     wrong_kind[4] = 200;
@@ -78,17 +60,16 @@ async fn a_malformed_frame_closes_the_connection() {
     empty[..4].copy_from_slice(&0_u32.to_le_bytes());
     let cases = [wrong_kind, flagged, endless, empty, valid[..valid.len() - 1].to_vec()];
     for bytes in &cases {
-        let connection = connect(&cluster, 0, PortKind::Client, "client").await;
+        let connection = cluster.connect(0, PortKind::Client, "client").await;
         assert_eq!(exchange(&connection, bytes).await.len(), 0, "{bytes:?}");
         timeout(WAIT_TIMEOUT, connection.closed()).await.expect("not disconnected");
     }
     assert_serving(&cluster, "frames").await;
 }
 
-#[tokio::test]
-async fn resetting_a_stream_mid_request_does_not_affect_other_requests() {
-    let cluster = Cluster::start(1).await;
-    let connection = connect(&cluster, 0, PortKind::Client, "client").await;
+async fn resetting_a_stream_mid_request_does_not_affect_other_requests(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let connection = cluster.connect(0, PortKind::Client, "client").await;
     for _ in 0..3 {
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         let put = frame(FrameKind::Write, &[0; 1000]);
@@ -101,10 +82,9 @@ async fn resetting_a_stream_mid_request_does_not_affect_other_requests() {
     }
 }
 
-#[tokio::test]
-async fn an_invalid_request_is_rejected_with_a_reason() {
-    let cluster = Cluster::start(1).await;
-    let connection = connect(&cluster, 0, PortKind::Client, "client").await;
+async fn an_invalid_request_is_rejected_with_a_reason(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let connection = cluster.connect(0, PortKind::Client, "client").await;
     let mut rng = Rng::new(1);
     let mut long_key = Vec::new();
     encode(
@@ -138,9 +118,8 @@ async fn an_invalid_request_is_rejected_with_a_reason() {
     assert_serving(&cluster, "requests").await;
 }
 
-#[tokio::test]
-async fn garbage_from_a_peer_does_not_affect_the_cluster() {
-    let mut cluster = Cluster::start(3).await;
+async fn garbage_from_a_peer_does_not_affect_the_cluster(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     assert_serving(&cluster, "before").await;
     cluster.converge().await;
     cluster.kill9(2);
@@ -148,7 +127,7 @@ async fn garbage_from_a_peer_does_not_affect_the_cluster() {
     let mut reasons = String::new();
     for round in 0..60 {
         let to = round % 2;
-        let connection = connect(&cluster, to, PortKind::Peer, "n3").await;
+        let connection = cluster.connect(to, PortKind::Peer, "n3").await;
         let len = rng.index(400);
         let garbage = rng.bytes(len);
         let bytes = match round % 3 {
@@ -178,9 +157,8 @@ async fn garbage_from_a_peer_does_not_affect_the_cluster() {
     cluster.converge().await;
 }
 
-#[tokio::test]
-async fn a_large_value_does_not_block_small_ones() {
-    let cluster = Cluster::start(1).await;
+async fn a_large_value_does_not_block_small_ones(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"4MiB\"").start().await;
     let client = cluster.client().await;
     let long = vec![9; 3 << 20];
     client.put("long", &long).await.unwrap();
@@ -188,7 +166,7 @@ async fn a_large_value_does_not_block_small_ones() {
     assert_eq!(client.get("long").await.unwrap().unwrap().bytes, long);
 
     // Request both keys on the connection's first stream, which all short requests share.
-    let connection = connect(&cluster, 0, PortKind::Client, "client").await;
+    let connection = cluster.connect(0, PortKind::Client, "client").await;
     let get = |key: &[u8]| {
         let mut body = Vec::new();
         encode(&Get { key, consistency: Consistency::Linearizable, revision: None }, &mut body);

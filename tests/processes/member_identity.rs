@@ -1,5 +1,8 @@
 //! Member identity with real processes: nodes that lost their data, mismatched bootstrap member
 //! lists, certificates of non-members, removed members, and members that change address.
+//!
+//! Modes: native only, because members are identified by their certificates, and use `--init` and
+//! `--rejoin`. `etcd_cluster.rs` covers members that are identified by their peer URLs.
 
 use std::fs;
 use std::time::Duration;
@@ -7,7 +10,6 @@ use std::time::Duration;
 use crate::harness::isolated_init::init_isolated;
 use crate::harness::joiner::{Joiner, run_until_exit};
 use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, test_each_bootstrap, until};
-use crate::malformed_frames::connect;
 use quicraft::client::{Client, Error, Manage, RoleName};
 use quicraft::pki::{Authority, Credentials, Issue};
 use quicraft::proto::command::{Command, Level};
@@ -204,7 +206,7 @@ async fn impersonate(
     (from, data): (u64, u64),
 ) -> Connection {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
-    let connection = connect(cluster, i, PortKind::Peer, name).await;
+    let connection = cluster.connect(i, PortKind::Peer, name).await;
     let hello = PeerHello {
         versions: VERSIONS,
         from: NodeId(from),

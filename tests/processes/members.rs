@@ -11,7 +11,10 @@ use crate::harness::{
 use quicraft::client::Manage;
 use serde_json::Value;
 
-test_native_and_etcd!(leadership_is_transferred_and_the_leader_is_removed_by_name);
+test_native_and_etcd! {
+    leadership_is_transferred_and_the_leader_is_removed_by_name,
+    a_cluster_forms_with_host_names_as_addresses,
+}
 
 fn text(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
@@ -47,6 +50,7 @@ async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) {
     until("replication", async || client.get_local(key, Some(id)).await.ok().flatten()).await;
 }
 
+// Modes: native only, because it uses `--join`. `etcd_cluster.rs` covers joins by peer URLs.
 #[tokio::test]
 async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     let cluster = Cluster::start(3).await;
@@ -91,6 +95,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     wait_for_count(&cluster, 3).await;
 }
 
+// Modes: native only, because it uses `--join`. `startup/crashes.rs` covers joins by peer URLs.
 #[tokio::test]
 async fn a_join_interrupted_before_the_wal_is_created_resumes() {
     let cluster = Cluster::start(3).await;
@@ -141,10 +146,16 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name(mode: Boots
     let removed = cluster.cli(&["member", "remove", "n1", "--timeout", "60s"]);
     assert_eq!(text(&removed), "n1 was removed (id 1)");
     assert_eq!(cluster.exit(0).await.success(), mode == Bootstrap::EtcdFlags, "etcd exits with 0");
-    assert!(cluster.log(0).contains("was removed from the cluster"), "{}", cluster.log(0));
+    let reason = match mode {
+        Bootstrap::EtcdFlags => "the member has been permanently removed from the cluster",
+        _ => "was removed from the cluster",
+    };
+    assert!(cluster.log(0).contains(reason), "{}", cluster.log(0));
     client.put("k", "3").await.unwrap();
 }
 
+// Modes: native only, because with etcd's flags, a new member has URLs and no name. `etcd_port.rs`
+// covers those arguments.
 #[tokio::test]
 async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     let cluster = Cluster::start(3).await;
@@ -179,19 +190,23 @@ async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     assert!(unknown.contains("node 9 is not a member; the members are n1, n2, n3"), "{unknown}");
 }
 
-#[tokio::test]
-async fn a_cluster_forms_with_host_names_as_addresses() {
-    let mut cluster = Cluster::builder().size(3).configure();
-    for i in 0..3 {
+async fn a_cluster_forms_with_host_names_as_addresses(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).configure();
+    cluster.advertise_peers(
+        (0..3).map(|i| cluster.peer_endpoint(i).replace("127.0.0.1", "localhost")).collect(),
+    );
+    // A configuration file also lists the client addresses.
+    for i in (0..3).filter(|_| mode != Bootstrap::EtcdFlags) {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let config = fs::read_to_string(&path).unwrap();
         let (settings, members) = config.split_once("[[members]]").unwrap();
         let members = members.replace("127.0.0.1", "localhost");
         fs::write(&path, format!("{settings}[[members]]{members}")).unwrap();
-        assert!(cluster.node_command(i).arg("--init").status().unwrap().success());
-        cluster.spawn(i);
     }
-    cluster.leader().await;
+    cluster.initialize();
+    (0..3).for_each(|i| cluster.spawn(i));
+    // A quorum need not include n1, and a command fails if its only endpoint is still starting.
+    cluster.converge().await;
     let port = cluster.endpoint(0).replace("127.0.0.1", "https://localhost");
     let put = cluster.cli(&["put", "key", "1", "--endpoints", &port]);
     assert!(put.status.success(), "{put:?}");

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use crate::harness::Cluster;
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+
+test_native_and_etcd! {
+    a_leader_without_quorum_serves_no_read_and_acknowledges_no_write: slow,
+    a_leader_deposed_while_paused_serves_no_stale_read: slow,
+}
 
 const SHORT: Duration = Duration::from_secs(2);
 
-#[tokio::test]
-async fn a_leader_without_quorum_serves_no_read_and_acknowledges_no_write() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_leader_without_quorum_serves_no_read_and_acknowledges_no_write(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     client.put("key", "old").await.unwrap();
     let leader = cluster.leader().await;
@@ -35,9 +39,8 @@ async fn a_leader_without_quorum_serves_no_read_and_acknowledges_no_write() {
     cluster.converge().await;
 }
 
-#[tokio::test]
-async fn a_leader_deposed_while_paused_serves_no_stale_read() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_leader_deposed_while_paused_serves_no_stale_read(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     client.put("key", "old").await.unwrap();
     let old = cluster.leader().await;

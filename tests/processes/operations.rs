@@ -5,9 +5,15 @@ use std::fs;
 use std::process::{Command, Output, Stdio};
 
 use crate::harness;
-use crate::harness::{Cluster, QUICRAFT, free_ports, until};
+use crate::harness::joiner::Joiner;
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
 use quicraft::client::Client;
 use rustix::process::Signal;
+
+test_native_and_etcd! {
+    a_joining_node_exits_on_sigterm_but_not_on_sighup,
+    quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning,
+}
 
 /// Runs a command to completion under a `ulimit` setting.
 fn limited(cluster: &Cluster, limit: &str, args: &str) -> Output {
@@ -31,6 +37,7 @@ fn only_line(output: &Output) -> String {
     text
 }
 
+// Modes: native only, because it uses the flags and files of `quicraft node`.
 #[tokio::test]
 async fn a_low_descriptor_limit_gives_one_error_line_and_changes_nothing() {
     let mut cluster = Cluster::builder().prepare();
@@ -47,6 +54,7 @@ async fn a_low_descriptor_limit_gives_one_error_line_and_changes_nothing() {
     cluster.leader().await;
 }
 
+// Modes: native only, because it uses the flags and files of `quicraft node`.
 #[tokio::test]
 async fn store_max_fits_a_limited_address_space_or_is_rejected() {
     let mut cluster = Cluster::builder().prepare();
@@ -66,19 +74,23 @@ async fn store_max_fits_a_limited_address_space_or_is_rejected() {
     assert!(cluster.cli(&["get", "key"]).stdout.starts_with(b"value"));
 }
 
+async fn a_joining_node_exits_on_sigterm_but_not_on_sighup(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).configure();
+    let mut joiner = Joiner::prepare(&cluster, "n2");
+    joiner.spawn_joining("");
+    let n2 = joiner.process();
+    until("a join attempt", async || n2.log().contains("not yet joined").then_some(())).await;
+    n2.signal(Signal::HUP);
+    n2.signal(Signal::TERM);
+    assert_eq!(n2.exit().await, mode.exit_status(0));
+}
+
+// Modes: native only, because `quicraft etcd` logs no line to wait for before it opens the WAL.
 #[tokio::test]
 async fn a_starting_node_exits_on_sigterm_but_not_on_sighup() {
-    let mut cluster = Cluster::builder().size(2).prepare();
-    // Nothing listens on this port.
-    let nowhere = format!("127.0.0.1:{}", free_ports(1)[0].0);
-    fs::remove_dir_all(cluster.path("data/n2")).unwrap();
-    cluster.spawn_with(1, &["--join", &nowhere]);
-    until("a join attempt", async || cluster.log(1).contains("not yet joined").then_some(())).await;
-    cluster.signal(1, Signal::HUP);
-    assert_eq!(cluster.term(1).await.code(), Some(0), "{}", cluster.log(1));
-
+    let mut cluster = Cluster::builder().prepare();
     // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
-    let lock = cluster.path("data/n1/wal/LOCK");
+    let lock = cluster.node_path(0, "wal/LOCK");
     fs::remove_file(&lock).unwrap();
     assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
     cluster.spawn(0);
@@ -88,10 +100,14 @@ async fn a_starting_node_exits_on_sigterm_but_not_on_sighup() {
     assert!(cluster.log(0).contains("stopping after SIGTERM"));
 }
 
-#[tokio::test]
-async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
+async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning(mode: Bootstrap) {
     // Disable slow-request warnings, which a busy machine could trigger.
-    let mut cluster = Cluster::builder().size(3).settings("slow_request = \"0s\"").start().await;
+    let mut cluster = Cluster::builder()
+        .mode(mode)
+        .size(3)
+        .settings("slow_request = \"0s\"\nlog_format = \"text\"")
+        .start()
+        .await;
     let client: Client = cluster.client().await;
     client.put("key", "value").await.unwrap();
     // n2 must recover the key from its own WAL.
@@ -108,10 +124,11 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     let recovered = "recovered 1 key at index";
     until("recovery is logged", async || cluster.log(1).contains(recovered).then_some(())).await;
 
-    cluster.leader().await;
+    // A quorum need not include n3, which stops gracefully only once it has started.
+    cluster.converge().await;
     (0..3).for_each(|i| cluster.signal(i, Signal::TERM));
     for i in 0..3 {
-        assert_eq!(cluster.exit(i).await.code(), Some(0));
+        assert_eq!(cluster.exit(i).await, mode.exit_status(0));
         let log = cluster.log(i);
         let tail = log.rsplit_once("stopping after").unwrap().1;
         let alarms = ["lost", "cannot reach", "WARN", "ERROR", "disconnecting"];
@@ -119,6 +136,7 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     }
 }
 
+// Modes: native only, because it uses the flags and files of `quicraft node`.
 #[tokio::test]
 async fn a_member_list_that_disagrees_with_the_cluster_is_logged() {
     let mut cluster = Cluster::start(1).await;
@@ -132,6 +150,7 @@ async fn a_member_list_that_disagrees_with_the_cluster_is_logged() {
     until("the mismatch is logged", async || cluster.log(0).contains(message).then_some(())).await;
 }
 
+// Modes: native only, because it uses the flags and files of `quicraft node`.
 #[test]
 fn the_configuration_is_checked_and_printed_without_starting_the_node() {
     let cluster = Cluster::builder().prepare();
@@ -163,6 +182,7 @@ fn the_configuration_is_checked_and_printed_without_starting_the_node() {
     assert!(printed.contains("heartbeat = \"50ms\" # default"), "{printed}");
 }
 
+// Modes: native only, because `quicraft etcd` reads other variables, which `etcd_port.rs` covers.
 #[test]
 fn misspelled_or_non_utf8_environment_variables_are_reported() {
     use std::os::unix::ffi::OsStrExt;

@@ -13,7 +13,7 @@ use quicraft::backup::format_time;
 use quicraft::client::{Change, Client, Error, Row, ScanRequest, prefix};
 use tokio::task::JoinHandle;
 
-use crate::harness::backups::restore_target;
+use crate::harness::backups::restore_in;
 use crate::harness::rng::Rng;
 use crate::harness::{Bootstrap, Cluster};
 
@@ -105,8 +105,8 @@ impl History {
 }
 
 /// Restores the target, and reads the rows that the new cluster started with.
-async fn restored_rows(target: &str, flags: &[&str]) -> Rows {
-    let cluster = restore_target(target, flags).await.unwrap();
+async fn restored_rows(mode: Bootstrap, target: &str, flags: &[&str]) -> Rows {
+    let cluster = restore_in(mode, target, flags).await.unwrap();
     let client = cluster.client().await;
     // Leases may have expired since the start.
     let first = client.local_status().await.unwrap().oldest_revision;
@@ -135,11 +135,22 @@ async fn disrupt(cluster: &mut Cluster) {
     cluster.resume(node);
 }
 
+// Modes: both, together with the next test. The macros do not provide worker threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restores_to_random_revisions_and_times_equal_the_history() {
+    check_restores(Bootstrap::Tokens).await;
+}
+
+// Modes: both, together with the previous test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_etcd_flags_restores_equal_the_history() {
+    check_restores(Bootstrap::EtcdFlags).await;
+}
+
+async fn check_restores(mode: Bootstrap) {
     let seed = std::env::var("BACKUP_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::builder().size(3).mode(Bootstrap::Tokens).start().await;
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let target = cluster.enable_backups(&["--every", "3s"]).await;
     let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), Vec::new());
     for _ in 0..2 {
@@ -158,7 +169,7 @@ async fn restores_to_random_revisions_and_times_equal_the_history() {
     };
     stop.store(true, Ordering::Relaxed);
     (0..3).for_each(|node| cluster.kill9(node));
-    let latest = restored_rows(&target, &[]).await;
+    let latest = restored_rows(mode, &target, &[]).await;
     // The old nodes are started again only to read their history.
     (0..3).for_each(|node| cluster.spawn(node));
     let mut acks = Vec::new();
@@ -175,13 +186,13 @@ async fn restores_to_random_revisions_and_times_equal_the_history() {
     assert!(history.revisions_with(&latest).last() >= Some(&safe), "lost writes before {safe}");
     for _ in 0..RESTORES / 2 {
         let revision = 2 + rng.below(safe - 1);
-        let rows = restored_rows(&target, &["--revision", &revision.to_string()]).await;
+        let rows = restored_rows(mode, &target, &["--revision", &revision.to_string()]).await;
         assert!(history.revisions_with(&rows).contains(&revision), "revision {revision}");
     }
     let first_ms = acks.iter().map(|ack| ack.acked_ms).min().unwrap();
     for _ in 0..RESTORES / 2 {
         let time_ms = first_ms + rng.below(safe_ms - first_ms);
-        let rows = restored_rows(&target, &["--at", &format_time(time_ms)]).await;
+        let rows = restored_rows(mode, &target, &["--at", &format_time(time_ms)]).await;
         let revisions = history.revisions_with(&rows);
         let later = acks.iter().filter(|ack| ack.sent_ms > time_ms).map(|ack| ack.revision).min();
         assert!(revisions[0] < later.unwrap_or(u64::MAX), "{revisions:?} is after {time_ms}");

@@ -17,8 +17,13 @@ use quicraft::raft::{DataId, MembershipAt, NodeId};
 use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
-use crate::malformed_frames::{assert_serving, connect, exchange, frame};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+use crate::malformed_frames::{assert_serving, exchange, frame};
+
+test_native_and_etcd! {
+    a_newer_hello_is_accepted_if_the_version_ranges_overlap,
+    an_incompatible_client_receives_the_reason,
+}
 
 const NEWER: Versions = Versions { min: VERSIONS.max + 1, max: VERSIONS.max + 2 };
 const OLDER: Versions = Versions { min: 0, max: VERSIONS.min - 1 };
@@ -61,11 +66,11 @@ async fn send_peer_hello(connection: &Connection, versions: Versions, then: &[u8
 
 /// Waits for a version-mismatch close, whose format is the same in all protocol versions.
 /// Returns `None` after a stateless reset, which a stalled client can see instead of the close
-/// (RFC 9000 10.2).
+/// (RFC 9000 10.2). On the etcd port, the equivalent is a local close after the TCP stream ends.
 async fn rejection(connection: &Connection) -> Option<()> {
     let closed = match timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap() {
         ConnectionError::ApplicationClosed(closed) => closed,
-        ConnectionError::Reset => return None,
+        ConnectionError::Reset | ConnectionError::LocallyClosed => return None,
         other => panic!("{other}"),
     };
     assert_eq!(closed.error_code, Closing::VersionMismatch.into());
@@ -77,37 +82,45 @@ fn count(cluster: &Cluster, line: &str) -> usize {
     cluster.log(0).matches(line).count()
 }
 
-#[tokio::test]
-async fn a_newer_hello_is_accepted_if_the_version_ranges_overlap() {
-    let cluster = Cluster::start(1).await;
-    let client = connect(&cluster, 0, PortKind::Client, "client").await;
+async fn a_newer_hello_is_accepted_if_the_version_ranges_overlap(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.connect(0, PortKind::Client, "client").await;
     let replies = exchange(&client, &frame(FrameKind::Hello, &hello_bytes(BOTH, &[]))).await;
     let Reply::Hello(hello) = decode(&replies[0].body, "reply").unwrap() else {
         panic!("expected a hello reply");
     };
     assert_eq!(hello.version, VERSIONS.max);
 
-    let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
+    let node = cluster.connect(0, PortKind::Peer, "n1").await;
     send_peer_hello(&node, BOTH, &[]).await;
     let replies = exchange(&node, &frame(FrameKind::GetMembers, &[])).await;
     let members: MembershipAt = decode(&replies[0].body, "members").unwrap();
     assert!(members.membership.name_of(NodeId(1)) == Some("n1"));
 }
 
+async fn an_incompatible_client_receives_the_reason(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    reject_client(&cluster, NEWER).await;
+}
+
+async fn reject_client(cluster: &Cluster, versions: Versions) {
+    until("a rejection on the client port", async || {
+        let client = cluster.connect(0, PortKind::Client, "client").await;
+        exchange(&client, &frame(FrameKind::Hello, &hello_bytes(versions, b"future fields"))).await;
+        rejection(&client).await
+    })
+    .await;
+}
+
+// Modes: native only, because the log lines have the names in the native certificates.
 #[tokio::test]
 async fn an_incompatible_version_is_rejected_and_logged_once() {
     let cluster = Cluster::start(1).await;
     for (versions, older) in [(NEWER, ["this node"; 2]), (OLDER, ["client", "n1"])] {
         for _ in 0..3 {
-            until("a rejection on the client port", async || {
-                let client = connect(&cluster, 0, PortKind::Client, "client").await;
-                let hello = hello_bytes(versions, b"future fields");
-                exchange(&client, &frame(FrameKind::Hello, &hello)).await;
-                rejection(&client).await
-            })
-            .await;
+            reject_client(&cluster, versions).await;
             until("a rejection on the peer port", async || {
-                let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
+                let node = cluster.connect(0, PortKind::Peer, "n1").await;
                 // The bytes after the hello are not a valid frame in this version.
                 send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
                 rejection(&node).await
@@ -153,6 +166,7 @@ fn reject_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
     listens.recv().unwrap();
 }
 
+// Modes: native only, because the simulated node has only the native handshake.
 #[tokio::test]
 async fn rejected_nodes_and_clients_report_both_version_ranges() {
     let mut cluster = Cluster::start(3).await;

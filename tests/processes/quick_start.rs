@@ -1,4 +1,6 @@
 //! The README's first command, without any setting, and with more values than its nodes cache.
+//!
+//! Modes: native only, because `quicraft cluster` starts native nodes.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use crate::harness::workload::{Workload, check};
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
-test_each_bootstrap! {
-    a_new_cluster_gets_every_acknowledged_write_from_the_last_node,
-    a_cleanly_stopped_node_knows_its_commit_index_without_quorum,
+test_each_mode! {
+    a_new_cluster_gets_every_acknowledged_write_from_the_last_node: slow,
+    a_cleanly_stopped_node_knows_its_commit_index_without_quorum: slow,
 }
 
 const SHORT: Duration = Duration::from_secs(2);
@@ -23,8 +23,8 @@ async fn local_count(cluster: &Cluster, i: usize) -> (u64, String) {
     (text(output.stdout).trim().parse().unwrap(), text(output.stderr))
 }
 
-async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
+async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().size(3).mode(mode).start().await;
     let client = cluster.client().await;
     let before = client.put("before", "").await.unwrap();
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
@@ -50,7 +50,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     assert!(saved.status.success(), "{saved:?}");
     assert!(!cluster.path("early.json").exists());
 
-    let mut new = Cluster::builder().size(3).mode(bootstrap).start().await;
+    let mut new = Cluster::builder().size(3).mode(mode).start().await;
     fs::copy(cluster.path("left.json"), new.path("left.json")).unwrap();
     let imported = new.cli(&["import", "left.json", "--timeout", "30s"]);
     assert!(imported.status.success(), "{imported:?}");
@@ -67,15 +67,15 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     assert_eq!(forced, imported + 1);
 }
 
-async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::builder().size(3).mode(bootstrap).start().await;
+async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().size(3).mode(mode).start().await;
     let client = cluster.client().await;
     for key in 0..300 {
         client.put(format!("k/{key}"), "v").await.unwrap();
     }
     cluster.converge().await;
     for i in 0..3 {
-        assert!(cluster.term(i).await.success());
+        assert_eq!(cluster.term(i).await, mode.exit_status(0));
     }
     for i in 0..3 {
         cluster.spawn(i);

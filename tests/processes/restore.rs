@@ -12,9 +12,13 @@ use tokio::task::JoinSet;
 use crate::harness::values::incompressible;
 use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
-use quicraft::pki::Credentials;
 
-test_native_and_etcd!(json_lines_carry_every_key_and_value_from_one_cluster_to_another);
+test_native_and_etcd! {
+    json_lines_carry_every_key_and_value_from_one_cluster_to_another,
+    a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster: slow,
+    an_etcd_snapshot_is_restored_and_converted_back,
+    concurrent_writes_of_large_values_all_succeed: slow,
+}
 
 fn text(output: &Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
@@ -36,24 +40,21 @@ fn inspect(cluster: &Cluster, file: &str) -> serde_json::Value {
 }
 
 /// Restores a backup into a new three-node cluster.
-async fn restore_cluster(snapshot: &Path) -> Cluster {
+async fn restore_cluster(mode: Bootstrap, snapshot: &Path) -> Cluster {
     let restore = |cluster: &Cluster| {
         fs::copy(snapshot, cluster.path("cluster.snap")).unwrap();
-        for node in 1..=3 {
-            let config = format!("n{node}.toml");
-            let args = ["snapshot", "restore", "cluster.snap", "--config", &config];
-            text(&cluster.cli(&args));
-            let again = cluster.cli(&args);
+        for node in 0..3 {
+            text(&cluster.restore(node, "cluster.snap", &[]));
+            let again = cluster.restore(node, "cluster.snap", &[]);
             assert_eq!(again.status.code(), Some(4), "restoring into a used directory should fail");
         }
         Ok(())
     };
-    Cluster::builder().size(3).start_from(restore).await.unwrap()
+    Cluster::builder().mode(mode).size(3).start_from(restore).await.unwrap()
 }
 
-#[tokio::test]
-async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     for number in 0..500_u32 {
         client.put(format!("key {number:04}"), number.to_le_bytes().repeat(50)).await.unwrap();
@@ -81,14 +82,13 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() 
     let info = inspect(&cluster, "cluster.snap");
     let taken = humantime::parse_rfc3339(info["taken_at"].as_str().unwrap()).unwrap();
     assert!((started - Duration::from_secs(1)..=SystemTime::now()).contains(&taken), "{info}");
-    let name = Credentials::load(&cluster.path("certs"), "client").unwrap().identity().clone();
-    assert_eq!(info["cluster_name"], name.cluster);
+    assert_eq!(info["cluster_name"], cluster.name());
     let revision = info["revision"].as_u64().unwrap();
     assert!(revision >= before, "{info}");
     let mut expected = rows(&client).await;
     assert_eq!(info["keys"].as_u64().unwrap(), expected.len() as u64);
 
-    let mut second = restore_cluster(&cluster.path("cluster.snap")).await;
+    let mut second = restore_cluster(mode, &cluster.path("cluster.snap")).await;
     let client = second.client().await;
     let mut found = rows(&client).await;
     expected.remove(&b"busy"[..]);
@@ -102,10 +102,9 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() 
     second.converge().await;
 }
 
-#[tokio::test]
-async fn an_etcd_snapshot_is_restored_and_converted_back() {
+async fn an_etcd_snapshot_is_restored_and_converted_back(mode: Bootstrap) {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/etcd-3.5.db");
-    let cluster = restore_cluster(&golden).await;
+    let cluster = restore_cluster(mode, &golden).await;
     let info = inspect(&cluster, "cluster.snap");
     assert_eq!((&info["made_by"], &info["users"]), (&"etcd".into(), &1.into()));
     let client = cluster.client().await;
@@ -120,6 +119,8 @@ async fn an_etcd_snapshot_is_restored_and_converted_back() {
     assert_eq!((&converted["leases"], &converted["users"]), (&1.into(), &1.into()));
 }
 
+// Modes: native only, because it checks the CA and `joined.toml`. `startup/crashes.rs` covers
+// failed restores with etcd's flags.
 #[tokio::test]
 async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     let cluster = Cluster::start(1).await;
@@ -190,10 +191,9 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another(mode: 
 }
 
 /// If all values were sent at once, their fragments would fill the QUIC flow-control window.
-#[tokio::test]
-async fn concurrent_writes_of_large_values_all_succeed() {
+async fn concurrent_writes_of_large_values_all_succeed(mode: Bootstrap) {
     const COUNT: u64 = 12;
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"4MiB\"").start().await;
     let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(25)).await;
     let mut writes = JoinSet::new();
     for number in 0..COUNT {
@@ -209,6 +209,7 @@ async fn concurrent_writes_of_large_values_all_succeed() {
     assert_eq!(rows(&client).await.len() as u64, COUNT);
 }
 
+// Modes: native only, because with etcd's flags, compaction by revisions runs only every 5 minutes.
 #[tokio::test]
 async fn older_revisions_are_read_until_they_are_compacted() {
     let extra = "history_revisions = 100\nsnapshot_after = \"64KiB\"\nsegment = \"64KiB\"";

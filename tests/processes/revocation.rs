@@ -1,4 +1,6 @@
 //! Revocation of certificates and join tokens: its effect on every node, and what is reported.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs::{self};
 use std::os::unix::fs::MetadataExt;

@@ -4,16 +4,21 @@
 
 use std::time::Duration;
 
-use crate::harness::Cluster;
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 use quicraft::client::Client;
-use quicraft::pki::{Authority, Credentials, Issue, Role};
+use quicraft::pki::Role;
 use quicraft::proto::client::{Refusal, Reply};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::frame::{Frame, FrameKind, encode_frame};
 use quicraft::proto::{decode, encode};
-use quicraft::quic::{FrameReader, PortKind, client_endpoint, dial};
+use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
 use tokio::time::timeout;
+
+test_native_and_etcd! {
+    a_guessed_session_can_be_neither_used_nor_closed: slow,
+    a_session_flood_does_not_evict_sessions_of_other_clients: slow,
+}
 
 /// Names of the client that owns the sessions and of the client that tries to hijack them.
 const VICTIM: &str = "victim";
@@ -22,28 +27,23 @@ const FLOOD: usize = 70_000;
 /// Number of requests that are pipelined before their responses are read.
 const BURST: usize = 1000;
 
-async fn cluster() -> Cluster {
+async fn cluster(mode: Bootstrap) -> Cluster {
     // A long election timeout prevents leader changes on a busy machine.
-    let cluster = Cluster::builder().size(3).settings("election_timeout = \"3s\"").start().await;
-    let authority = Authority::load(&cluster.path("certs")).unwrap();
+    let cluster =
+        Cluster::builder().mode(mode).size(3).settings("election_timeout = \"3s\"").start().await;
     for name in [VICTIM, THIEF] {
-        authority.issue_client(name, Role::ReadWrite, Issue::default()).unwrap();
+        cluster.issue_client(name, Role::ReadWrite);
     }
     cluster
 }
 
 async fn victim(cluster: &Cluster) -> Client {
     let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i));
-    let client = Client::builder().endpoints(endpoints).certs(cluster.path("certs"), VICTIM);
-    client.timeout(Duration::from_secs(20)).connect().await.unwrap()
+    cluster.client_as(VICTIM).endpoints(endpoints).connect().await.unwrap()
 }
 
 async fn thief(cluster: &Cluster, i: usize) -> Connection {
-    let credentials = Credentials::load(&cluster.path("certs"), THIEF).unwrap();
-    let endpoint = client_endpoint().unwrap();
-    let name = format!("n{}", i + 1);
-    let address = cluster.endpoint(i).parse().unwrap();
-    dial(&endpoint, address, &name, &credentials, PortKind::Client).await.unwrap()
+    cluster.connect(i, PortKind::Client, THIEF).await
 }
 
 /// Sends commands and returns their outcomes, in any order.
@@ -92,9 +92,8 @@ fn hijack_commands(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'s
     ids.flat_map(for_session).collect()
 }
 
-#[tokio::test]
-async fn a_guessed_session_can_be_neither_used_nor_closed() {
-    let mut cluster = cluster().await;
+async fn a_guessed_session_can_be_neither_used_nor_closed(mode: Bootstrap) {
+    let mut cluster = cluster(mode).await;
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
     client.append("log", "0;").await.unwrap();
@@ -129,9 +128,8 @@ async fn a_guessed_session_can_be_neither_used_nor_closed() {
     cluster.converge().await;
 }
 
-#[tokio::test]
-async fn a_session_flood_does_not_evict_sessions_of_other_clients() {
-    let mut cluster = cluster().await;
+async fn a_session_flood_does_not_evict_sessions_of_other_clients(mode: Bootstrap) {
+    let mut cluster = cluster(mode).await;
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
     client.append("log", "0;").await.unwrap();

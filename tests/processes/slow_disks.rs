@@ -4,7 +4,11 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::harness::{Cluster, WAIT_TIMEOUT};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd};
+
+test_native_and_etcd! {
+    writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow: slow,
+}
 
 /// C source of an `LD_PRELOAD` library that delays each durable write by 0.4 to 0.6 seconds while
 /// the file `slow` exists.
@@ -34,17 +38,18 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
 
 /// The exact number of elections is checked in `tests/raft`, because CPU starvation causes
 /// elections too.
-#[tokio::test]
-async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow() {
-    let mut cluster = Cluster::builder().size(3).prepare();
+async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow(mode: Bootstrap) {
+    // These are the native defaults. etcd's election timeout exceeds the delay.
+    let timeouts = "heartbeat = '50ms'\nelection_timeout = '300ms'";
+    let mut cluster = Cluster::builder().mode(mode).settings(timeouts).size(3).prepare();
     let [source, library] = ["slow.c", "slow.so"].map(|name| cluster.path(name));
     fs::write(&source, SLOW_SYNCS).unwrap();
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
     assert!(compiler.status().unwrap().success());
     for i in 0..3 {
-        let mut node = cluster.node_command(i);
-        node.args(["--log-io", ["map", "write"][i % 2]]);
+        let log_io = ["log_io = 'map'", "log_io = 'write'"][i % 2];
+        let mut node = cluster.node_command_with(i, log_io);
         cluster.spawn_command(i, node.env("LD_PRELOAD", &library));
     }
     cluster.converge().await;

@@ -12,7 +12,29 @@ use crate::harness::floods::{HostileClient, gets, scan};
 use crate::harness::suspend::SuspendedThread;
 use crate::harness::values::incompressible;
 use crate::harness::web::{free_address, get};
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{
+    Bootstrap, Cluster, ClusterBuilder, WAIT_TIMEOUT, test_native_and_etcd, until,
+};
+
+test_native_and_etcd! {
+    network_latency_is_reported_as_the_cause: slow,
+    a_lossy_network_is_not_blamed_on_a_disk: slow,
+    #[ignore = "privileged: needs ptrace"]
+    the_leader_reports_a_slow_follower_disk: slow,
+    a_slow_client_is_reported_as_the_cause: slow,
+    a_slow_etcd_client_is_reported_as_the_cause,
+}
+
+/// A cluster with text logs and the native threshold, unless `settings` has another threshold.
+fn builder(mode: Bootstrap, settings: &str) -> ClusterBuilder {
+    let threshold = if settings.contains("slow_request") { "" } else { "slow_request = '100ms'" };
+    Cluster::builder().mode(mode).settings(&format!("log_format = 'text'\n{settings}{threshold}"))
+}
+
+/// Whether a line has `text`, which ends with a client's name. A hash follows an external name.
+fn has_name(line: &str, text: &str) -> bool {
+    [" ", "--"].iter().any(|end| line.contains(&format!("{text}{end}")))
+}
 
 /// Kills one follower and returns the other, which the leader then needs for every quorum.
 async fn sole_follower(cluster: &mut Cluster) -> usize {
@@ -38,23 +60,21 @@ async fn write_until(cluster: &Cluster, words: &[&str]) -> String {
     .await
 }
 
-#[tokio::test]
-async fn network_latency_is_reported_as_the_cause() {
+async fn network_latency_is_reported_as_the_cause(mode: Bootstrap) {
     let delay = Duration::from_millis(150);
     let timeouts = "heartbeat = \"200ms\"\nelection_timeout = \"2s\"\n";
-    let cluster = Cluster::builder().size(3).settings(timeouts).delay(delay).start().await;
+    let cluster = builder(mode, timeouts).size(3).delay(delay).start().await;
     // Some slow requests may be attributed to the CPU, so wait for one attributed to the network.
     let words = [" WARN slow put took_ms=", " cause=network at=n"];
     let line = write_until(&cluster, &words).await;
-    assert!(line.contains(" key=customer/7 client=client "), "{line}");
+    assert!(has_name(&line, " key=customer/7 client=client"), "{line}");
     assert!(!(0..3).any(|i| cluster.log(i).contains("a secret")));
     write_until(&cluster, &["is slow: round trips take up to"]).await;
 }
 
-#[tokio::test]
-async fn a_lossy_network_is_not_blamed_on_a_disk() {
+async fn a_lossy_network_is_not_blamed_on_a_disk(mode: Bootstrap) {
     let extra = "slow_request = \"60ms\"\nelection_timeout = \"3s\"\n";
-    let mut cluster = Cluster::builder().size(3).settings(extra).relay().start().await;
+    let mut cluster = builder(mode, extra).size(3).relay().start().await;
     let follower = sole_follower(&mut cluster).await;
     cluster.relay.as_ref().unwrap().set_loss(30);
     let at = format!(" cause=network at=n{} ", follower + 1);
@@ -63,11 +83,8 @@ async fn a_lossy_network_is_not_blamed_on_a_disk() {
     write_until(&cluster, &[&lossy]).await;
 }
 
-#[tokio::test]
-#[ignore = "privileged: needs ptrace"]
-async fn the_leader_reports_a_slow_follower_disk() {
-    let mut cluster =
-        Cluster::builder().size(3).settings("election_timeout = \"3s\"\n").start().await;
+async fn the_leader_reports_a_slow_follower_disk(mode: Bootstrap) {
+    let mut cluster = builder(mode, "election_timeout = \"3s\"\n").size(3).start().await;
     let follower = sole_follower(&mut cluster).await;
     let client = cluster.client().await;
     let name = format!("n{}", follower + 1);
@@ -94,11 +111,11 @@ async fn the_leader_reports_a_slow_follower_disk() {
 }
 
 /// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.
-async fn node_with_large_values() -> (Cluster, SocketAddr, SocketAddr) {
+async fn node_with_large_values(mode: Bootstrap) -> (Cluster, SocketAddr, SocketAddr) {
     let etcd = free_address();
     let http = free_address();
     let extra = format!("etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nhttp_listen = \"{http}\"\n");
-    let cluster = Cluster::builder().settings(&extra).start().await;
+    let cluster = builder(mode, &extra).start().await;
     let client = cluster.client().await;
     for key in 0..24 {
         client.put(format!("long{key}"), incompressible(512 << 10)).await.unwrap();
@@ -108,8 +125,8 @@ async fn node_with_large_values() -> (Cluster, SocketAddr, SocketAddr) {
 
 /// Waits for a slow-request log line that blames `client`. The line may be delayed by a second.
 async fn wait_for_line(cluster: &Cluster, what: &str, client: &str) {
-    let client = format!(" cause=client client={client} ");
-    let has_line = |log: String| log.lines().any(|it| it.contains(what) && it.contains(&client));
+    let client = format!(" cause=client client={client}");
+    let has_line = |log: String| log.lines().any(|it| it.contains(what) && has_name(it, &client));
     until(what, async || has_line(cluster.log(0)).then_some(())).await;
 }
 
@@ -118,9 +135,8 @@ const SLOW_READ: &str = " WARN slow response download took_ms=";
 /// A client delay far above `slow_request`, because a busy machine also delays the node.
 const PAUSE: Duration = Duration::from_secs(1);
 
-#[tokio::test]
-async fn a_slow_client_is_reported_as_the_cause() {
-    let (cluster, _, http) = node_with_large_values().await;
+async fn a_slow_client_is_reported_as_the_cause(mode: Bootstrap) {
+    let (cluster, _, http) = node_with_large_values(mode).await;
     let connection = HostileClient::new(&cluster, "sloth", 0).connect().await.unwrap();
     let (mut send, receive) = connection.open_bi().await.unwrap();
     let request = gets(b"key", 1);
@@ -142,16 +158,16 @@ async fn a_slow_client_is_reported_as_the_cause() {
         frames.clear();
     }
     wait_for_line(&cluster, SLOW_READ, "sloth").await;
-    let page = get(http, "/metrics").unwrap().body;
+    let path = if mode == Bootstrap::EtcdFlags { "/metrics/quicraft" } else { "/metrics" };
+    let page = get(http, path).unwrap().body;
     let counted = page.lines().find_map(|line| {
         line.strip_prefix("quicraft_slow_requests_total{cause=\"client\"} ")?.parse().ok()
     });
     assert!(counted.is_some_and(|count: u64| count >= 2), "{counted:?}");
 }
 
-#[tokio::test]
-async fn a_slow_etcd_client_is_reported_as_the_cause() {
-    let (cluster, etcd, _) = node_with_large_values().await;
+async fn a_slow_etcd_client_is_reported_as_the_cause(mode: Bootstrap) {
+    let (cluster, etcd, _) = node_with_large_values(mode).await;
     let post = |path: &str, body: &str| {
         let bytes = body.len();
         let trailer = "connection: close\r\n\r\n";

@@ -6,8 +6,13 @@ use quicraft::client::{Client, Error};
 
 use crate::harness::joiner::Joiner;
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::members::wait_for;
+
+test_native_and_etcd! {
+    the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter: slow,
+    a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits: slow,
+}
 
 const VALUE_BYTES: usize = 100_000;
 
@@ -18,17 +23,22 @@ fn rejection(cluster: &Cluster, args: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-async fn delete(client: &Client, keys: usize) {
+async fn delete(mode: Bootstrap, client: &Client, keys: usize) {
+    let mut revision = 0;
     for key in 0..keys {
-        client.delete(format!("key{key}")).await.unwrap();
+        revision = client.delete(format!("key{key}")).await.unwrap().revision;
+    }
+    // As in etcd, the history occupies the quota until a client compacts it.
+    if mode == Bootstrap::EtcdFlags {
+        client.compact(revision).await.unwrap();
     }
 }
 
-#[tokio::test]
-async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter() {
-    let mut cluster = Cluster::builder().size(3).settings("election_timeout = \"1s\"\n").prepare();
+async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter(mode: Bootstrap) {
+    let mut cluster =
+        Cluster::builder().mode(mode).size(3).settings("election_timeout = \"1s\"\n").prepare();
     (0..2).for_each(|i| cluster.spawn(i));
-    cluster.spawn_with(2, &["--store-max", "2MiB"]);
+    cluster.spawn_with_settings(2, "store_max = '2MiB'");
     cluster.converge().await;
     until("n1 as the leader", async || {
         cluster.cli(&["transfer", "n1"]);
@@ -48,20 +58,19 @@ async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter()
     fs::write(cluster.path("value"), incompressible(VALUE_BYTES)).unwrap();
     let message = rejection(&cluster, &["put", "more", "@value"]);
     assert!(message.contains("out of space: n3's store is full"), "{message}");
-    delete(&client, keys).await;
+    delete(mode, &client, keys).await;
     until("a successful put", async || client.put("again", incompressible(VALUE_BYTES)).await.ok())
         .await;
 }
 
-#[tokio::test]
-async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
-    let cluster = Cluster::start(1).await;
+async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for key in 0..40 {
         client.put(format!("key{key}"), incompressible(VALUE_BYTES)).await.unwrap();
     }
     let mut n2 = Joiner::prepare(&cluster, "n2");
-    n2.spawn(&["--join", &cluster.endpoint(0), "--store-max", "2MiB"]);
+    n2.join("store_max = '2MiB'").await;
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
     let is_told = async || log().contains("this node is too small").then_some(());
     until("the explanation in the logs", is_told).await;
@@ -78,7 +87,7 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
         .await
         .expect("a learner that is too small imposes no limit");
 
-    delete(&client, 40).await;
+    delete(mode, &client, 40).await;
     wait_for(&cluster, "n2", 2, "voter").await;
     // Replaying the Raft log would overfill the store.
     until("a snapshot", async || log().contains("received the snapshot").then_some(())).await;

@@ -1,7 +1,12 @@
 //! Followers that need a snapshot because the entries they missed have been compacted.
 
 use crate::harness::values::seeded;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    a_follower_that_missed_compacted_entries_catches_up_by_snapshot: slow,
+    a_node_whose_directory_was_wiped_refuses_to_start,
+}
 
 const SMALL_LOG: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
 
@@ -10,9 +15,8 @@ async fn follower(cluster: &mut Cluster) -> usize {
     (cluster.leader().await + 1) % cluster.len()
 }
 
-#[tokio::test]
-async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
-    let mut cluster = Cluster::builder().size(3).settings(SMALL_LOG).start().await;
+async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(SMALL_LOG).start().await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
     let missing = cluster.converge().await.last_log_index;
@@ -39,6 +43,8 @@ async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
 
 /// If the current store and the received one together exceed `store_max`, the follower restarts
 /// from the received snapshot.
+// Modes: native only, because with etcd's flags, a full store rejects writes instead of compacting
+// its history.
 #[tokio::test]
 async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     let extra = format!("{SMALL_LOG}\nstore_max = \"8MiB\"\nhistory_revisions = 1");
@@ -74,9 +80,9 @@ async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     }
 }
 
-#[tokio::test]
-async fn a_node_whose_directory_was_wiped_refuses_to_start() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_node_whose_directory_was_wiped_refuses_to_start(mode: Bootstrap) {
+    let mut cluster =
+        Cluster::builder().mode(mode).size(3).settings("log_format = 'text'").start().await;
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();
     cluster.converge().await;

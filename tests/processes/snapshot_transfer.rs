@@ -4,8 +4,13 @@
 use std::fs;
 
 use crate::harness::values::seeded;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Client;
+
+test_native_and_etcd! {
+    a_transfer_resumes_after_a_broken_connection: slow,
+    a_kill_of_either_side_during_a_transfer_loses_nothing: slow,
+}
 
 /// Settings under which transferring a 2 MB snapshot takes about four seconds.
 const SLOW: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\ntransfer_rate = \
@@ -14,8 +19,8 @@ const KEYS: u64 = 500;
 
 /// Starts three nodes and waits until a lagging follower has received part of a snapshot. Returns
 /// the cluster, a client and the index of that follower.
-async fn start_transfer() -> (Cluster, Client, usize) {
-    let mut cluster = Cluster::builder().size(3).settings(SLOW).start().await;
+async fn start_transfer(mode: Bootstrap) -> (Cluster, Client, usize) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(SLOW).start().await;
     let client = cluster.client().await;
     cluster.converge().await;
     let lagging = (cluster.leader().await + 1) % 3;
@@ -39,7 +44,7 @@ async fn start_transfer() -> (Cluster, Client, usize) {
 }
 
 async fn wait_for_progress(cluster: &Cluster, lagging: usize) {
-    let path = cluster.path(&format!("data/n{}/snapshots/incoming.values.tmp", lagging + 1));
+    let path = cluster.node_path(lagging, "snapshots/incoming.values.tmp");
     until("part of the snapshot arrives", async || {
         let bytes = fs::metadata(&path).map_or(0, |file| file.len());
         (bytes > 200_000).then_some(())
@@ -56,9 +61,8 @@ async fn assert_caught_up(mut cluster: Cluster, client: &Client, lagging: usize)
     }
 }
 
-#[tokio::test]
-async fn a_transfer_resumes_after_a_broken_connection() {
-    let (mut cluster, client, lagging) = start_transfer().await;
+async fn a_transfer_resumes_after_a_broken_connection(mode: Bootstrap) {
+    let (mut cluster, client, lagging) = start_transfer(mode).await;
     let sender = cluster.leader().await;
     // Wait for the lost peer to be logged: the failed-transfer warning may be rate-limited.
     let disconnects =
@@ -76,9 +80,8 @@ async fn a_transfer_resumes_after_a_broken_connection() {
     assert_caught_up(cluster, &client, lagging).await;
 }
 
-#[tokio::test]
-async fn a_kill_of_either_side_during_a_transfer_loses_nothing() {
-    let (mut cluster, client, lagging) = start_transfer().await;
+async fn a_kill_of_either_side_during_a_transfer_loses_nothing(mode: Bootstrap) {
+    let (mut cluster, client, lagging) = start_transfer(mode).await;
     cluster.kill9(lagging);
     cluster.spawn(lagging);
     // The keys arrived before the values and are not sent again, unless disk space is low.

@@ -3,10 +3,13 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-test_native_and_etcd!(status_watch_exits_with_the_code_of_the_last_state);
+test_native_and_etcd! {
+    status_watch_exits_with_the_code_of_the_last_state,
+    the_exit_code_and_summary_report_which_nodes_are_down: slow,
+}
 
 /// Runs `status` with `flags`. Returns its exit code, standard output and standard error.
 fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
@@ -15,9 +18,16 @@ fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap(), text(&output.stdout), text(&output.stderr))
 }
 
-#[tokio::test]
-async fn the_exit_code_and_summary_report_which_nodes_are_down() {
-    let mut cluster = Cluster::start(3).await;
+/// With etcd's flags, `status` queries a killed node through its peers, so it reports the node as
+/// down only after they have noticed. A native client detects the closed port itself.
+async fn until_noticed(cluster: &Cluster, summary: &str) {
+    if cluster.bootstrap == Bootstrap::EtcdFlags {
+        until(summary, async || status(cluster, &[]).1.contains(summary).then_some(())).await;
+    }
+}
+
+async fn the_exit_code_and_summary_report_which_nodes_are_down(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let (code, text, error) = status(&cluster, &["--check"]);
     assert_eq!((code, &*error), (0, ""), "{text}");
 
@@ -25,6 +35,7 @@ async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     cluster.kill9(others[0]);
     let summary = format!("1 of 3 voters is down (n{}): writes succeed", others[0] + 1);
+    until_noticed(&cluster, &summary).await;
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
     assert!(text.lines().any(|line| line == summary), "{text}");
@@ -37,6 +48,7 @@ async fn the_exit_code_and_summary_report_which_nodes_are_down() {
         others[0] + 1,
         others[1] + 1
     );
+    until_noticed(&cluster, &summary).await;
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
     assert!(text.lines().any(|line| line == summary), "{text}");

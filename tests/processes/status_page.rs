@@ -5,27 +5,37 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value as Json;
 
+use crate::harness::programs::{ChildGuard, first_line};
 use crate::harness::web::{free_address, send_head};
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    any_node_reports_the_health_of_the_whole_cluster: slow,
+    keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes,
+}
 
 /// A client for one node's status page API, with a UI token.
 pub(crate) struct Page {
     address: SocketAddr,
     token: String,
+    /// With etcd's flags, `quicraft ui` itself serves the page.
+    _ui: ChildGuard,
 }
 
 impl Page {
-    /// Obtains a UI token from node `i`, whose HTTP port is at `address`.
-    pub(crate) fn new(cluster: &Cluster, i: usize, address: SocketAddr) -> Page {
-        let printed = cluster.cli(&["ui", "--endpoints", &cluster.endpoint(i)]).stdout;
-        let printed = String::from_utf8(printed).unwrap();
-        let (_, token) = printed.trim().split_once("#token=").unwrap();
-        Page { address, token: token.to_owned() }
+    /// Opens the link that `quicraft ui` prints for node `i`.
+    pub(crate) fn new(cluster: &Cluster, i: usize) -> Page {
+        let args = ["ui", "--timeout=30s", "--endpoints", &cluster.endpoint(i)];
+        let mut ui = ChildGuard::start(cluster.command().args(args));
+        let link = first_line(&mut ui);
+        let (url, token) = link.trim().split_once("/#token=").unwrap();
+        let address = url.strip_prefix("http://").unwrap().parse().unwrap();
+        Page { address, token: token.to_owned(), _ui: ui }
     }
 
     /// Builds the request line and headers. Uses HTTP/1.0, so that the response is not chunked.
     fn request_head(&self, path: &str, headers: &str) -> String {
-        let Page { address, token } = self;
+        let Page { address, token, .. } = self;
         let path = format!("GET /api/v1/{path} HTTP/1.0\r\nhost: {address}\r\n");
         format!("{path}authorization: Bearer {token}\r\n{headers}")
     }
@@ -44,18 +54,16 @@ impl Page {
     }
 }
 
-#[tokio::test]
-async fn any_node_reports_the_health_of_the_whole_cluster() {
-    let mut cluster = Cluster::builder().size(3).prepare();
+async fn any_node_reports_the_health_of_the_whole_cluster(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).prepare();
     let address = free_address();
     let etcd = free_address();
-    let [http_listen, etcd_listen] = [address, etcd].map(|address| address.to_string());
-    let flags: [&str; 6] =
-        ["--http-listen", &http_listen, "--etcd-listen", &etcd_listen, "--etcd-tls", "off"];
-    cluster.spawn_with(0, &flags);
+    let listeners = format!("http_listen = '{address}'\netcd_listen = '{etcd}'\netcd_tls = 'off'");
+    cluster.spawn_with_settings(0, &listeners);
     (1..3).for_each(|i| cluster.spawn(i));
-    cluster.leader().await;
-    let page = Page::new(&cluster, 0, address);
+    // A quorum need not include n1, and a command fails if its only endpoint is still starting.
+    cluster.converge().await;
+    let page = Page::new(&cluster, 0);
     let wait_for = async |summary: &str| {
         until(summary, async || {
             let (_, status) = page.get("status");
@@ -84,7 +92,10 @@ async fn any_node_reports_the_health_of_the_whole_cluster() {
     })
     .await;
     let (_, settings) = page.get("settings");
-    let setting = format!("http_listen = \"{address}\"");
+    let setting = match mode {
+        Bootstrap::EtcdFlags => format!("etcd_metrics_listen = \"http://{address}\""),
+        _ => format!("http_listen = \"{address}\""),
+    };
     assert!(settings.as_str().is_some_and(|settings| settings.contains(&setting)), "{settings}");
     cluster.kill9(2);
     let status = wait_for("1 of 3 voters is down (n3): writes succeed").await;
@@ -97,12 +108,14 @@ async fn any_node_reports_the_health_of_the_whole_cluster() {
     assert!(node["heard_ms_ago"].is_u64() && node["term"].is_u64(), "{node}");
 }
 
-#[tokio::test]
-async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes() {
+async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes(mode: Bootstrap) {
     let address = free_address();
-    let cluster =
-        Cluster::builder().settings(&format!("http_listen = \"{address}\"")).start().await;
-    let page = Page::new(&cluster, 0, address);
+    let cluster = Cluster::builder()
+        .mode(mode)
+        .settings(&format!("http_listen = \"{address}\""))
+        .start()
+        .await;
+    let page = Page::new(&cluster, 0);
     let client = cluster.client().await;
     for (key, value) in [(&b"a/1"[..], &b"x"[..]), (b"a/2", b"y"), (b"b\xff", b"\xfe")] {
         client.put(key, value).await.unwrap();

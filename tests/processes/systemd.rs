@@ -10,7 +10,17 @@ use rustix::process::Signal;
 
 use crate::harness::s3::{FakeS3, Fault};
 use crate::harness::suspend::SuspendedThread;
-use crate::harness::{Cluster, Process, QUICRAFT, WAIT_TIMEOUT, until};
+use crate::harness::{
+    Bootstrap, Cluster, Process, QUICRAFT, WAIT_TIMEOUT, test_native_and_etcd, until,
+};
+
+test_native_and_etcd! {
+    a_node_is_ready_after_recovery_even_without_quorum,
+    a_slow_start_extends_the_startup_timeout,
+    #[ignore = "privileged: needs ptrace"]
+    watchdog_pings_stop_while_the_event_loop_hangs,
+    a_node_keeps_running_if_its_stderr_is_not_read: slow,
+}
 
 /// A node running under a simulated service manager. It is killed on drop.
 struct Service {
@@ -56,18 +66,18 @@ impl Service {
     }
 }
 
-#[tokio::test]
-async fn a_node_is_ready_after_recovery_even_without_quorum() {
-    let cluster = Cluster::builder().size(3).prepare();
+async fn a_node_is_ready_after_recovery_even_without_quorum(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).size(3).prepare();
     let mut service = Service::start(&cluster, Duration::from_secs(8));
     let ready = service.wait_for("READY=1").pop().unwrap();
     assert!(ready.contains("\nSTATUS=no leader, term "), "{ready}");
     service.wait_for("WATCHDOG=1");
     service.node.signal(Signal::TERM);
     service.wait_for("STOPPING=1");
-    assert_eq!(service.node.exit().await.code(), Some(0));
+    assert_eq!(service.node.exit().await, mode.exit_status(0));
 }
 
+// Modes: native only, because `--restore` is a flag of `quicraft node`.
 #[test]
 fn a_slow_restore_extends_the_startup_timeout() {
     let (dir, s3) = (tempfile::tempdir().unwrap(), FakeS3::start());
@@ -86,11 +96,11 @@ fn a_slow_restore_extends_the_startup_timeout() {
     }
 }
 
-#[test]
-fn a_slow_start_extends_the_startup_timeout() {
-    let cluster = Cluster::builder().prepare();
+async fn a_slow_start_extends_the_startup_timeout(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    cluster.kill9(0);
     // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
-    let lock = cluster.path("data/n1/wal/LOCK");
+    let lock = cluster.node_path(0, "wal/LOCK");
     fs::remove_file(&lock).unwrap();
     assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
     let service = Service::start(&cluster, Duration::from_secs(8));
@@ -101,11 +111,9 @@ fn a_slow_start_extends_the_startup_timeout() {
     );
 }
 
-#[tokio::test]
-#[ignore = "privileged: needs ptrace"]
-async fn watchdog_pings_stop_while_the_event_loop_hangs() {
+async fn watchdog_pings_stop_while_the_event_loop_hangs(mode: Bootstrap) {
     let watchdog = Duration::from_secs(2);
-    let cluster = Cluster::builder().prepare();
+    let cluster = Cluster::builder().mode(mode).prepare();
     let service = Service::start(&cluster, watchdog);
     service.wait_for("STATUS=leader of 1, term");
     (0..3).for_each(|_| drop(service.wait_for("WATCHDOG=1")));
@@ -115,9 +123,8 @@ async fn watchdog_pings_stop_while_the_event_loop_hangs() {
     service.wait_for("WATCHDOG=1");
 }
 
-#[tokio::test]
-async fn a_node_keeps_running_if_its_stderr_is_not_read() {
-    let cluster = Cluster::builder().prepare();
+async fn a_node_keeps_running_if_its_stderr_is_not_read(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).prepare();
     assert!(Command::new("mkfifo").arg(cluster.log_path(0)).status().unwrap().success());
     let _unread = fs::File::options().read(true).write(true).open(cluster.log_path(0)).unwrap();
     let service = Service::start(&cluster, Duration::from_secs(2));

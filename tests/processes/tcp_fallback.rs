@@ -6,7 +6,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::harness::tcp_proxy::TcpProxy;
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+
+test_native_and_etcd! {
+    other_protocols_are_closed_without_a_log_line,
+}
 
 const GREETING: &[u8] = b"QUICRAFT/1\r\n\r\n\0\0";
 
@@ -26,6 +30,7 @@ async fn round_trip(connection: &Connection) {
     send.stopped().await.unwrap();
 }
 
+// Modes: native only, because there is no QUIC client port with etcd's flags.
 #[tokio::test]
 async fn a_connection_outlives_its_tcp_connection_and_unauthenticated_ones() {
     let cluster = Cluster::start(1).await;
@@ -56,9 +61,8 @@ async fn a_connection_outlives_its_tcp_connection_and_unauthenticated_ones() {
     assert!(cluster.cli(&["put", "k", "v", "--endpoints", &proxy.address]).status.success());
 }
 
-#[tokio::test]
-async fn other_protocols_are_closed_without_a_log_line() {
-    let cluster = Cluster::start(1).await;
+async fn other_protocols_are_closed_without_a_log_line(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let long_frame = [GREETING, &[0xff; 2]].concat();
     let empty_frame = [GREETING, &[0; 2]].concat();
     for bytes in [&b"GET /raft HTTP/1.1\r\n\r\n"[..], &[22, 3, 1], &long_frame, &empty_frame] {
@@ -68,6 +72,7 @@ async fn other_protocols_are_closed_without_a_log_line() {
     assert!(!cluster.log(0).contains("TCP") && !cluster.log(0).contains("handshake"));
 }
 
+// Modes: native only, because there is no QUIC client port with etcd's flags.
 #[tokio::test]
 async fn a_node_starts_although_its_tcp_ports_are_taken() {
     let mut cluster = Cluster::builder().prepare();

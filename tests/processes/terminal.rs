@@ -111,6 +111,7 @@ async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown(mode: Boots
     assert!(!timing.contains("unknown"), "{timing}");
 }
 
+// Modes: native only, because `cert show` lists the files of Quicraft's CA.
 #[test]
 fn tables_fit_a_terminal_of_80_columns() {
     let cluster = Cluster::builder().size(3).prepare();

@@ -59,6 +59,7 @@ async fn a_value_is_stored_as_typed_or_rejected_with_the_right_quoting(mode: Boo
     }
 }
 
+// Modes: native only, because it covers `node.toml`, the metrics token and Quicraft's CA.
 #[tokio::test]
 async fn settings_certificates_and_tokens_are_decoded() {
     for variant in 0..3 {

@@ -1,4 +1,6 @@
 //! A node verifies the cluster, its name and the network before it uses up a join token.
+//!
+//! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs;
 use std::path::Path;

@@ -7,12 +7,24 @@ use std::path::PathBuf;
 use quicraft::client::{Client, ScanRequest, prefix};
 
 use crate::harness::values::seeded;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
-/// The values take 3 times `store_max`.
-const SETTINGS: &str = "value_cache = \"256KiB\"\nstore_max = \"4MiB\"\nvalue_max = \"256KiB\"\n\
-                        segment = \"1MiB\"\nsnapshot_after = \"512KiB\"\n";
+test_native_and_etcd! {
+    a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes: slow,
+    a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones: slow,
+    a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted: slow,
+}
+
 const KEYS: usize = 200;
+
+/// The values take 3 times `store_max`. etcd's quota also counts values in files, so it is not set.
+fn settings(mode: Bootstrap) -> String {
+    let limit = if mode == Bootstrap::EtcdFlags { "" } else { "store_max = '4MiB'" };
+    format!(
+        "value_cache = '256KiB'\nvalue_max = '256KiB'\nsegment = '1MiB'\n\
+         snapshot_after = '512KiB'\nsnapshot_copies = 1\n{limit}"
+    )
+}
 
 fn key(number: usize) -> String {
     format!("k/{number:03}")
@@ -33,7 +45,7 @@ async fn until_readable(client: &Client, i: usize) {
 /// The files that have a value, each with its offset.
 fn locate(cluster: &Cluster, i: usize, number: usize) -> Vec<(PathBuf, usize)> {
     let value = value(number);
-    let files = fs::read_dir(cluster.path(&format!("data/n{}/snapshots", i + 1))).unwrap();
+    let files = fs::read_dir(cluster.node_path(i, "snapshots")).unwrap();
     let find = |path: PathBuf| {
         let position = fs::read(&path).ok()?.chunks(value.len()).position(|it| it == value)?;
         Some((path, position * value.len()))
@@ -52,13 +64,8 @@ fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
     }
 }
 
-#[tokio::test]
-async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes() {
-    let mut cluster = Cluster::builder()
-        .size(3)
-        .settings(&format!("{SETTINGS}snapshot_copies = 1\n"))
-        .start()
-        .await;
+async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
@@ -92,10 +99,10 @@ async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes() {
     until("an intact snapshot", save).await;
 }
 
-#[tokio::test]
-async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones() {
-    let mut cluster =
-        Cluster::builder().settings(&format!("{SETTINGS}snapshot_copies = 1\n")).start().await;
+async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones(
+    mode: Bootstrap,
+) {
+    let mut cluster = Cluster::builder().mode(mode).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
@@ -106,7 +113,7 @@ async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncat
     fs::remove_file(&path).unwrap();
     until("the rewritten file", async || path.exists().then_some(())).await;
     fs::remove_file(&path).unwrap();
-    assert!(cluster.term(0).await.success());
+    assert_eq!(cluster.term(0).await, mode.exit_status(0));
     assert!(path.exists());
     cluster.spawn(0);
     cluster.leader().await;
@@ -137,11 +144,12 @@ async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncat
     assert_eq!(summary["keys"], KEYS - notes.matches("the value of k/").count());
 }
 
-#[tokio::test]
-async fn a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted() {
+async fn a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted(
+    mode: Bootstrap,
+) {
     // With the default `snapshot_after`, the leader retains the WAL for the stopped follower.
     let mut cluster =
-        Cluster::builder().size(3).settings("value_cache = \"256KiB\"\n").start().await;
+        Cluster::builder().mode(mode).size(3).settings("value_cache = \"256KiB\"\n").start().await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
@@ -172,7 +180,7 @@ async fn a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_
 async fn take_snapshot(cluster: &mut Cluster, i: usize, index: u64) {
     until("a snapshot", async || {
         cluster.cli(&["transfer", &format!("n{}", i + 1)]);
-        cluster.cli(&["snapshot", "save", "-"]);
+        cluster.cli(&["snapshot", "save", "-", "--endpoints", &cluster.endpoint(i)]);
         let mut statuses = cluster.statuses().await.into_iter();
         statuses.find(|it| it.node_id == i as u64 + 1 && it.snapshot_index >= index)
     })

@@ -16,11 +16,15 @@ use tokio::time::timeout;
 use crate::harness::values::incompressible;
 use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
-test_native_and_etcd!(
+test_native_and_etcd! {
     a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch,
     a_watch_warns_once_about_compaction_and_exits_when_its_reader_does,
     a_watch_resynchronizes_after_compaction,
-);
+    watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot: slow,
+    a_watch_prints_a_line_for_each_change_through_a_restart,
+    a_slow_watcher_sees_deletions_from_compacted_revisions: slow,
+    a_change_waits_until_its_command_can_be_started,
+}
 
 const WATCHERS: u64 = 20;
 /// Settings that compact the Raft log early, so that a node that was down needs a snapshot.
@@ -72,9 +76,8 @@ async fn write(client: Client) {
     }
 }
 
-#[tokio::test]
-async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot() {
-    let mut cluster = Cluster::builder().size(3).settings(SHORT_LOGS).start().await;
+async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(SHORT_LOGS).start().await;
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
         let watch = cluster.client().await.watch(prefix(""));
@@ -169,9 +172,8 @@ impl WatchProcess {
     }
 }
 
-#[tokio::test]
-async fn a_watch_prints_a_line_for_each_change_through_a_restart() {
-    let mut cluster = Cluster::start(1).await;
+async fn a_watch_prints_a_line_for_each_change_through_a_restart(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let mut all = WatchProcess::start(&cluster, &["--prefix", "a", "--prev"]);
     let mut json = WatchProcess::start(&cluster, &["a", "-o", "json"]);
@@ -293,9 +295,8 @@ async fn a_watch_resynchronizes_after_compaction(mode: Bootstrap) {
     assert_eq!([all.interrupt().0, one.interrupt().0], [Some(0), Some(0)]);
 }
 
-#[tokio::test]
-async fn a_slow_watcher_sees_deletions_from_compacted_revisions() {
-    let cluster = Cluster::start(1).await;
+async fn a_slow_watcher_sees_deletions_from_compacted_revisions(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"4MiB\"").start().await;
     let client = cluster.client().await;
     let mut changes = client.watch(prefix("k/")).fill_gaps().start().await.unwrap();
     for key in ["k/gone", "k/left"] {
@@ -333,9 +334,8 @@ async fn a_slow_watcher_sees_deletions_from_compacted_revisions() {
     assert_eq!(follow("k/last").await, (1, vec![b"k/last".to_vec(), b"k/left".to_vec()]));
 }
 
-#[tokio::test]
-async fn a_change_waits_until_its_command_can_be_started() {
-    let cluster = Cluster::start(1).await;
+async fn a_change_waits_until_its_command_can_be_started(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"4MiB\"").start().await;
     let client = cluster.client().await;
     let long = vec![b'v'; 3 << 20];
     client.put("a", &long).await.unwrap();

@@ -13,8 +13,16 @@ use quinn::Connection;
 use tokio::time::timeout;
 
 use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
-use crate::malformed_frames::{connect, exchange, frame};
+use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use crate::malformed_frames::{exchange, frame};
+
+test_native_and_etcd! {
+    a_watch_reports_all_changes_from_its_start_revision: slow,
+    an_invalid_watch_is_rejected_with_a_reason,
+    ten_thousand_watches_on_one_connection_each_report_their_own_key: slow,
+    an_unread_watch_blocks_neither_writes_nor_other_watches: slow,
+    a_node_without_a_leader_closes_its_watches: slow,
+}
 
 /// The receiving side of a watch's QUIC stream.
 struct WatchStream {
@@ -100,7 +108,7 @@ impl WatchStream {
 
 /// Connects to node `i` and opens the first stream, which is reserved for short requests.
 async fn connection(cluster: &Cluster, i: usize) -> Connection {
-    let connection = connect(cluster, i, PortKind::Client, "client").await;
+    let connection = cluster.connect(i, PortKind::Client, "client").await;
     exchange(&connection, &frame(FrameKind::Status, b"")).await;
     connection
 }
@@ -109,9 +117,8 @@ async fn revision(client: &Client) -> u64 {
     client.txn().then(key("none").get()).commit().await.unwrap().revision
 }
 
-#[tokio::test]
-async fn a_watch_reports_all_changes_from_its_start_revision() {
-    let cluster = Cluster::start(3).await;
+async fn a_watch_reports_all_changes_from_its_start_revision(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let newest = revision(&client).await;
@@ -140,9 +147,8 @@ async fn a_watch_reports_all_changes_from_its_start_revision() {
     assert!(found.starts_with("2:a=0 ") && found.contains(&format!("{first}:b=1 {first}:a=2 ")));
 }
 
-#[tokio::test]
-async fn an_invalid_watch_is_rejected_with_a_reason() {
-    let cluster = Cluster::start(1).await;
+async fn an_invalid_watch_is_rejected_with_a_reason(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     for _ in 0..5 {
         client.put("k", "v").await.unwrap();
@@ -180,9 +186,8 @@ async fn an_invalid_watch_is_rejected_with_a_reason() {
     assert_eq!(future.changes(10).await.replace("| ", ""), "9:k=w 10:k=w ");
 }
 
-#[tokio::test]
-async fn ten_thousand_watches_on_one_connection_each_report_their_own_key() {
-    let cluster = Cluster::start(1).await;
+async fn ten_thousand_watches_on_one_connection_each_report_their_own_key(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let connection = connection(&cluster, 0).await;
@@ -210,9 +215,8 @@ async fn ten_thousand_watches_on_one_connection_each_report_their_own_key() {
     .await;
 }
 
-#[tokio::test]
-async fn an_unread_watch_blocks_neither_writes_nor_other_watches() {
-    let cluster = Cluster::start(1).await;
+async fn an_unread_watch_blocks_neither_writes_nor_other_watches(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let connection = connection(&cluster, 0).await;
@@ -234,9 +238,8 @@ async fn an_unread_watch_blocks_neither_writes_nor_other_watches() {
     assert_eq!(changes.matches(":k=").count(), 100);
 }
 
-#[tokio::test]
-async fn a_node_without_a_leader_closes_its_watches() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_node_without_a_leader_closes_its_watches(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let connection = connection(&cluster, 0).await;

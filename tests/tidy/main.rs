@@ -125,6 +125,30 @@ fn lines_have_at_most_100_columns() {
     assert_no_violations("a line has at most 100 columns", violations);
 }
 
+#[test]
+fn a_process_test_runs_in_both_modes_or_states_its_modes() {
+    let mut violations = Vec::new();
+    for path in files(Path::new("tests/processes"), "rs") {
+        let text = fs::read_to_string(&path).unwrap();
+        if text.contains("//! Modes: ") {
+            continue;
+        }
+        let mut has_note = false;
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            has_note = line.starts_with("// Modes: ") || (has_note && !line.is_empty());
+            let definitions = ["#[test]", "#[tokio::test", "test_each_bootstrap!"];
+            if !has_note && definitions.iter().any(|start| line.starts_with(start)) {
+                violations.push(format!("{}:{number}", path.display()));
+            }
+        }
+    }
+    assert_no_violations(
+        "a process test is listed in `test_native_and_etcd!` or `test_each_mode!`, or has a \
+         `Modes:` comment (docs/testing.md)",
+        violations,
+    );
+}
+
 /// Whether a file is generated code.
 fn is_generated(text: &str) -> bool {
     text.starts_with("// @generated")

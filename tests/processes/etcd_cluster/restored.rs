@@ -1,9 +1,12 @@
 //! Members that are restored independently of each other, several times from the same backup.
+//!
+//! Modes: etcd's flags only.
 
 use quicraft::client::{Client, EtcdCredentials};
 
 use super::*;
 use crate::harness::WAIT_TIMEOUT;
+use crate::harness::values::seeded;
 
 const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
 
@@ -71,8 +74,7 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     a.logs("ready: last log index").await;
     a.shell(&format!("! $0 get count --local --timeout 500ms --endpoints http://{}", a.client));
     // An open native connection must not keep the member from restarting with another revision.
-    let client = Client::builder().endpoints([a.client.to_string()]).timeout(WAIT_TIMEOUT);
-    let _connected = client.etcd_port(EtcdCredentials::default()).connect().await.unwrap();
+    let _connected = connect(a).await;
     b.launch(&[]);
     b.put("early", "").await;
     a.kill9();
@@ -85,6 +87,59 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     late.launch(&[]);
     assert!(late.has("early").await && late.has("count").await);
     late.shell("cd data/member/quicraft && test ! -e lost-1 && test ! -e forced.new");
+}
+
+async fn connect(member: &DropIn) -> Client {
+    let client = Client::builder().endpoints([member.client.to_string()]).timeout(WAIT_TIMEOUT);
+    client.etcd_port(EtcdCredentials::default()).connect().await.unwrap()
+}
+
+#[tokio::test]
+async fn members_that_lose_files_before_their_first_start_repair_each_other() {
+    // The largest files hold values. `b` loses its keys too, so it starts in a repair.
+    let faults = ["rm $(ls -S | sed -n 1p)", "rm *.values", "rm $(ls -S | sed -n 2p)"];
+    restore_with_faults(40, faults).await;
+}
+
+/// A restore embeds up to 32 MiB in the snapshot's main file.
+#[tokio::test]
+async fn members_recover_from_main_files_that_were_corrupted_before_their_first_start() {
+    let both_copies =
+        "for it in *.snap*; do dd if=/dev/zero of=$it bs=64K seek=20 count=1 conv=notrunc; done";
+    restore_with_faults(3, [both_copies, "rm *.snap", "truncate -s 100 *.snap"]).await;
+}
+
+/// Restores three members, runs a command in the snapshot directory of each, and reads all values.
+async fn restore_with_faults(mebibytes: usize, faults: [&str; 3]) {
+    let rows = || (0..mebibytes).map(|key| (key.to_string(), seeded(key, 1 << 20)));
+    let mut original = new_member("original", "http");
+    original.launch(&[]);
+    original.put("kept", "").await;
+    let client = connect(&original).await;
+    for (key, value) in rows() {
+        client.put(key, value).await.unwrap();
+    }
+    let endpoint = format!("--endpoints http://{}", original.client);
+    original.shell(&format!("$0 snapshot save b.snap --timeout 60s {endpoint}"));
+    original.kill9();
+
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let flags = format!("{} {}", original.path("b.snap").display(), initial_cluster(&all));
+    for (member, fault) in all.iter().zip(faults) {
+        let name = &member.name;
+        member.shell(&format!("$0 snapshot restore {flags} --data-dir data --name {name}"));
+        member.shell(&format!("cd data/member/quicraft/snapshots && {fault}"));
+    }
+    all.iter_mut().for_each(|member| member.launch(&[]));
+    for member in &all {
+        assert!(member.has("kept").await);
+        let client = connect(member).await;
+        let id = client.members().iter().find(|it| it.name == member.name).unwrap().id;
+        for (key, value) in rows() {
+            let read = async || client.get_local(&key, Some(id)).await.ok();
+            assert!(until("a repaired value", read).await.unwrap().bytes == value, "key {key}");
+        }
+    }
 }
 
 #[test]

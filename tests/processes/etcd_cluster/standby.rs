@@ -1,5 +1,7 @@
 //! The replacement of an etcd cluster one member at a time. `migrate to-etcd` creates the members'
 //! directories, and a mock stands in for the members that still run etcd.
+//!
+//! Modes: etcd's flags only.
 
 mod checks;
 
@@ -184,12 +186,22 @@ async fn mock_etcd(listener: TcpListener, cluster: u8) {
             json!({"header": {"member_id": "5"}, "echo": format!("{:?}", request.headers())});
         let (body, status) = match path.strip_prefix("/etcdserverpb.") {
             Some("KV/Range") => (Vec::new(), Some((3, "etcdserver: user name is empty"))),
+            Some("Auth/Authenticate") => (Vec::new(), Some((14, "etcdserver: request timed out"))),
+            // The empty response of a stopping etcd.
+            Some("KV/Compact") => (Vec::new(), None),
             // A message that has only a header with the cluster ID.
             Some(_) => {
                 (vec![0, 0, 0, 0, 5, 10, 3, 8, cluster, 1], Some((14, "etcdserver: no leader")))
             }
             None => (echo.to_string().into_bytes(), None),
         };
+        let mut response = Response::builder().header("x-etcd-cluster-id", "c1");
+        if status.is_some() {
+            response = response.header("content-type", "application/grpc");
+        } else if path == "/v3/kv/txn" {
+            // etcd's rejection of a client certificate with a common name.
+            response = response.status(400).header("content-type", "text/plain");
+        }
         let trailers = status.map(|(code, message): (u16, &str)| {
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", code.into());
@@ -197,9 +209,7 @@ async fn mock_etcd(listener: TcpListener, cluster: u8) {
             Ok(trailers)
         });
         let body = Full::new(Bytes::from(body)).with_trailers(std::future::ready(trailers));
-        Ok::<_, Infallible>(
-            Response::builder().header("x-etcd-cluster-id", "c1").body(body).unwrap(),
-        )
+        Ok::<_, Infallible>(response.body(body).unwrap())
     });
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
@@ -254,6 +264,9 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     let mock = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID));
     responds(metrics, "/readyz", 200).await;
     assert!(a.unavailable("Watch/Watch").await.ends_with("etcd has no quorum"));
+    assert!(a.unavailable("Auth/Authenticate").await.ends_with("etcd has no quorum"));
+    assert!(a.unavailable("KV/Compact").await.contains("lost its connection"));
+    responds(a.client.port(), "/v3/kv/txn", 503).await;
     let status = a.status("--check -o json");
     assert!(status.contains(r#""role":"standby""#) && status.ends_with("code 4\n"), "{status}");
     responds(b.client.port(), "/health", 200).await;

@@ -1,4 +1,6 @@
 //! The decisions of a supervisor, with a script in place of etcd.
+//!
+//! Modes: etcd's flags only.
 
 use super::rollback::{cancel, start_failing_voter, stopped_etcd};
 use super::*;

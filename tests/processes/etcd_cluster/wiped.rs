@@ -1,4 +1,6 @@
 //! A majority that has lost its data, and restarts with unchanged flags.
+//!
+//! Modes: etcd's flags only.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,6 @@
 //! The effect of etcd's individual flags, and what etcd's tools read from a member.
+//!
+//! Modes: etcd's flags only.
 
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, SystemTime};

@@ -5,6 +5,8 @@
 //! of etcd followed by the agreement on the final logs, with outdated reports of unfenced members.
 //! The model enumerates both. Commits by leftover etcd members are part of etcd's run. A kill loses
 //! only reports, and each step may see any subset of all earlier reports.
+//!
+//! Modes: etcd's flags only.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{Hash, Hasher};

@@ -1,5 +1,7 @@
 //! Kills each multi-step operation before each of its renames and fsyncs, and then runs each start
 //! command. No command may serve without the data, and the interrupted command must still succeed.
+//!
+//! Modes: both, through the start commands of each mode.
 
 use std::collections::BTreeSet;
 

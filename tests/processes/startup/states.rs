@@ -1,4 +1,6 @@
 //! Runs each start command on each state of a data directory.
+//!
+//! Modes: both, through the start commands of each mode.
 
 use quicraft::datadir;
 use quicraft::disk::OsDisk;

@@ -1,4 +1,6 @@
 //! The checks that keep a takeover from starting.
+//!
+//! Modes: etcd's flags only.
 
 use std::sync::{Arc, Mutex};
 
