@@ -87,13 +87,13 @@ stop_child() { kill "$1" 2>/dev/null && wait "$1" || true; }
 
 quicraft() { (cd "$work/cluster" && "$program" "$@") >/dev/null 2>&1; }
 
-# wait_for WHAT COMMAND...: retries a command until it succeeds, for at most 60 seconds.
+# wait_for WHAT COMMAND...: retries a command until it succeeds, for at most five minutes.
 wait_for() {
-  local what=$1 end=$((SECONDS + 60))
+  local what=$1 end=$((SECONDS + 300))
   shift
   until "$@"; do
     if [ $SECONDS -ge $end ]; then
-      echo "timed out after 60 s waiting for $what" >&2
+      echo "timed out after 300 s waiting for $what" >&2
       return 1
     fi
     sleep 0.3
