@@ -92,10 +92,18 @@ const headline = () => page.locator("#sentence");
 const says = (text) => headline().filter({ hasText: text }).waitFor(TIMEOUT);
 const row = (name) => page.locator("#list tbody tr").filter({ hasText: name });
 const TABS = ["Overview", "Keys", "Clients and grants", "Leases and locks", "Backups", "Audit"];
-const tab = (name, on = page) => on.locator("#tabs").getByText(name).click();
 const shows = (selector, hasText, on = page) =>
   on.locator(selector).filter({ hasText }).first().waitFor(TIMEOUT);
 const shoot = (name, on = page) => on.screenshot({ path: `${TOOLS}/${name}.png`, fullPage: true });
+
+/** Opens a tab. The page switches only on the `hashchange` event that follows the click. */
+async function tab(name, on = page) {
+  await on.locator("#tabs").getByText(name).click();
+  await shows('#tabs [aria-current="true"]', name, on);
+}
+
+/** Activates a control by keyboard. Unlike `click`, `press` would not wait until it is visible. */
+const pressEnter = (control) => control.filter({ visible: true }).press("Enter");
 
 /** Starts a command that runs until the end of a test. */
 function during(context, args, cwd = directory) {
@@ -191,11 +199,9 @@ test("keys and values are always rendered as text", async () => {
 test("older versions of a key can be read using only the keyboard", async () => {
   await page.getByRole("button", { name: "All keys" }).click();
   ["one", "two"].forEach((value) => run("put", "story", value));
-  await row("story").filter({ hasText: "two" }).getByRole("button").focus();
-  await page.keyboard.press("Enter");
+  await pressEnter(row("story").filter({ hasText: "two" }).getByRole("button"));
   await page.locator("#value pre").filter({ hasText: "two" }).waitFor(TIMEOUT);
-  await page.locator("#value li button:first-child").last().focus();
-  await page.keyboard.press("Enter");
+  await pressEnter(page.locator("#value li button:first-child").last());
   await page.locator("#value pre").filter({ hasText: "one" }).waitFor(TIMEOUT);
   await page
     .locator("#value dd")
@@ -265,7 +271,7 @@ test("the load and the space are shown by client and prefix, as text", async (co
   await lastCell("#load-clients", "client")
     .filter({ hasText: /^[1-9]/ })
     .waitFor(TIMEOUT);
-  assert.match(await page.locator("#load-note").textContent(), /3 of 3 nodes/);
+  await shows("#load-note", "3 of 3 nodes");
   await page.getByRole("button", { name: "Refresh" }).click();
   await page.locator("#space-prefixes").getByRole("button", { name: prefix }).click();
   const largest = page.locator("#space-prefixes tbody tr").first();
@@ -299,8 +305,7 @@ test("the page lists connected clients and the node's settings", async (context)
   const client = page.locator("#clients tbody tr").filter({ hasText: "client" });
   await client.filter({ hasText: /\d to n\d/ }).waitFor(TIMEOUT);
   await tab("Overview");
-  await page.locator("summary").focus();
-  await page.keyboard.press("Enter");
+  await pressEnter(page.locator("summary"));
   await page.locator("#settings pre").filter({ hasText: "http_listen = " }).waitFor(TIMEOUT);
 });
 
