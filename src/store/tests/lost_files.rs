@@ -1,11 +1,12 @@
 //! Tests of value files that are missing, or corrupt beyond what their parity corrects.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::history::{compact, compacted, rows};
 use super::shared_files::{CLUSTER, Fixture, dir_on};
 use super::{Client, OPTIONS, newest};
-use crate::disk::{Disk, MemDisk};
+use crate::disk::{Disk, MemDisk, Reserve};
 use crate::proto::command::Revision;
 use crate::raft::Index;
 use crate::store::image::files::FileGroup;
@@ -348,4 +349,42 @@ fn a_second_copy_displaces_no_other_file_from_a_full_disk() {
     assert!(write(FileGroup::optional(&fixture.dir, Pace::default())).is_err());
     assert!(fixture.dir.main_copy_bytes() > 0);
     write(FileGroup::new(&fixture.dir, Pace::default())).unwrap();
+}
+
+#[test]
+fn the_space_of_the_older_snapshot_needs_a_discard_while_the_newest_one_is_corrupt() {
+    for is_main_file in [false, true] {
+        let mut fixture = saved(OPTIONS, Copies::Two);
+        let (bytes, older_keys) = (fixture.disk.used_bytes(), fixture.key_files());
+        (0..3 * VALUES_PER_FILE as u64).for_each(|key| fixture.put(key));
+        let path = save_and_retain(&mut fixture, Copies::Two, 2);
+        let capacity = fixture.disk.used_bytes();
+        fixture.disk.set_capacity(Some(capacity));
+        assert!(!fixture.dir.fits_only_after_discarding(bytes / 2));
+
+        if is_main_file {
+            fixture.disk.tamper(&path, |bytes| bytes.fill(1));
+        } else {
+            let newest = fixture.key_files().into_iter().filter(|it| !older_keys.contains(it));
+            newest.for_each(|name| fixture.corrupt(&name));
+        }
+        assert!(!fixture.dir.remove_older().unwrap());
+        assert!(fixture.dir.fits_only_after_discarding(bytes / 2));
+        assert!(!fixture.dir.fits_only_after_discarding(capacity), "a discard would not help");
+    }
+}
+
+#[test]
+fn a_second_copy_never_takes_the_space_of_the_ballast_file() {
+    let fixture = saved(OPTIONS, Copies::One);
+    let disk = Arc::new(fixture.disk.clone());
+    let ballast = Arc::new(Reserve::open(disk, fixture.dir.path(), 1 << 20).unwrap());
+    assert!(ballast.refill(0));
+    let dir = fixture.dir.clone().with_reserve(&ballast);
+    let copy = || dir.copy_key_file(Index(0), &Pace::default()).unwrap();
+    let loan = ballast.lend();
+    assert!(copy().is_none());
+    drop(loan);
+    assert!(copy().is_some());
+    assert_eq!(ballast.reserved_bytes(), ballast.bytes());
 }

@@ -57,7 +57,7 @@ impl Dir {
                 // A file without parity belongs to a feature level that alternates the sets.
                 && file.open(self, newest.set).is_ok_and(|it| it.len == file.bytes_with_parity())
         });
-        for file in unprotected.filter(|file| self.has_space_for_copies(file.bytes_with_parity())) {
+        for file in unprotected.filter(|file| self.admit_copy(file.bytes_with_parity())) {
             let group = FileGroup::optional(self, pace.clone());
             let mut writer = SharedWriter::new(&group, set, "copy.values", level::PARITY, &[file])?;
             if writer.reuse(&file)?
@@ -89,9 +89,12 @@ impl Dir {
         self.free_bytes() >= self.ballast_deficit_bytes()
     }
 
-    pub(crate) fn has_space_for_copies(&self, bytes: u64) -> bool {
+    /// Whether a second copy of this size may be written. Refills the ballast file first, because
+    /// the free space does not reflect a user quota, and the WAL cannot grow without the ballast.
+    pub(crate) fn admit_copy(&self, bytes: u64) -> bool {
         let spare = self.reserve.as_ref().map_or(STARTUP_BYTES, |ballast| ballast.bytes() / 4);
         self.free_bytes() >= bytes + self.ballast_deficit_bytes() + spare
+            && self.reserve.as_ref().is_none_or(|it| it.reserved_bytes() == 0 || it.refill(0))
     }
 
     /// The part of the ballast file that the WAL or a snapshot has used.

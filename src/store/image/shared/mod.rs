@@ -196,16 +196,20 @@ impl Dir {
         Ok(names)
     }
 
-    /// The disk space of the shared files that the newest snapshot keeps from being removed.
+    /// The disk space of the newest snapshot's shared files. It excludes [`Dir::older_bytes`].
     pub(super) fn retained_bytes(&self) -> u64 {
         let newest = self.list().unwrap_or_default().into_iter().next();
-        let names = match newest.map(|(_, path)| self.file_list(&path)) {
-            Some(Ok(Some(list))) => list.files.iter().map(|file| file.name(list.set)).collect(),
-            Some(Err(_)) => self.shared_names().unwrap_or_default(),
-            Some(Ok(None)) | None => Vec::new(),
-        };
-        let size = |name: &String| self.disk.open(&self.path.join(name)).ok()?.bytes().ok();
-        names.iter().filter_map(size).sum()
+        let size = |name: String| self.disk.open(&self.path.join(name)).ok()?.bytes().ok();
+        match newest.map(|(_, path)| self.file_list(&path)) {
+            Some(Ok(Some(list))) => {
+                list.files.iter().filter_map(|file| size(file.name(list.set))).sum()
+            }
+            Some(Err(_)) => {
+                let all: u64 = self.shared_names().into_iter().flatten().filter_map(size).sum();
+                all.saturating_sub(self.older_bytes())
+            }
+            Some(Ok(None)) | None => 0,
+        }
     }
 
     /// Durably removes the shared files that are neither referenced by a snapshot nor pinned.

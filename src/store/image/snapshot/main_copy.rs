@@ -30,7 +30,7 @@ impl Dir {
         }
         let mut source = SequentialReader::open(self, path)?;
         let bytes = source.len;
-        if bytes > COPY_BYTES_MAX || !self.has_space_for_copies(2 * bytes) {
+        if bytes > COPY_BYTES_MAX || !self.admit_copy(2 * bytes) {
             return Ok(());
         }
         describe(source.clone().into(), false)?;

@@ -58,19 +58,27 @@ impl Dir {
 
     /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.
     pub(crate) fn remove_older(&self) -> Result<bool, Error> {
-        let all = self.list()?;
-        let is_intact = all.len() > 1 && self.verify(&all[0].1).is_ok();
-        if is_intact {
+        let is_redundant = self.can_remove_older()?;
+        if is_redundant {
             self.retain(1)?;
         }
-        Ok(is_intact)
+        Ok(is_redundant)
+    }
+
+    fn can_remove_older(&self) -> Result<bool, Error> {
+        let all = self.list()?;
+        Ok(all.len() > 1 && self.verify(&all[0].1).is_ok())
     }
 
     /// Whether a snapshot of this size needs the space that [`Dir::discard_shared_files`] frees.
     pub(crate) fn fits_only_after_discarding(&self, bytes: u64) -> bool {
-        let own = self.retained_bytes();
-        let available = self.available_bytes();
-        available < with_parity(bytes) && with_parity(bytes) <= available.saturating_add(own)
+        let (needed, available) = (with_parity(bytes), self.available_bytes());
+        if needed > available {
+            return needed - available <= self.retained_bytes();
+        }
+        // The older snapshots count as available, but they stay while the newest one is corrupt.
+        needed > available.saturating_sub(self.older_bytes())
+            && self.can_remove_older().is_ok_and(|can| !can)
     }
 
     /// Removes all keys and values of a stopped node whose state a peer can replace. The main
