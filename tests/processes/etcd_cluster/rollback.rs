@@ -2,10 +2,12 @@
 //!
 //! Modes: etcd's flags only.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::node::StoppedNode;
+use quicraft::proto::command;
 use quicraft::raft::{DataId, EntryKind, NodeId};
 use quicraft::wal;
 
@@ -113,19 +115,33 @@ async fn the_quorum_of_the_first_write_is_converted() {
     }
 }
 
-/// Appends the entry that confirms a takeover to the log of its stopped source, without a commit.
-fn append_confirmation(source: &DropIn) {
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-    let mut node = StoppedNode::read(&disk, &source.path("data/member/quicraft")).unwrap();
-    node.memberships[0].data.insert(NodeId(1), DataId(1));
+/// The entry that confirms a takeover.
+fn confirmation(node: &StoppedNode) -> (EntryKind, Vec<u8>) {
+    let mut membership = node.memberships[0].clone();
+    membership.data.insert(NodeId(1), DataId(1));
+    (EntryKind::Membership, membership.encode())
+}
+
+/// A write, which earlier releases appended before the confirmation.
+fn early_write(node: &StoppedNode) -> (EntryKind, Vec<u8>) {
+    let op = command::Op::Put { key: b"early", value: b"" };
+    let since_index = node.store.applied_index().0;
     let mut body = Vec::new();
-    quicraft::proto::encode(&node.memberships[0], &mut body);
-    let dir = source.path("data/member/quicraft/wal");
+    quicraft::proto::encode(&command::Command::WriteOnce { id: 1, since_index, op }, &mut body);
+    (EntryKind::Command, body)
+}
+
+/// Appends an entry to the log in a stopped member's data directory, without a commit.
+fn append(data: &Path, entry: fn(&StoppedNode) -> (EntryKind, Vec<u8>)) {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let node = StoppedNode::read(&disk, &data.join("member/quicraft")).unwrap();
+    let (kind, body) = entry(&node);
+    let dir = data.join("member/quicraft/wal");
     let identity = wal::identity(&OsDisk, &dir).unwrap();
     let opened = wal::open(disk, &dir, identity, wal::Options::new(wal::LogIo::Write)).unwrap();
     let wal::OpenOutcome::Intact(mut opened) = opened else { panic!("the WAL is corrupt") };
     let mut batch = wal::BatchBuilder::new(opened.log.last_index().next());
-    batch.push(node.hard_state.term, EntryKind::Membership, &body);
+    batch.push(node.hard_state.term, kind, &body);
     opened.log.append(batch.finish());
     opened.writer.write_and_sync(opened.log.take_pending()).unwrap();
 }
@@ -137,8 +153,11 @@ async fn only_a_member_with_an_uncommitted_confirmation_follows_the_operators_de
     source.launch(&[]);
     voter.exit().await;
     source.kill9();
-    source.shell("cp -a data unconfirmed");
-    append_confirmation(&source);
+    source.shell("cp -a data unconfirmed && cp -a data early");
+    append(&source.path("data"), confirmation);
+    append(&source.path("early"), early_write);
+    let output = source.shell("$0 migrate to-etcd early --undecided=convert 2>&1");
+    assert!(output.contains("Start etcd on the converted members first"), "{output}");
     let output = source.shell("! $0 migrate to-etcd data 2>&1 && cp -a data copy");
     assert!(output.contains("its takeover is undecided"), "{output}");
     for (arguments, expected) in [

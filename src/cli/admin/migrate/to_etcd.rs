@@ -128,6 +128,9 @@ fn convert(
             return if has_own_files { Ok(None) } else { Err(with_advice(cause)) };
         }
         node = read()?;
+        if lacks_confirmation(&node) {
+            eprint_line(format_args!("warning: {START_ORDER}"));
+        }
     }
     let cluster = settled_cluster(&node, &file, &ids)?;
     let has_unstarted = |it: &Membership| it.members().into_iter().any(|id| it.is_unstarted(id));
@@ -150,7 +153,7 @@ fn convert(
 
 /// Decides for a member whose commit index precedes the confirmation of its takeover.
 fn decide(node: StoppedNode) -> Result<Option<Decision>, String> {
-    let lacks_confirmation = node.memberships.iter().all(Membership::is_unconfirmed_takeover);
+    let lacks_confirmation = lacks_confirmation(&node);
     let is_source = node.memberships.first().is_some_and(|it| it.data.contains_key(&node.id));
     // A leader appends changes only after it has committed the confirmation. Earlier releases did
     // not wait, so their source may be the only member with a change.
@@ -158,6 +161,10 @@ fn decide(node: StoppedNode) -> Result<Option<Decision>, String> {
         return Ok((!(lacks_confirmation && is_source)).then_some(Decision::Convert));
     }
     Ok(lacks_confirmation.then_some(Decision::Cancel))
+}
+
+fn lacks_confirmation(node: &StoppedNode) -> bool {
+    node.memberships.iter().all(Membership::is_unconfirmed_takeover)
 }
 
 /// The node's cluster, provided that no uncommitted entry changes it.
@@ -219,5 +226,8 @@ const UNDECIDED: &str = "its takeover is undecided, because the member stopped j
     takeover completed. First run this command on all other members. If it converts any of them, \
     repeat it here with --undecided=convert, and otherwise with --undecided=cancel. If a member's \
     result is unknown, see `quicraft manual migrate.md#cancel-a-takeover`";
+const START_ORDER: &str = "an earlier version started this takeover, so only a minority of the \
+    members may be converted. Start etcd on the converted members first, and then on one further \
+    member at a time. Otherwise a converted member can overwrite etcd's later writes";
 /// The suggested quota is a multiple of this size.
 const QUOTA_STEP_BYTES: u64 = 16 << 20;
