@@ -343,6 +343,10 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
         assert!(error.contains(why), "{error}");
     }
     join(&mut second, &first);
+    second.logs("ready to serve client requests").await;
+    // Unlike a read, the metrics do not wait for the learner to catch up.
+    let metrics = until("the metrics", async || web::get(second.client, "/metrics")).await.body;
+    assert!(metrics.contains("\netcd_debugging_mvcc_keys_total 1\n"), "{metrics}");
     assert!(second.has("key1").await);
     let started = second.entry(&second).await.unwrap();
     assert_eq!((&started["ID"], &started["name"]), (&added["ID"], &json!(NAMES[1])));

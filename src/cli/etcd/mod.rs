@@ -44,9 +44,8 @@ use super::console::{Failure, Result, print_bytes, terminate_by};
 use super::host::{forced, node, stop};
 use crate::api::ETCD_VERSION;
 use crate::disk::install_sigxfsz_handler;
-use crate::proto::client::MemberKind;
 use crate::proto::report::Start;
-use crate::server::{ClusterView, Overview, Phase};
+use crate::server::{Overview, Phase};
 use crate::startup::{self, EtcdStart, Launch};
 use crate::task;
 
@@ -161,17 +160,15 @@ fn run_node(
     }
 }
 
-/// Logs the line that launchers wait for, once the node has a leader and can serve reads.
+/// Logs the line that launchers wait for, once the node has caught up with a leader. Launchers
+/// promote a learner as soon as it has logged the line.
 async fn log_when_ready(overview: Arc<Overview>) {
     loop {
         tokio::time::sleep(READY_POLL).await;
         // A probe is not used, because `/health` would then return its cached result.
         let Some(service) = overview.service() else { continue };
-        let ClusterView { members, leader, .. } = service.cluster_view();
-        let own = members.iter().find(|member| member.id == service.node_id());
-        let is_ready =
-            service.has_caught_up() || own.is_some_and(|it| it.kind == MemberKind::Learner);
-        if leader.is_some() && is_ready && overview.activity().phase() == Phase::Running {
+        let is_ready = service.has_caught_up() && service.cluster_view().leader.is_some();
+        if is_ready && overview.activity().phase() == Phase::Running {
             return info!("ready to serve client requests");
         }
     }
