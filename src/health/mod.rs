@@ -60,6 +60,8 @@ pub struct Evaluation {
     pub are_writes_stalled: bool,
     /// Whether the leader and a quorum are known to have disk space for more data.
     pub has_disk_space: bool,
+    /// Whether the leader rejects new data because too few voters have disk space.
+    pub leader_lacks_disk_quorum: bool,
     /// Whether a quorum is reachable, so that an election can unblock writes.
     pub can_elect: bool,
     /// Number of additional voter failures that the cluster can tolerate.
@@ -103,6 +105,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         writes: quorum.writes(),
         accepts_writes: quorum.accepts_writes(),
         has_disk_space: quorum.has_disk_space(),
+        leader_lacks_disk_quorum: quorum.lacks_disk_space(),
         are_writes_stalled: quorum.are_writes_stalled(facts),
         can_elect: quorum.can_elect(facts),
         tolerance: quorum.tolerance(),

@@ -222,9 +222,14 @@ impl Node {
         limiting.or_else(|| {
             // The member that could replace the full one is hung, or has no space to catch up.
             self.limits.disk_after_lag.filter(|&bytes| bytes == 0)?;
-            let mut voters = self.raft.membership().voters.iter().copied();
-            voters.find(|&id| self.is_running(id) && !self.has_disk_space(id))
+            self.full_voter()
         })
+    }
+
+    /// A running voter whose disk has no space for new data.
+    pub(super) fn full_voter(&self) -> Option<NodeId> {
+        let mut voters = self.raft.membership().voters.iter().copied();
+        voters.find(|&id| !self.has_disk_space(id) && self.is_running(id))
     }
 
     /// The store size that this node would need, if the leader has paused it for being too small.

@@ -47,6 +47,8 @@ pub struct Stats {
     pub store_limited_by: Option<u64>,
     /// A member whose full disk leaves no quorum with space, so that new data is rejected.
     pub disks_limited_by: Option<u64>,
+    /// A running voter whose disk is full, whether or not the quorum needs it.
+    pub full_voter: Option<u64>,
     /// The store size that this node would need, if it is too small to catch up with the leader.
     pub store_bytes_needed: Option<u64>,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
@@ -84,6 +86,7 @@ impl Node {
             is_store_full: self.is_store_full(),
             store_limited_by: self.store_limited_by().map(|NodeId(id)| id),
             disks_limited_by: self.disks_limited_by().map(|NodeId(id)| id),
+            full_voter: self.full_voter().map(|NodeId(id)| id),
             store_bytes_needed: self.store_bytes_needed(),
             waits_for_space: self.disk_space == DiskSpace::Exhausted,
             pinned_ms: u64::from(self.pinned_ticks()) * TICK_MS,

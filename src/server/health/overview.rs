@@ -92,7 +92,10 @@ impl Service {
 
     /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
-        let is_full = self.full_member().is_some();
+        // Only the leader knows whether hung or lagging voters make the quorum need a full one.
+        let is_full = self.full_member().is_some()
+            || self.stats().full_voter.is_some()
+                && self.monitoring.findings.leader_lacks_disk_quorum();
         let certificates = self.status().certificates;
         let has = |kind| self.users().is_some_and(|users| users.has_alarm(kind));
         Alarms {

@@ -33,6 +33,11 @@ impl Findings {
         self.write_stall.subscribe()
     }
 
+    /// The latest [`Evaluation::leader_lacks_disk_quorum`].
+    pub(crate) fn leader_lacks_disk_quorum(&self) -> bool {
+        self.last.lock().evaluation.leader_lacks_disk_quorum
+    }
+
     /// How a member was last started, even if it is now down.
     pub(crate) fn start(&self, id: u64) -> Option<Start> {
         self.last.lock().starts.get(&id).cloned()
