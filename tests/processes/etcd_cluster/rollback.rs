@@ -126,7 +126,7 @@ fn confirmation(node: &StoppedNode) -> (EntryKind, Vec<u8>) {
 fn early_write(node: &StoppedNode) -> (EntryKind, Vec<u8>) {
     let op = command::Op::Put { key: b"early", value: b"" };
     let since_index = node.store.applied_index().0;
-    let mut body = Vec::new();
+    let mut body = command::Principal(1).to_bytes().to_vec();
     quicraft::proto::encode(&command::Command::WriteOnce { id: 1, since_index, op }, &mut body);
     (EntryKind::Command, body)
 }
