@@ -160,15 +160,17 @@ fn run_node(
     }
 }
 
-/// Logs the line that launchers wait for, once the node has caught up with a leader. Launchers
-/// promote a learner as soon as it has logged the line.
+/// Logs the line that launchers wait for, once the node has caught up with a leader. Launchers then
+/// promote a learner immediately, so the entries that the node has applied must also be durable.
 async fn log_when_ready(overview: Arc<Overview>) {
+    let mut caught_up_at = None;
     loop {
         tokio::time::sleep(READY_POLL).await;
         // A probe is not used, because `/health` would then return its cached result.
-        let Some(service) = overview.service() else { continue };
-        let is_ready = service.has_caught_up() && service.cluster_view().leader.is_some();
-        if is_ready && overview.activity().phase() == Phase::Running {
+        let Some(service) = overview.service().filter(|it| it.has_caught_up()) else { continue };
+        let status = service.status();
+        let is_durable = status.durable_index >= *caught_up_at.get_or_insert(status.applied_index);
+        if is_durable && status.leader.is_some() && overview.activity().phase() == Phase::Running {
             return info!("ready to serve client requests");
         }
     }
