@@ -139,12 +139,12 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             Err(Error::Empty(options.dir))
         }
         wal::OpenOutcome::Intact(opened) => {
-            let mut found = load_newest(&options)?;
+            let log_base = opened.recovered.base.0;
+            let mut found = load_newest(&options, log_base)?;
             if covered > Index(0) && self::covered(&found).0 < covered {
                 drop(opened);
                 return open_above(options, Index(0));
             }
-            let log_base = opened.recovered.base.0;
             // An older snapshot and the WAL are preferred, because they restore lost values.
             if self::covered(&found).0 < log_base {
                 found = accept_lost_values(&options, found)?;
@@ -187,9 +187,14 @@ fn open_intact(
 }
 
 /// Loads the newest valid snapshot, and checks that this binary supports its feature level.
-fn load_newest(options: &OpenOptions) -> Result<snapshot::Recovery, Error> {
+fn load_newest(options: &OpenOptions, log_base: Index) -> Result<snapshot::Recovery, Error> {
     let dir = snapshots_dir(&options.disk, &options.dir);
     dir.repair_main_file()?;
+    if dir.list()?.first().map_or(Index(0), |(index, _)| *index) < log_base {
+        // The main file is lost. Its value files look unused, but may be the cluster's last copies.
+        dir.remove_temporary()?;
+        return supported(options, dir.newest(options.store)?);
+    }
     supported(options, dir.load_newest(options.store)?)
 }
 

@@ -120,6 +120,10 @@ pub enum FrameKind {
     Page = 43,
     /// [`super::peer::RelayedRequest`], on its own stream. A [`FrameKind::Reply`] follows.
     Relay = 44,
+    /// [`super::peer::FetchValue`], on its own stream.
+    FetchValue = 45,
+    /// The bytes that [`FrameKind::FetchValue`] has requested.
+    FetchedValue = 46,
 }
 
 impl FrameKind {
@@ -255,7 +259,7 @@ mod tests {
     fn each_kind_is_read_by_the_number_that_it_is_written_with() {
         let kinds: Vec<u8> =
             (0..=u8::MAX).filter_map(FrameKind::from_u8).map(|it| it as u8).collect();
-        let last = FrameKind::Relay as u8;
+        let last = FrameKind::FetchedValue as u8;
         assert_eq!(kinds, (1..=last).collect::<Vec<_>>());
     }
 

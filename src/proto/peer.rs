@@ -23,6 +23,7 @@
 //!   stream, and receives a series of [`FetchedKeys`]. To a peer that supports feature level 8, it
 //!   sends [`FetchRange`] instead. If that peer cannot supply the keys, it sends [`FetchSnapshot`],
 //!   and receives a [`SnapshotHeader`] and the `SnapshotChunk` frames.
+//! - A node with a corrupt value file sends [`FetchKeys`] for each value, and then [`FetchValue`].
 //! - A node collects data for its status page from its peers: see [`super::report`].
 
 use std::collections::BTreeMap;
@@ -277,6 +278,21 @@ pub struct FetchRange {
 pub struct FetchSnapshot {
     /// The lowest snapshot index from which the requester's WAL can continue.
     pub at_least: Index,
+}
+
+/// Requests a value by its position in a value file. A peer under repair may have the same file,
+/// although it has lost the keys. Any other peer closes the stream, as do versions that lack this
+/// request, so it needs no feature level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchValue {
+    /// The BLAKE3 hash of the file's contents.
+    pub file_hash: [u8; 32],
+    /// The length of those contents.
+    pub file_bytes: u32,
+    /// The offset of the value in the file.
+    pub offset: u32,
+    /// The stored size of the value.
+    pub bytes: u32,
 }
 
 /// One message of the response to [`FetchKeys`] or [`FetchRange`]. A node that lags behind the

@@ -339,6 +339,18 @@ fn a_node_that_repairs_its_snapshot_supplies_entries() {
 }
 
 #[test]
+fn a_node_without_main_files_keeps_its_values_although_its_disk_is_low_on_space() {
+    let cluster = sharded();
+    let (disk, values) = (&cluster.cells[1].disk, files(&cluster, 1, "values"));
+    for path in ["snap", "copy"].map(|it| files(&cluster, 1, it)).concat() {
+        quicraft::disk::Disk::remove(disk, &path).unwrap();
+    }
+    disk.set_capacity(Some(disk.used_bytes() / 4 * 5));
+    assert!(repairing(&cluster, 1).is_snapshot_repair());
+    assert!(!values.is_empty() && files(&cluster, 1, "values") == values);
+}
+
+#[test]
 fn a_repair_on_a_full_disk_can_be_repeated() {
     let mut cluster = sharded();
     lose_shard_of(&cluster, 1, &key(20));

@@ -85,9 +85,14 @@ pub(crate) async fn corrupt_follower_and_peer() {
     let value_files = |cluster: &Cluster, i| {
         Vec::from_iter(snapshot_files(cluster, i).into_iter().filter(|it| it.1 >= VALUE_BYTES))
     };
-    let (oldest, len) = value_files(&cluster, 0).remove(0);
-    let file = fs::File::options().write(true).open(oldest).unwrap();
-    file.write_all_at(&vec![0xA5; len], 0).unwrap();
+    let oldest = value_files(&cluster, 0).remove(0);
+    // An identical file on n3 would repair n1 without n2.
+    let mut lost = value_files(&cluster, 2);
+    lost.retain(|(path, _)| path.file_prefix() == oldest.0.file_prefix());
+    for (path, len) in lost.into_iter().chain([oldest]) {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        file.write_all_at(&vec![0xA5; len], 0).unwrap();
+    }
 
     cluster.spawn(2);
     let has_logged = |cluster: &Cluster, text| cluster.log(2).contains(text).then_some(());

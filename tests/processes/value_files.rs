@@ -13,6 +13,7 @@ test_native_and_etcd! {
     a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes: slow,
     a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones: slow,
     a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted: slow,
+    nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks: slow,
 }
 
 const KEYS: usize = 200;
@@ -64,7 +65,9 @@ fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
     }
 }
 
-async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes(mode: Bootstrap) {
+/// Writes all keys while one node is down, so that it receives a snapshot. Also returns that node,
+/// and the revision of the first key.
+async fn transferred(mode: Bootstrap) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::builder().mode(mode).size(3).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
@@ -77,6 +80,29 @@ async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes(mode:
     }
     cluster.spawn(down);
     cluster.converge().await;
+    (cluster, down, first)
+}
+
+async fn nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks(mode: Bootstrap) {
+    // The receiver of a snapshot has the same value files as its sender.
+    let (mut cluster, receiver, _) = transferred(mode).await;
+    (0..3).for_each(|i| cluster.kill9(i));
+    corrupt(&cluster, receiver, 0, 60_000);
+    for i in (0..3).filter(|i| *i != receiver) {
+        let files = fs::read_dir(cluster.node_path(i, "snapshots")).unwrap().flatten();
+        let main_files = files.filter(|it| it.file_name().to_string_lossy().contains(".snap"));
+        main_files.for_each(|it| fs::remove_file(it.path()).unwrap());
+    }
+    (0..3).for_each(|i| cluster.spawn(i));
+    cluster.converge().await;
+    let client = cluster.client().await;
+    for i in 0..3 {
+        until_readable(&client, i).await;
+    }
+}
+
+async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes(mode: Bootstrap) {
+    let (mut cluster, _, first) = transferred(mode).await;
     for i in 0..3 {
         cluster.kill9(i);
         corrupt(&cluster, i, 10 * i, 1);

@@ -97,7 +97,8 @@ pub(super) fn start(
     options: OpenOptions,
     mut notes: Vec<String>,
 ) -> Result<Opening, Error> {
-    let mut found = load_newest(&options)?;
+    // The base of a corrupt WAL is uncertain, and rewriting it may need the space of unused files.
+    let mut found = load_newest(&options, Index(0))?;
     log.discard_through(covered(&found));
     // An older snapshot and the WAL are preferred, because they restore lost values.
     if !log.is_repairable() || !log.missing().is_empty() {

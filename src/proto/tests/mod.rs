@@ -116,6 +116,10 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::FetchedKeys => frames::<FetchedKeys<'_>>(kind),
         FrameKind::FetchRange => frames::<super::peer::FetchRange>(kind),
         FrameKind::FetchSnapshot => frames::<super::peer::FetchSnapshot>(kind),
+        FrameKind::FetchValue => frames::<super::peer::FetchValue>(kind),
+        FrameKind::FetchedValue => {
+            format!("{kind:?}\n    {}\n", line(kind, 0, |body| body.extend(b"bytes")))
+        }
         FrameKind::Members => frames::<MembershipAt>(kind),
         // JSON bodies, whose readers ignore unknown fields.
         FrameKind::GetReport | FrameKind::Report => {

@@ -389,6 +389,7 @@ impl PeerListener {
             FrameKind::Fetch
             | FrameKind::FetchKeys
             | FrameKind::FetchRange
+            | FrameKind::FetchValue
             | FrameKind::FetchSnapshot => PeerMessage::Fetch,
             FrameKind::GetMembers => PeerMessage::GetMembers,
             FrameKind::GetReport => PeerMessage::GetReport,

@@ -16,26 +16,27 @@ use super::snapshots::{self, RATE_MIN};
 use super::streams::{self, Frames, framed};
 use crate::lock::Mutex;
 use crate::node::{RequestBody, Response, Transfer};
-use crate::proto::frame::{Frame, FrameKind};
+use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{
-    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, Fetched, FetchedKeys,
-    SnapshotHeader,
+    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, FetchValue, Fetched,
+    FetchedKeys, SnapshotHeader,
 };
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
 use crate::server::service::snapshot_source::blocking;
-use crate::server::{self, Service, SnapshotReader};
+use crate::server::{self, Phase, Service, SnapshotReader};
 use crate::store::Export;
 use crate::task;
 use crate::wal::Batch;
 
-/// Serves a peer's request for entries, keys or a snapshot.
+/// Serves a peer's request for entries, keys, a value or a snapshot.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     match frame.kind {
         FrameKind::FetchKeys => receive_keys(frame, send, from, service).await,
         FrameKind::FetchRange => receive_range(frame, send, from, service).await,
         FrameKind::FetchSnapshot => receive_snapshot(frame, send, from, service).await,
+        FrameKind::FetchValue => receive_value(frame, send, from, service).await,
         _ => receive_entries(frame, send, from, service).await,
     }
 }
@@ -161,6 +162,26 @@ async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Ser
         () = memory_needed => {
             tracing::info!("aborted sending a shard to {to}, because writes need its memory");
         }
+    }
+}
+
+/// Requests a value from a peer's file. Returns `None` if the peer does not send it.
+pub(crate) async fn request_value(connection: &Connection, want: FetchValue) -> Option<Bytes> {
+    let request = framed(FrameKind::FetchValue, &want);
+    let response = streams::request(connection, &request, FRAME_BYTES_MAX).await.ok()?;
+    (response.kind == FrameKind::FetchedValue).then_some(response.body)
+}
+
+/// Serves a value from a file during a repair. A running node serves its values by key instead.
+async fn receive_value(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+    let Some(want) = decode_request(frame, from, service) else { return };
+    let dir = service.snapshots.dir.clone();
+    if service.activity.phase() == Phase::Repairing
+        && let Ok(Some(value)) = blocking(move || dir.read_value(want)).await
+    {
+        let mut response = Vec::new();
+        encode_frame(&mut response, FrameKind::FetchedValue, 0, |body| body.extend(value));
+        streams::respond(send, &response).await;
     }
 }
 

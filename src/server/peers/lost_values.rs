@@ -174,7 +174,16 @@ async fn fetch_values(peer: &Connection, values: &[LostValue]) {
     }
 }
 
-async fn fetch_value(peer: &Connection, value: &LostValue) -> Option<()> {
+async fn fetch_value(peer: &Connection, value: &LostValue) {
+    if fetch_by_key(peer, value).await.is_none()
+        && let Some(position) = value.position()
+        && let Some(bytes) = fetch::request_value(peer, position).await
+    {
+        value.replace(&bytes);
+    }
+}
+
+async fn fetch_by_key(peer: &Connection, value: &LostValue) -> Option<()> {
     let mut response = fetch::request_keys(peer, FrameKind::FetchKeys, &value.want).await?;
     while !value.supply(&proto::decode(&response.next().await?, "fetched keys").ok()?) {}
     Some(())

@@ -8,6 +8,7 @@ use super::shared_files::{CLUSTER, Fixture, dir_on};
 use super::{Client, OPTIONS, newest};
 use crate::disk::{Disk, MemDisk, Reserve};
 use crate::proto::command::Revision;
+use crate::proto::peer::FetchValue;
 use crate::raft::Index;
 use crate::store::image::files::FileGroup;
 use crate::store::keys::extents::EXTENT_BYTES;
@@ -387,4 +388,24 @@ fn a_second_copy_never_takes_the_space_of_the_ballast_file() {
     drop(loan);
     assert!(copy().is_some());
     assert_eq!(ballast.reserved_bytes(), ballast.bytes());
+}
+
+#[test]
+fn an_identical_file_supplies_its_intact_values_without_a_snapshot() {
+    let [mut fixture, peer] = [(); 2].map(|()| saved(OPTIONS, Copies::One));
+    fixture.disk.remove(&file(&fixture, 1)).unwrap();
+    peer.disk.remove(&peer.dir.list().unwrap()[0].1).unwrap();
+    assert_eq!(restart(&mut fixture, UNCACHED), VALUES_PER_FILE);
+    let lost = Vec::from_iter(fixture.client.store.reader().lost_values());
+    for value in &lost {
+        assert!(value.replace(&peer.dir.read_value(value.position().unwrap()).unwrap()));
+    }
+    assert!(is_intact(&fixture));
+
+    let first = lost[0].position().unwrap();
+    for offset in [first.file_bytes, u32::MAX] {
+        assert_eq!(peer.dir.read_value(FetchValue { offset, ..first }), None);
+    }
+    peer.disk.tamper(&file(&peer, 1), |bytes| bytes[first.offset as usize] ^= 1);
+    assert_eq!(peer.dir.read_value(first), None);
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::proto::compression::Compression;
 use crate::proto::lease::LeaseId;
-use crate::proto::peer::{FetchKeys, FetchedKeys, KeyVersion};
+use crate::proto::peer::{FetchKeys, FetchValue, FetchedKeys, KeyVersion};
 use crate::store::keys::extents::Extent;
 use crate::store::keys::records::Node;
 use crate::store::keys::skiplist;
@@ -127,6 +127,17 @@ impl LostValue {
         self.range.len()
     }
 
+    /// The request for the value at a peer that has an identical file.
+    pub fn position(&self) -> Option<FetchValue> {
+        let len = self.extent.len();
+        Some(FetchValue {
+            file_hash: self.extent.cached_hash(len)?,
+            file_bytes: len as u32,
+            offset: self.range.start as u32,
+            bytes: self.range.len() as u32,
+        })
+    }
+
     pub fn is_supplied(&self) -> bool {
         self.extent.is_replaced(self.range.start)
     }
@@ -143,7 +154,15 @@ impl LostValue {
     fn take(&self, sent: &KeyVersion<'_>, compression: Option<Compression>) -> bool {
         let is_same = sent.key == self.want.from
             && (sent.revision, compression) == (self.revision, self.compression);
-        let value = sent.value.filter(|value| is_same && value.len() == self.range.len());
-        value.inspect(|value| self.extent.replace(self.range.start, value)).is_some()
+        is_same && sent.value.is_some_and(|value| self.replace(value))
+    }
+
+    /// Takes the stored bytes of the value. Returns false if their length is wrong.
+    pub fn replace(&self, value: &[u8]) -> bool {
+        let fits = value.len() == self.range.len();
+        if fits {
+            self.extent.replace(self.range.start, value);
+        }
+        fits
     }
 }

@@ -204,11 +204,12 @@ impl Dir {
             Some(Ok(Some(list))) => {
                 list.files.iter().filter_map(|file| size(file.name(list.set))).sum()
             }
-            Some(Err(_)) => {
+            // A lost main file may have referenced any file.
+            Some(Err(_)) | None => {
                 let all: u64 = self.shared_names().into_iter().flatten().filter_map(size).sum();
                 all.saturating_sub(self.older_bytes())
             }
-            Some(Ok(None)) | None => 0,
+            Some(Ok(None)) => 0,
         }
     }
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use super::file::{FileId, FileSet};
 use super::parity::{self, BLOCK_BYTES, CRC_BYTES, Parity};
 use crate::lock::Mutex;
+use crate::proto::limits::VALUE_BYTES_CEILING;
+use crate::proto::peer::FetchValue;
 use crate::store::image::files::Dir;
 use crate::store::image::files::pool::PooledFile;
 use crate::store::keys::extents::ExtentFile;
@@ -19,6 +21,19 @@ pub(super) struct ValueFile {
     id: FileId,
     dir: Dir,
     set: FileSet,
+}
+
+impl Dir {
+    /// Reads an intact value from either copy of a file, which no snapshot needs to reference.
+    pub fn read_value(&self, want: FetchValue) -> Option<Vec<u8>> {
+        let id = FileId { bytes: want.file_bytes, hash: want.file_hash };
+        let end = want.offset.checked_add(want.bytes)?;
+        if end > id.bytes || want.bytes as usize > VALUE_BYTES_CEILING {
+            return None;
+        }
+        let read = |set| ValueFile::open(self, id, set)?.read(want.offset as usize..end as usize);
+        [FileSet::A, FileSet::B].into_iter().find_map(|set| read(set).ok())
+    }
 }
 
 impl ValueFile {

@@ -98,11 +98,15 @@ impl Dir {
     /// Removes temporary files. Complete shared files that no snapshot references are kept, so that
     /// an interrupted transfer can reuse them, unless the disk is low on space.
     pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
-        let names = self.names()?;
-        let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
-        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))?;
+        self.remove_temporary()?;
         let is_short = |space: Space| space.free_bytes < (space.size_bytes / 4).min(AMPLE_BYTES);
         if self.disk.space(&self.path).is_ok_and(is_short) { self.remove_unused() } else { Ok(()) }
+    }
+
+    pub(crate) fn remove_temporary(&self) -> Result<(), Error> {
+        let names = self.names()?;
+        let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
+        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))
     }
 
     /// Removes all but the `count` newest snapshots. Returns the indexes of the remaining
