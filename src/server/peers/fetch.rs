@@ -215,6 +215,11 @@ pub(crate) async fn request_snapshot(
         return Ok(None);
     }
     let target = dir.clone();
+    if blocking(move || target.available_bytes()).await? < bytes {
+        // Starting the transfer would remove unreferenced files, which may be last copies.
+        return Err(snapshots::Error::NoSpace { bytes });
+    }
+    let target = dir.clone();
     let mut transfer = blocking(move || Transfer::start(header, None, &target)).await??;
     while !transfer.is_complete() {
         let chunks = intake::next_chunks(&mut frames, Instant::now() + KEYS_TIMEOUT).await?;

@@ -89,12 +89,12 @@ impl Dir {
         self.free_bytes() >= self.ballast_deficit_bytes()
     }
 
-    /// Whether a second copy of this size may be written. Refills the ballast file first, because
-    /// the free space does not reflect a user quota, and the WAL cannot grow without the ballast.
+    /// Whether a second copy of this size may be written. Refills an existing ballast file first,
+    /// because the WAL cannot grow without it, and the free space does not reflect a user quota.
     pub(crate) fn admit_copy(&self, bytes: u64) -> bool {
         let spare = self.reserve.as_ref().map_or(STARTUP_BYTES, |ballast| ballast.bytes() / 4);
         self.free_bytes() >= bytes + self.ballast_deficit_bytes() + spare
-            && self.reserve.as_ref().is_none_or(|it| it.reserved_bytes() == 0 || it.refill(0))
+            && self.reserve.as_ref().is_none_or(|ballast| ballast.refill(u64::MAX))
     }
 
     /// The part of the ballast file that the WAL or a snapshot has used.

@@ -196,21 +196,12 @@ impl Dir {
         Ok(names)
     }
 
-    /// The disk space of the newest snapshot's shared files. It excludes [`Dir::older_bytes`].
+    /// The disk space of the shared files that [`Dir::available_bytes`] does not count. That
+    /// includes unreferenced files, which may belong to a snapshot whose main file is lost.
     pub(super) fn retained_bytes(&self) -> u64 {
-        let newest = self.list().unwrap_or_default().into_iter().next();
         let size = |name: String| self.disk.open(&self.path.join(name)).ok()?.bytes().ok();
-        match newest.map(|(_, path)| self.file_list(&path)) {
-            Some(Ok(Some(list))) => {
-                list.files.iter().filter_map(|file| size(file.name(list.set))).sum()
-            }
-            // A lost main file may have referenced any file.
-            Some(Err(_)) | None => {
-                let all: u64 = self.shared_names().into_iter().flatten().filter_map(size).sum();
-                all.saturating_sub(self.older_bytes())
-            }
-            Some(Ok(None)) => 0,
-        }
+        let all: u64 = self.shared_names().into_iter().flatten().filter_map(size).sum();
+        all.saturating_sub(self.older_bytes() + self.key_file_bytes().copies)
     }
 
     /// Durably removes the shared files that are neither referenced by a snapshot nor pinned.

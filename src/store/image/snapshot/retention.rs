@@ -58,16 +58,12 @@ impl Dir {
 
     /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.
     pub(crate) fn remove_older(&self) -> Result<bool, Error> {
-        let is_redundant = self.can_remove_older()?;
-        if is_redundant {
+        let all = self.list()?;
+        let is_intact = all.len() > 1 && self.verify(&all[0].1).is_ok();
+        if is_intact {
             self.retain(1)?;
         }
-        Ok(is_redundant)
-    }
-
-    fn can_remove_older(&self) -> Result<bool, Error> {
-        let all = self.list()?;
-        Ok(all.len() > 1 && self.verify(&all[0].1).is_ok())
+        Ok(is_intact)
     }
 
     /// Whether a snapshot of this size needs the space that [`Dir::discard_shared_files`] frees.
@@ -77,8 +73,9 @@ impl Dir {
             return needed - available <= self.retained_bytes();
         }
         // The older snapshots count as available, but they stay while the newest one is corrupt.
+        let newest = self.list().unwrap_or_default().into_iter().next();
         needed > available.saturating_sub(self.older_bytes())
-            && self.can_remove_older().is_ok_and(|can| !can)
+            && newest.is_some_and(|(_, path)| self.verify(&path).is_err_and(|it| it.is_lost()))
     }
 
     /// Removes all keys and values of a stopped node whose state a peer can replace. The main
