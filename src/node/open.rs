@@ -140,7 +140,7 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
         }
         wal::OpenOutcome::Intact(opened) => {
             let log_base = opened.recovered.base.0;
-            let mut found = load_newest(&options, log_base)?;
+            let mut found = load_newest(&options, Some(log_base))?;
             if covered > Index(0) && self::covered(&found).0 < covered {
                 drop(opened);
                 return open_above(options, Index(0));
@@ -187,15 +187,25 @@ fn open_intact(
 }
 
 /// Loads the newest valid snapshot, and checks that this binary supports its feature level.
-fn load_newest(options: &OpenOptions, log_base: Index) -> Result<snapshot::Recovery, Error> {
+fn load_newest(
+    options: &OpenOptions,
+    log_base: Option<Index>,
+) -> Result<snapshot::Recovery, Error> {
     let dir = snapshots_dir(&options.disk, &options.dir);
     dir.repair_main_file()?;
-    if dir.list()?.first().map_or(Index(0), |(index, _)| *index) < log_base {
-        // The main file is lost. Its value files look unused, but may be the cluster's last copies.
-        dir.remove_temporary()?;
-        return supported(options, dir.newest(options.store)?);
+    remove_unfinished(&dir, log_base)?;
+    supported(options, dir.newest(options.store)?)
+}
+
+/// Removes the files of unfinished snapshots. `log_base` is the base of the WAL, if it is known.
+fn remove_unfinished(dir: &snapshot::Dir, log_base: Option<Index>) -> Result<(), store::Error> {
+    let newest = dir.list()?.first().map_or(Index(0), |(index, _)| *index);
+    if log_base.is_some_and(|base| newest >= base) {
+        dir.remove_unfinished()
+    } else {
+        // The value files of a lost main file look unused, but may be the cluster's last copies.
+        dir.remove_temporary()
     }
-    supported(options, dir.load_newest(options.store)?)
 }
 
 /// Replaces `found` with a newer snapshot that was skipped only because it has lost values.

@@ -103,6 +103,11 @@ impl CorruptLog {
         self.replay.discard_through(at);
     }
 
+    /// The index after which the WAL starts. It is reliable only if the WAL is repairable.
+    pub(crate) fn base_index(&self) -> Index {
+        self.replay.base.0
+    }
+
     /// The index and body of each intact membership entry.
     pub fn memberships(&self) -> Vec<(Index, Vec<u8>)> {
         self.replay.memberships(&self.segments)

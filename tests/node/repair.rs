@@ -343,11 +343,43 @@ fn a_node_without_main_files_keeps_its_values_although_its_disk_is_low_on_space(
     let cluster = sharded();
     let (disk, values) = (&cluster.cells[1].disk, files(&cluster, 1, "values"));
     for path in ["snap", "copy"].map(|it| files(&cluster, 1, it)).concat() {
-        quicraft::disk::Disk::remove(disk, &path).unwrap();
+        disk.remove(&path).unwrap();
     }
     disk.set_capacity(Some(disk.used_bytes() / 4 * 5));
     assert!(repairing(&cluster, 1).is_snapshot_repair());
     assert!(!values.is_empty() && files(&cluster, 1, "values") == values);
+}
+
+#[test]
+fn a_wal_repair_removes_unreferenced_files_only_if_no_main_file_is_lost() {
+    for is_main_file_lost in [false, true] {
+        let cluster = sharded();
+        let (disk, values) = (&cluster.cells[1].disk, files(&cluster, 1, "values"));
+        let unreferenced = values[0].with_file_name(format!("{:064}.a.values", 0));
+        disk.create(&unreferenced).unwrap();
+        if is_main_file_lost {
+            for path in ["snap", "copy"].map(|it| files(&cluster, 1, it)).concat() {
+                disk.remove(&path).unwrap();
+            }
+        }
+        for path in files(&cluster, 1, "wal").iter().rev().take(3) {
+            disk.tamper(path, |bytes| bytes[8000..8500].fill(0xA5));
+        }
+        lose_shard_of(&cluster, 0, &key(20));
+        let peer = repairing(&cluster, 0);
+        for capacity in [Some(disk.used_bytes() / 2), None] {
+            disk.set_capacity(capacity);
+            let mut repair = repairing(&cluster, 1);
+            assert!(repair.missing_entries() > 0);
+            while let Some((to, RepairRequest::Entries(want))) = repair.next_request() {
+                repair.on_entries(to, want, peer.fetch(&want));
+            }
+            assert_eq!(repair.finish().is_ok(), capacity.is_none());
+            let kept = files(&cluster, 1, "values");
+            assert_eq!(kept.contains(&unreferenced), is_main_file_lost);
+            assert!(!is_main_file_lost || values.iter().all(|path| kept.contains(path)));
+        }
+    }
 }
 
 #[test]

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Error, OpenOptions, Opening, accept_lost_values, covered, load_newest, open, replay,
-    snapshots_dir,
+    Error, OpenOptions, Opening, accept_lost_values, covered, load_newest, open, remove_unfinished,
+    replay, snapshots_dir,
 };
 use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
@@ -97,8 +97,7 @@ pub(super) fn start(
     options: OpenOptions,
     mut notes: Vec<String>,
 ) -> Result<Opening, Error> {
-    // The base of a corrupt WAL is uncertain, and rewriting it may need the space of unused files.
-    let mut found = load_newest(&options, Index(0))?;
+    let mut found = load_newest(&options, None)?;
     log.discard_through(covered(&found));
     // An older snapshot and the WAL are preferred, because they restore lost values.
     if !log.is_repairable() || !log.missing().is_empty() {
@@ -207,10 +206,12 @@ fn rewrite_log(
     options: OpenOptions,
     notes: Vec<String>,
 ) -> Result<Opening, Error> {
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    remove_unfinished(&dir, Some(log.base_index()))?;
     let repaired = log.repair().map_err(Error::from);
     if repaired.as_ref().is_err_and(Error::is_no_space) {
         // The next attempt can use their space.
-        snapshots_dir(&options.disk, &options.dir).remove_second_copies()?;
+        dir.remove_second_copies()?;
     }
     repaired.map_err(needs_space)?;
     open_with(options, notes)
