@@ -92,10 +92,7 @@ impl Service {
 
     /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
-        // Only the leader knows whether hung or lagging voters make the quorum need a full one.
-        let is_full = self.full_member().is_some()
-            || self.stats().full_voter.is_some()
-                && self.monitoring.findings.leader_lacks_disk_quorum();
+        let is_full = self.full_member().is_some();
         let certificates = self.status().certificates;
         let has = |kind| self.users().is_some_and(|users| users.has_alarm(kind));
         Alarms {
@@ -110,7 +107,10 @@ impl Service {
         let own = self.node_id();
         let numbers = self.stats();
         let store = numbers.is_store_full.then(|| numbers.store_limited_by.unwrap_or(own));
-        store.or(numbers.is_disk_full.then_some(own)).or(numbers.disks_limited_by)
+        // Only the leader knows whether hung or lagging voters make the quorum need a full one.
+        let needed =
+            numbers.full_voter.filter(|_| self.monitoring.findings.leader_lacks_disk_quorum());
+        store.or(numbers.is_disk_full.then_some(own)).or(numbers.disks_limited_by).or(needed)
     }
 
     async fn check_readiness(self: Arc<Service>) -> NodeCondition {
