@@ -59,7 +59,7 @@ pub(crate) async fn filled_followers(log_io: &str) {
 }
 
 /// A follower without space for a second snapshot needs one, and its only running peer has lost
-/// values. The follower must keep its files until that peer is repaired.
+/// values without knowing it. The follower must keep its files until that peer is repaired.
 pub(crate) async fn corrupt_follower_and_peer() {
     const KEYS: usize = 24;
     const VALUE_BYTES: usize = 400_000;
@@ -96,12 +96,7 @@ pub(crate) async fn corrupt_follower_and_peer() {
 
     cluster.spawn(2);
     let has_logged = |cluster: &Cluster, text| cluster.log(2).contains(text).then_some(());
-    // If n1 has read the file in the meantime, it knows of the loss and offers no snapshot.
-    until("a failed transfer, or a known loss", async || {
-        let is_known = cluster.log(0).contains("finding=values_unreadable");
-        has_logged(&cluster, "cannot fetch a snapshot").or(is_known.then_some(()))
-    })
-    .await;
+    until("a failed transfer", async || has_logged(&cluster, "cannot fetch a snapshot")).await;
     assert!(!value_files(&cluster, 2).is_empty(), "n3 has removed its values");
     cluster.spawn(1);
     until("the removal", async || has_logged(&cluster, "removing this node's snapshot")).await;
