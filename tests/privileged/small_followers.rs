@@ -18,11 +18,7 @@ pub(crate) async fn filled_followers(log_io: &str) {
     let disks = [1, 2].map(|i| Mount::under(&cluster, i, &TMPFS));
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.converge().await;
-    until("n1 as the leader", async || {
-        cluster.cli(&["transfer", "n1"]);
-        (cluster.current_leader().await == Some(0)).then_some(())
-    })
-    .await;
+    make_leader(&mut cluster, 0).await;
     let client = cluster.client().await;
     let value = |key: usize| seeded(key, 500_000);
     let mut keys = 0;
@@ -68,8 +64,17 @@ pub(crate) async fn corrupt_follower_and_peer() {
     let disk = Mount::under(&cluster, 2, &TMPFS);
     (0..3).for_each(|i| cluster.spawn(i));
     let client = cluster.client().await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
     for key in 0..KEYS {
+        // A leader reads values to train dictionaries, so n1 could find its loss too early.
+        make_leader(&mut cluster, 1).await;
+        let before = cluster.converge().await.applied_index;
         client.put(format!("key{key}"), seeded(key, VALUE_BYTES)).await.unwrap();
+        until("snapshots of the earlier values", async || {
+            cluster.statuses().await.iter().all(|it| it.snapshot_index >= before).then_some(())
+        })
+        .await;
     }
     cluster.converge().await;
     (1..3).for_each(|i| cluster.kill9(i));
@@ -107,6 +112,17 @@ pub(crate) async fn corrupt_follower_and_peer() {
         assert!(found.unwrap().bytes == seeded(key, VALUE_BYTES), "key{key}");
     }
     [0, 2].into_iter().for_each(|i| cluster.kill9(i));
+}
+
+async fn make_leader(cluster: &mut Cluster, i: usize) {
+    until("a leadership transfer", async || {
+        let is_leader = cluster.current_leader().await == Some(i);
+        if !is_leader {
+            cluster.cli(&["transfer", &format!("n{}", i + 1)]);
+        }
+        is_leader.then_some(())
+    })
+    .await;
 }
 
 /// The files in a node's snapshot directory and their sizes, oldest first.
