@@ -38,6 +38,7 @@ pub use self::outdated::{is_outdated, mark_outdated, rejoin_endpoint};
 pub use self::replace::{install_forced, install_rewritten, set_aside, stage_forced};
 pub use self::state::{DirState, inspect};
 use crate::disk::{self, Disk};
+use crate::wal;
 
 /// An error accessing the data directory.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +77,7 @@ pub fn promise_file(node_dir: &Path) -> PathBuf {
 /// I/O errors other than a missing directory.
 pub fn has_wal(disk: &dyn Disk, node_dir: &Path) -> disk::Result<bool> {
     let names = files::if_found(disk.list(&wal_dir(node_dir)))?;
-    Ok(names.iter().flatten().any(|name| name.ends_with(".wal")))
+    Ok(names.iter().flatten().any(|name| wal::is_segment(name)))
 }
 
 /// Takes the lock that a running node holds.

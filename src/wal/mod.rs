@@ -78,6 +78,7 @@ pub use membership::{membership_path, read_membership};
 pub use recovery::{OpenOutcome, open, open_above};
 pub use repair::{CorruptLog, UnexpectedEntries};
 pub use replay::Gap;
+pub(crate) use segment::is_segment;
 pub use writer::{DiskSpace, Persisted, Writer};
 
 use crate::disk::{self, Disk};

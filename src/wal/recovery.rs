@@ -230,9 +230,9 @@ fn open_mark(log_dir: &LogDir, names: &[String]) -> Result<Option<MarkFile>, Err
     MarkFile::create(&**disk, dir, Mark::new(*identity)).map(Some)
 }
 
-/// Cleans up after an interrupted repair or purge. Renames the repaired segments that the mark file
+/// Completes or undoes a repair or a purge. Renames the repaired segments that the mark file
 /// lists, and deletes other repaired segments and all segments before the first one listed.
-fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
+pub(super) fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
     let LogDir { disk, dir, .. } = log_dir;
     let mut is_changed = false;
     for seq in names.iter().filter_map(|name| parse(name, REPAIR_SUFFIX)) {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
 use super::mark::{Mark, MarkFile};
+use super::recovery::finish_repair;
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
 use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
@@ -244,7 +245,11 @@ impl CorruptLog {
         if !writer.write_mark()? {
             return Err(no_space);
         }
-        self.quarantine_corrupt()
+        self.quarantine_corrupt()?;
+        // Opening the WAL would do this too, but commands that only read it cannot.
+        let LogDir { disk, dir, .. } = &self.log_dir;
+        let Some(mark) = MarkFile::open(&**disk, dir)? else { return Ok(()) };
+        finish_repair(&self.log_dir, mark.mark(), &disk.list(dir)?)
     }
 
     /// Creates a writer for the repaired segments, which are stored next to the existing ones.

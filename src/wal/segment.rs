@@ -151,6 +151,11 @@ pub(super) fn path(dir: &Path, seq: u32, suffix: &str) -> PathBuf {
     dir.join(format!("{seq:016x}{suffix}"))
 }
 
+/// Whether a file is named like a segment. An interrupted repair may have left only repaired ones.
+pub(crate) fn is_segment(name: &str) -> bool {
+    [SEGMENT, REPAIR_SUFFIX].iter().any(|suffix| name.ends_with(suffix))
+}
+
 /// Parses the sequence number from a segment's file name.
 pub(super) fn parse_name(name: &str) -> Option<u32> {
     parse(name, SEGMENT)

@@ -382,6 +382,19 @@ fn a_wal_repair_removes_unreferenced_files_only_if_no_main_file_is_lost() {
     }
 }
 
+/// If all segments were corrupt, a crash before the last step of the repair leaves no `*.wal` file.
+#[test]
+fn a_node_starts_with_only_repaired_segments() {
+    let mut cluster = sharded();
+    for path in files(&cluster, 1, "wal") {
+        cluster.cells[1].disk.rename(&path, &path.with_extension("mend")).unwrap();
+    }
+    (0..3).for_each(|node| cluster.start(node));
+    cluster.elect();
+    cluster.expect_equal_states();
+    assert_eq!(cluster.status(1).keys, KEYS + 1);
+}
+
 #[test]
 fn a_repair_on_a_full_disk_can_be_repeated() {
     let mut cluster = sharded();

@@ -193,6 +193,11 @@ impl Host {
             Err(error @ (node::Error::Corrupt { .. } | node::Error::Gap { .. })) => {
                 return Err(format!("n{} does not know its peers: {error}", self.id + 1));
             }
+            Err(error @ node::Error::Empty(_))
+                if self.disk.files().iter().any(|it| it.extension() == Some("mend".as_ref())) =>
+            {
+                return Err(format!("n{} ignores its repaired WAL: {error}", self.id + 1));
+            }
             Err(_) if self.is_corrupt => {
                 coverage.count("recovery: unrepairable corruption");
                 self.is_dead = true;

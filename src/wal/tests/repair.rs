@@ -216,6 +216,9 @@ fn a_crash_during_repair_leaves_a_repairable_or_repaired_wal() {
         }
         copy.cut_power_after(changes);
         let done = corrupt.repair().is_ok();
+        let is_pending =
+            |path: &std::path::PathBuf| path.extension().is_some_and(|it| it == "mend");
+        assert!(!done || !copy.files().iter().any(is_pending));
         copy.crash_keeping(|_, sector| sector as u64 % 3 == changes % 3);
         match repair(&copy, &rig, &replica, 50) {
             RepairOutcome::Intact => {
