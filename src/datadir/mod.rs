@@ -96,6 +96,13 @@ fn implies_wal(node_dir: &Path, name: &str) -> bool {
         || lost_number(name).is_some()
 }
 
+/// The snapshot directories that [`set_aside`] has moved.
+pub(crate) fn former_snapshots_dirs(disk: &dyn Disk, node_dir: &Path) -> Vec<PathBuf> {
+    let names = disk.list_dirs(node_dir).unwrap_or_default();
+    let lost = names.iter().filter(|name| lost_number(name).is_some());
+    lost.map(|name| snapshots_dir(&node_dir.join(name))).collect()
+}
+
 /// The number of a `lost-N` directory.
 fn lost_number(name: &str) -> Option<u64> {
     name.strip_prefix("lost-")?.parse().ok()

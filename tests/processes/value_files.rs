@@ -14,6 +14,7 @@ test_native_and_etcd! {
     a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones: slow,
     a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted: slow,
     nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks: slow,
+    a_node_supplies_values_from_the_data_that_it_moved_aside: slow,
 }
 
 const KEYS: usize = 200;
@@ -95,6 +96,22 @@ async fn nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks
     }
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.converge().await;
+    let client = cluster.client().await;
+    for i in 0..3 {
+        until_readable(&client, i).await;
+    }
+}
+
+async fn a_node_supplies_values_from_the_data_that_it_moved_aside(mode: Bootstrap) {
+    let (mut cluster, ..) = transferred(mode).await;
+    (0..3).for_each(|i| cluster.kill9(i));
+    let former = cluster.node_path(1, "lost-1/snapshots");
+    fs::create_dir_all(&former).unwrap();
+    for (path, _) in locate(&cluster, 0, 0) {
+        fs::copy(&path, former.join(path.file_name().unwrap())).unwrap();
+    }
+    (0..3).for_each(|i| corrupt(&cluster, i, 0, 60_000));
+    (0..3).for_each(|i| cluster.spawn(i));
     let client = cluster.client().await;
     for i in 0..3 {
         until_readable(&client, i).await;

@@ -1,6 +1,7 @@
 //! Fetches log entries for a WAL repair, and keys or a whole snapshot for a snapshot repair, and
 //! serves such requests. Each request uses a separate stream.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -27,8 +28,9 @@ use crate::raft::{Index, Term};
 use crate::server::service::snapshot_source::blocking;
 use crate::server::{self, Phase, Service, SnapshotReader};
 use crate::store::Export;
-use crate::task;
+use crate::store::snapshot::Dir;
 use crate::wal::Batch;
+use crate::{datadir, task};
 
 /// Serves a peer's request for entries, keys, a value or a snapshot.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
@@ -172,13 +174,18 @@ pub(crate) async fn request_value(connection: &Connection, want: FetchValue) -> 
     (response.kind == FrameKind::FetchedValue).then_some(response.body)
 }
 
-/// Serves a value from a file during a repair. A running node serves its values by key instead.
+/// Serves a value from a file whose keys are not loaded: one of a snapshot under repair, or one
+/// that was moved aside when this node rejoined. A running node serves its own values by key.
 async fn receive_value(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(want) = decode_request(frame, from, service) else { return };
     let dir = service.snapshots.dir.clone();
-    if service.activity.phase() == Phase::Repairing
-        && let Ok(Some(value)) = blocking(move || dir.read_value(want)).await
-    {
+    let current = (service.activity.phase() == Phase::Repairing).then(|| dir.clone());
+    let read = move || {
+        let former = datadir::former_snapshots_dirs(&*dir.disk, dir.path().parent()?);
+        let former = former.into_iter().map(|path| Dir::new(Arc::clone(&dir.disk), path));
+        current.into_iter().chain(former).find_map(|dir| dir.read_value(want))
+    };
+    if let Ok(Some(value)) = blocking(read).await {
         let mut response = Vec::new();
         encode_frame(&mut response, FrameKind::FetchedValue, 0, |body| body.extend(value));
         streams::respond(send, &response).await;
