@@ -2,7 +2,7 @@
 
 use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
-use super::quorum::Quorum;
+use super::quorum::{Quorum, WriteAvailability};
 use super::restart_hint::start;
 use crate::proto::report::{Finding, Peer, Severity};
 use crate::text;
@@ -41,7 +41,11 @@ pub(super) fn severity(quorum: &Quorum<'_>) -> Severity {
 }
 
 pub(super) fn write_effect(quorum: &Quorum<'_>) -> &'static str {
-    if quorum.accepts_writes() { "writes succeed" } else { "writes are blocked" }
+    match quorum.writes() {
+        WriteAvailability::Refused => "new data is rejected",
+        _ if quorum.accepts_writes() => "writes succeed",
+        _ => "writes are blocked",
+    }
 }
 
 /// The finding for voters that are unavailable, as far as the observer can tell.

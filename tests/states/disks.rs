@@ -52,7 +52,7 @@ async fn disks_fill_up(bootstrap: Bootstrap) {
     assert_eq!(write(&client, 200).await, Err(Error::NoSpace));
     let full = [
         "disk_full: 2 disks are full (n2, n3): new data is rejected",
-        "behind: n3 … behind and is not catching up: writes succeed",
+        "behind: n3 … behind and is not catching up: new data is rejected",
         "?snapshot_fails: n2's snapshots … failing…: its WAL will grow until the disk is full",
         "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
         NO_TOLERANCE,
