@@ -214,8 +214,8 @@ impl CorruptLog {
     /// Rewrites the WAL and switches to the new copy. The caller must then reopen the WAL.
     ///
     /// # Errors
-    /// [`Error::NoSpace`], other disk errors, and newly found corruption. The corrupt WAL is then
-    /// unchanged.
+    /// [`Error::NoSpace`], other disk errors, and newly found corruption. The WAL is then either
+    /// unchanged or repaired.
     ///
     /// # Panics
     /// If entries are still missing, or if it is unknown which ones are lost.

@@ -168,9 +168,19 @@ impl Scan {
         }
     }
 
+    /// The file of a segment. After a crash, a repaired segment that the mark file lists keeps its
+    /// temporary name until the WAL is opened for writing.
+    fn path_of(&self, seq: u32) -> PathBuf {
+        let LogDir { disk, dir, .. } = &self.log_dir;
+        let repaired = segment::path(dir, seq, segment::REPAIR_SUFFIX);
+        let is_listed = !self.mark.is_inferred() && seq <= self.mark.last_seq;
+        let is_pending = self.is_read_only && is_listed && disk.open(&repaired).is_ok();
+        if is_pending { repaired } else { segment_path(dir, seq) }
+    }
+
     /// Opens a segment. If it is missing or has a bad header, records that and returns `None`.
     fn open(&mut self, seq: u32) -> Result<Option<UnreadSegment>, Error> {
-        let path = segment_path(&self.log_dir.dir, seq);
+        let path = self.path_of(seq);
         let lost = match UnreadSegment::open(&*self.log_dir.disk, path.clone())? {
             SegmentFile::Segment(segment) if segment.header.seq != seq => {
                 format!("the header belongs to segment {:x}", segment.header.seq)

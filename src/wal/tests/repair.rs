@@ -220,8 +220,12 @@ fn a_crash_during_repair_leaves_a_repairable_or_repaired_wal() {
             |path: &std::path::PathBuf| path.extension().is_some_and(|it| it == "mend");
         assert!(!done || !copy.files().iter().any(is_pending));
         copy.crash_keeping(|_, sector| sector as u64 % 3 == changes % 3);
+        let unopened: Arc<dyn crate::disk::Disk> = Arc::new(copy.clone());
+        let report = crate::wal::verify(&unopened, &rig.dir).unwrap();
         match repair(&copy, &rig, &replica, 50) {
             RepairOutcome::Intact => {
+                assert!(report.corruptions.is_empty(), "power cut after {changes}");
+                assert_eq!(report.last, rig.log.last_index());
                 let repaired = Rig::open(Arc::new(copy), &rig.dir, rig.options).unwrap();
                 assert_eq!(repaired.contents(), rig.contents(), "power cut after {changes}");
                 after += 1;
