@@ -27,6 +27,12 @@ struct Cursor {
 }
 
 impl Watch {
+    /// Requests all events since the bootstrap, instead of starting at the current revision.
+    pub(crate) fn rewind(&self, clients: &Clients, machine: MachineId) {
+        let epoch = clients.history.borrow().epoch();
+        self.0.replace(Some(Cursor { machine, epoch, created_at: 1, received: BTreeSet::new() }));
+    }
+
     pub(crate) async fn follow(&self, clients: &Clients, connection: &Connection) -> Result {
         let (machine, epoch) = (connection.machine, clients.history.borrow().epoch());
         let create = WatchCreateRequest {

@@ -35,9 +35,14 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
     let deployment = Deployment::create(lab, programs, script.setup).await?;
     let (sender, mut violations) = mpsc::channel(1);
     let clients = Clients::new(&deployment.pki, script.setup.leases, sender)?;
+    let state = State::new(script.setup);
     let mut watch_tasks = JoinSet::new();
     let watches = MachineSet::first(script.setup.members).iter().map(|id| {
         let watch = Rc::<Watch>::default();
+        if state.on_etcd.contains(id) {
+            // The revision in etcd's first response can be later than the start of the watch.
+            watch.rewind(&clients, id);
+        }
         let follower = watch.clone();
         clients.spawn(&mut watch_tasks, &clients.admin, id, async move |clients, connection| {
             follower.follow(clients, connection).await
@@ -45,9 +50,9 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         watch
     });
     let mut run = Run {
-        state: State::new(script.setup),
-        deployment,
         watches: watches.collect(),
+        state,
+        deployment,
         clients: clients.clone(),
         native: None,
         workload: JoinSet::new(),
