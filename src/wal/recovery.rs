@@ -16,7 +16,7 @@ use super::format::Kind;
 use super::loaded::{self, SegmentFile, UnreadSegment};
 use super::log::Log;
 use super::mark::{Mark, MarkFile, mark_path};
-use super::repair::CorruptLog;
+use super::repair::{CorruptLog, finish_repair};
 use super::scan::Scan;
 use super::segment::{self, REPAIR_SUFFIX, STRAY, SegmentInfo, parse, parse_name, segment_path};
 use super::writer::{LogState, StartPoint, Writer};
@@ -228,36 +228,6 @@ fn open_mark(log_dir: &LogDir, names: &[String]) -> Result<Option<MarkFile>, Err
         disk.sync_dir(parent)?;
     }
     MarkFile::create(&**disk, dir, Mark::new(*identity)).map(Some)
-}
-
-/// Completes or undoes a repair or a purge. Renames the repaired segments that the mark file
-/// lists, and deletes other repaired segments and all segments before the first one listed.
-pub(super) fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
-    let LogDir { disk, dir, .. } = log_dir;
-    let mut is_changed = false;
-    for seq in names.iter().filter_map(|name| parse(name, REPAIR_SUFFIX)) {
-        let path = segment::path(dir, seq, REPAIR_SUFFIX);
-        if mark.is_inferred() {
-            // The mark file was lost, so it is unknown whether the repair was completed.
-            continue;
-        }
-        if (mark.first_seq..=mark.last_seq).contains(&seq) {
-            disk.rename(&path, &segment_path(dir, seq))?
-        } else {
-            disk.remove(&path)?
-        }
-        is_changed = true;
-    }
-    for seq in names.iter().filter_map(|name| parse_name(name)) {
-        if seq < mark.first_seq {
-            disk.remove(&segment_path(dir, seq))?;
-            is_changed = true;
-        }
-    }
-    if is_changed {
-        disk.sync_dir(dir)?;
-    }
-    Ok(())
 }
 
 /// Finds the last segment. One segment beyond those listed in the mark file may exist, without

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
 use super::mark::{Mark, MarkFile};
-use super::recovery::finish_repair;
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
-use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
+use super::segment::{
+    self, CORRUPT_SUFFIX, REPAIR_SUFFIX, SegmentInfo, parse, parse_name, segment_path,
+};
 use super::writer::{DiskSpace, LogState, StartPoint, Writer};
 use super::{Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap};
 use crate::disk::{Lock, SpaceLimit};
@@ -318,6 +319,36 @@ impl CorruptLog {
         builder.push(term, kind, &body);
         Ok(())
     }
+}
+
+/// Completes or undoes a repair or a purge. Renames the repaired segments that the mark file
+/// lists, and deletes other repaired segments and all segments before the first one listed.
+pub(super) fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
+    let LogDir { disk, dir, .. } = log_dir;
+    let mut is_changed = false;
+    for seq in names.iter().filter_map(|name| parse(name, REPAIR_SUFFIX)) {
+        let path = segment::path(dir, seq, REPAIR_SUFFIX);
+        if mark.is_inferred() {
+            // The mark file was lost, so it is unknown whether the repair was completed.
+            continue;
+        }
+        if (mark.first_seq..=mark.last_seq).contains(&seq) {
+            disk.rename(&path, &segment_path(dir, seq))?
+        } else {
+            disk.remove(&path)?
+        }
+        is_changed = true;
+    }
+    for seq in names.iter().filter_map(|name| parse_name(name)) {
+        if seq < mark.first_seq {
+            disk.remove(&segment_path(dir, seq))?;
+            is_changed = true;
+        }
+    }
+    if is_changed {
+        disk.sync_dir(dir)?;
+    }
+    Ok(())
 }
 
 /// Entries are copied in batches of about this many bytes.
