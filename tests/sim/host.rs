@@ -193,12 +193,7 @@ impl Host {
             Err(error @ (node::Error::Corrupt { .. } | node::Error::Gap { .. })) => {
                 return Err(format!("n{} does not know its peers: {error}", self.id + 1));
             }
-            Err(error @ node::Error::Empty(_))
-                if self.disk.files().iter().any(|it| it.extension() == Some("mend".as_ref())) =>
-            {
-                return Err(format!("n{} ignores its repaired WAL: {error}", self.id + 1));
-            }
-            Err(_) if self.is_corrupt => {
+            Err(error) if self.is_corrupt && !self.ignores_repaired_wal(&error) => {
                 coverage.count("recovery: unrepairable corruption");
                 self.is_dead = true;
                 return Ok(false);
@@ -232,6 +227,11 @@ impl Host {
         });
         self.check_recovered_commit()?;
         Ok(true)
+    }
+
+    fn ignores_repaired_wal(&self, error: &node::Error) -> bool {
+        matches!(error, node::Error::Empty(_))
+            && self.disk.files().iter().any(|path| path.extension().is_some_and(|it| it == "mend"))
     }
 
     /// Stops the process. If `power` is set, unsynced writes are lost at random. A torn sector
