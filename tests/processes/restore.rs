@@ -50,7 +50,10 @@ async fn restore_cluster(mode: Bootstrap, snapshot: &Path) -> Cluster {
         }
         Ok(())
     };
-    Cluster::builder().mode(mode).size(3).start_from(restore).await.unwrap()
+    let mut cluster = Cluster::builder().mode(mode).size(3).start_from(restore).await.unwrap();
+    // With etcd's flags, a member outside the first quorum may still restart to adopt its origin.
+    cluster.converge().await;
+    cluster
 }
 
 async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster(mode: Bootstrap) {
