@@ -107,6 +107,7 @@ async fn errors_without_quorum_list_the_voters_that_are_down(mode: Bootstrap) {
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     others.iter().for_each(|i| cluster.kill9(*i));
+    until_survivor_reports_peers_down(&cluster).await;
     let down = format!(
         "no quorum: 2 of 3 voters are down (n{}, n{}); writes are blocked",
         others[0] + 1,
@@ -135,8 +136,12 @@ async fn status_check_waits_for_an_election(mode: Bootstrap) {
     let leader = cluster.leader().await;
     cluster.kill9(leader);
     let (code, error) = run(&cluster, "status --check --timeout 30s");
+    assert!(code == 4 && error.ends_with(": writes succeed\n"), "{code}: {error}");
+    // A member that relays the status can win the election before it finds the old port closed.
     let summary = format!("error: 1 of 3 voters is down (n{}): writes succeed\n", leader + 1);
-    assert_eq!((code, error), (4, summary));
+    assert!(mode == Bootstrap::EtcdFlags || error == summary, "{error}");
+    let is_reported = || run(&cluster, "status --check") == (4, summary.clone());
+    until(&summary, async || is_reported().then_some(())).await;
 
     // No election can restore the quorum, so the check fails without waiting for its timeout.
     let other = (0..3).find(|i| *i != leader).unwrap();
