@@ -43,8 +43,9 @@ pub(super) fn severity(quorum: &Quorum<'_>) -> Severity {
 pub(super) fn write_effect(quorum: &Quorum<'_>) -> &'static str {
     match quorum.writes() {
         WriteAvailability::Refused => "new data is rejected",
-        _ if quorum.accepts_writes() => "writes succeed",
-        _ => "writes are blocked",
+        WriteAvailability::Succeed => "writes succeed",
+        WriteAvailability::Wait if quorum.accepts_writes() => "new data is blocked",
+        WriteAvailability::Wait => "writes are blocked",
     }
 }
 
@@ -248,7 +249,10 @@ fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
         } else {
             "cannot reach any other member"
         };
-        let text = format!("{name} {what}: writes succeed without {name}");
+        let text = match quorum.writes() {
+            WriteAvailability::Succeed => format!("{name} {what}: writes succeed without {name}"),
+            _ => format!("{name} {what}: {}", write_effect(quorum)),
+        };
         let reason = |peer: &Peer| {
             let other = facts.members.iter().find(|seen| seen.member.id == peer.id)?;
             Some(format!(

@@ -236,6 +236,17 @@ fn a_learner_that_is_down_does_not_block_writes() {
 }
 
 #[test]
+fn no_finding_says_that_writes_succeed_while_they_wait_for_space() {
+    let facts = healthy(3).dies(3).with(2, |report| {
+        report.status.is_disk_full = true;
+        report.waits_for_room = Some(true);
+    });
+    let findings = evaluate(&facts).findings;
+    let down = findings.iter().find(|it| it.name == "voter_down").unwrap();
+    assert_eq!(down.text, "1 of 3 voters is down (n3): new data is blocked");
+}
+
+#[test]
 fn full_disks_are_reported_with_their_effect() {
     for (full, waiting, text) in [
         (&[3][..], false, "Succeed 1 disk is full (n3): writes succeed"),
