@@ -9,7 +9,8 @@ use super::mark::{Mark, MarkFile};
 use super::replay::Slot;
 use super::scan::Scan;
 use super::segment::{
-    DecodedHeader, SEGMENT_HEADER_BYTES, SegmentHeader, parse_name, segment_path,
+    DecodedHeader, REPAIR_SUFFIX, SEGMENT_HEADER_BYTES, SegmentHeader, parse, parse_name,
+    segment_path,
 };
 use super::{Corruption, EntryMeta, Error, Gap, Identity, LogDir};
 use crate::disk::Disk;
@@ -77,16 +78,17 @@ pub struct Report {
     pub memberships: Vec<(Index, Vec<u8>)>,
 }
 
-/// Visits all segments, records and corrupt ranges of the WAL in order.
+/// Visits all segments, records and corrupt ranges of the WAL in order, including the segments of
+/// an interrupted repair.
 ///
 /// # Errors
 /// Disk errors other than unreadable sectors; [`Error::Version`].
 pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Item)) -> Result<(), Error> {
-    let names = disk.list(dir)?;
-    let mut seqs: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
-    seqs.sort_unstable();
-    for seq in seqs {
-        let path = segment_path(dir, seq);
+    let mut names = disk.list(dir)?;
+    names.retain(|name| parse_name(name).or(parse(name, REPAIR_SUFFIX)).is_some());
+    names.sort_unstable();
+    for name in names {
+        let path = dir.join(name);
         match UnreadSegment::open(disk, path.clone())? {
             SegmentFile::Segment(segment) => {
                 segment.check_version(false)?;

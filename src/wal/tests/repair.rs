@@ -222,9 +222,17 @@ fn a_crash_during_repair_leaves_a_repairable_or_repaired_wal() {
         copy.crash_keeping(|_, sector| sector as u64 % 3 == changes % 3);
         let unopened: Arc<dyn crate::disk::Disk> = Arc::new(copy.clone());
         let report = crate::wal::verify(&unopened, &rig.dir).unwrap();
+        let mut dumped = String::new();
+        crate::wal::dump(&copy, &rig.dir, &mut |item| {
+            if let crate::wal::Item::Segment { path, .. } = item {
+                dumped += path.to_str().unwrap();
+            }
+        })
+        .unwrap();
+        let is_dumped = dumped.contains(".mend") == copy.files().iter().any(is_pending);
         match repair(&copy, &rig, &replica, 50) {
             RepairOutcome::Intact => {
-                assert!(report.corruptions.is_empty(), "power cut after {changes}");
+                assert!(report.corruptions.is_empty() && is_dumped, "power cut after {changes}");
                 assert_eq!(report.last, rig.log.last_index());
                 let repaired = Rig::open(Arc::new(copy), &rig.dir, rig.options).unwrap();
                 assert_eq!(repaired.contents(), rig.contents(), "power cut after {changes}");
