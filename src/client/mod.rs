@@ -299,16 +299,17 @@ impl Client {
 
     /// Closes the session and the connections. Operations in progress on other clones fail.
     pub async fn close(&self) {
-        self.shutdown().await;
+        self.shutdown(CLOSE_SESSION_TIMEOUT).await;
     }
 
-    fn shutdown(&self) -> Boxed<'_, ()> {
-        Box::pin(async {
+    /// Like [`Client::close`], but waits this long for the cluster to end the session.
+    pub(crate) fn shutdown(&self, session_timeout: Duration) -> Boxed<'_, ()> {
+        Box::pin(async move {
             let mut cleanup_tasks = std::mem::take(&mut *self.inner.cleanup_tasks.lock());
             let cleanup = async { while cleanup_tasks.join_next().await.is_some() {} };
             let _ = timeout(CLEANUP_TIMEOUT, cleanup).await;
             // If closing the session times out, the cluster expires it after an idle hour.
-            let _ = timeout(CLOSE_SESSION_TIMEOUT, self.close_session()).await;
+            let _ = timeout(session_timeout, self.close_session()).await;
             self.inner.routes.close().await;
         })
     }

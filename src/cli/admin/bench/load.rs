@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
@@ -60,9 +61,7 @@ pub(super) async fn run(
     }
     tasks.shutdown().await;
     // Closing a client ends its session, so no in-flight write can recreate a key after cleanup.
-    for client in &connections {
-        client.close().await;
-    }
+    join_all(connections.iter().map(|client| client.shutdown(client.timeout()))).await;
     tally.lock().clone()
 }
 
