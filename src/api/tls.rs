@@ -69,7 +69,8 @@ impl Acceptors {
     /// Logs an error of [`Acceptors::accept`], at a limited rate. A client that only connects and
     /// disconnects is not logged, because that is how load balancers check a port.
     pub(super) fn log_failure(&self, from: Option<SocketAddr>, error: &io::Error) {
-        if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) {
             return;
         }
         let reason = tls::describe_io(error);
