@@ -35,6 +35,7 @@ pub use self::markers::{
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
 pub use self::outdated::{is_outdated, mark_outdated, rejoin_endpoint};
+pub(crate) use self::replace::remove_lost;
 pub use self::replace::{install_forced, install_rewritten, set_aside, stage_forced};
 pub use self::state::{DirState, inspect};
 use crate::disk::{self, Disk};
@@ -96,11 +97,12 @@ fn implies_wal(node_dir: &Path, name: &str) -> bool {
         || lost_number(name).is_some()
 }
 
-/// The snapshot directories that [`set_aside`] has moved.
-pub(crate) fn former_snapshots_dirs(disk: &dyn Disk, node_dir: &Path) -> Vec<PathBuf> {
-    let names = disk.list_dirs(node_dir).unwrap_or_default();
-    let lost = names.iter().filter(|name| lost_number(name).is_some());
-    lost.map(|name| snapshots_dir(&node_dir.join(name))).collect()
+/// The node directories that [`set_aside`] has created, newest first.
+pub(crate) fn lost_dirs(disk: &dyn Disk, node_dir: &Path) -> Vec<PathBuf> {
+    let mut names = disk.list_dirs(node_dir).unwrap_or_default();
+    names.retain(|name| lost_number(name).is_some());
+    names.sort_by_key(|name| lost_number(name));
+    names.iter().rev().map(|name| node_dir.join(name)).collect()
 }
 
 /// The number of a `lost-N` directory.

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::disk::{self, Disk, OsDisk, Reserve};
 
-/// Moves the WAL and snapshots to `lost-N`, and returns that directory unless there was nothing to
-/// move. Only the two newest such directories are kept.
+/// Moves the WAL, the membership file and the snapshots to `lost-N`, and returns that directory
+/// unless there was nothing to move. Normally, only the two newest such directories are kept.
 ///
 /// # Errors
 /// I/O errors.
@@ -35,19 +35,37 @@ pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBu
             last + u64::from(moved.iter().any(|part| part == SNAPSHOTS || parts.contains(&part)))
         }
     };
-    for old in numbers().filter(|old| number - old >= LOST_DIRS_MAX) {
-        remove_moved_wal(&wal_dir(&lost(old)))?;
-        disk.remove_dir(&lost(old))?;
+    let has_snapshot = |dir: &Path| disk.list(&snapshots_dir(dir)).is_ok_and(|it| !it.is_empty());
+    for old in numbers().filter(|old| number - old >= LOST_DIRS_MAX).map(lost) {
+        // A member that never received the cluster's data must not displace the last copy of it.
+        if has_snapshot(node_dir) || !has_snapshot(&old) {
+            remove_lost(disk, &old)?;
+        }
     }
     let to = lost(number);
     disk.create_dir(&to)?;
+    if subdirectories(disk, &to)?.is_empty() {
+        // An interrupted removal may have left the file of an earlier member.
+        files::if_found(disk.remove(&to.join(MEMBERSHIP)))?;
+    }
+    let sync = || disk.sync_dir(&to).and_then(|()| disk.sync_dir(node_dir));
     for part in parts {
         disk.rename(&node_dir.join(part), &to.join(part))?;
-        disk.sync_dir(&to)?;
-        disk.sync_dir(node_dir)?;
+        sync()?;
+        // This file identifies the cluster even if the snapshots are corrupt.
+        files::if_found(disk.rename(&node_dir.join(MEMBERSHIP), &to.join(MEMBERSHIP)))?;
     }
+    sync()?;
     Reserve::discard(disk, &wal_dir(&to))?;
     Ok(Some(to))
+}
+
+/// Removes a `lost-N` directory. Its membership file goes last, so that an interrupted removal can
+/// be repeated.
+pub(crate) fn remove_lost(disk: &dyn Disk, dir: &Path) -> disk::Result<()> {
+    remove_moved_wal(&wal_dir(dir))?;
+    disk.list_dirs(dir)?.iter().try_for_each(|part| disk.remove_dir(&dir.join(part)))?;
+    disk.remove_dir(dir)
 }
 
 /// The subdirectories of `dir`, including a link to a WAL that is stored elsewhere.
@@ -121,6 +139,19 @@ const LOST_DIRS_MAX: u64 = 2;
 mod tests {
     use super::*;
     use crate::disk::MemDisk;
+
+    #[test]
+    fn members_without_a_snapshot_do_not_displace_one_that_has_it() {
+        let disk = MemDisk::new();
+        let data = Path::new("/data");
+        disk.create_dir(&snapshots_dir(data)).unwrap();
+        disk.create(&snapshots_dir(data).join("1.snap")).unwrap();
+        for _ in 0..4 {
+            disk.create_dir(&wal_dir(data)).unwrap();
+            set_aside(&disk, data).unwrap();
+        }
+        assert_eq!(disk.list_dirs(data).unwrap(), ["lost-1", "lost-3", "lost-4"]);
+    }
 
     #[test]
     fn the_two_newest_are_kept() {

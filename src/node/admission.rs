@@ -215,6 +215,19 @@ impl Admission {
         own.any(|(id, data)| theirs.get(id).is_some_and(|bound| bound != data))
     }
 
+    /// Whether this cluster continues the log that had the `former` membership. A restore or forced
+    /// recovery changes the bootstrap, and a cluster that was created again shares no binding.
+    pub(crate) fn continues(&self, former: &Membership) -> bool {
+        // An old disk image of a sole voter can commit entries that its cluster never has.
+        if former.voters.len() < 2 {
+            return false;
+        }
+        [Some(&self.latest), self.reported.as_ref()].into_iter().flatten().any(|known| {
+            let matches = former.data.iter().filter_map(|(id, it)| Some(known.data.get(id)? == it));
+            known.bootstrap == former.bootstrap && matches.reduce(|a, b| a && b) == Some(true)
+        })
+    }
+
     /// Whether this node started an empty cluster alone, and has never added a member. Only such a
     /// cluster can come about without an operator's decision.
     pub fn is_solo_bootstrap(&self) -> bool {
@@ -428,6 +441,24 @@ mod tests {
             latest: membership.clone(),
             committed: MembershipAt { index: Index(9), membership },
             ..Admission::blank(NodeId(1), DataId(1))
+        }
+    }
+
+    #[test]
+    fn a_cluster_continues_only_a_log_with_its_bootstrap_and_bindings() {
+        let bound = |data: &[(u64, u64)]| Membership {
+            data: data.iter().map(|&(id, data)| (NodeId(id), DataId(data))).collect(),
+            ..admission().latest
+        };
+        let reported = Some(bound(&[(1, 11), (2, 12), (4, 14)]));
+        let learner = Admission { reported, ..Admission::blank(NodeId(4), DataId(14)) };
+        let mut former = bound(&[(1, 11), (2, 12), (3, 13)]);
+        assert!(learner.continues(&former));
+        let alone = Membership { voters: [NodeId(1)].into(), ..former.clone() };
+        former.bootstrap.origin = [1; 16];
+        let split = bound(&[(1, 11), (2, 22)]);
+        for other in [former, alone, split, bound(&[(3, 13)]), Membership::default()] {
+            assert!(!learner.continues(&other), "{other:?}");
         }
     }
 

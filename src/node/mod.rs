@@ -59,6 +59,7 @@ pub use io::{
 pub use layout::snapshots_dir;
 pub use members::MembersVersion;
 pub use open::create::{admission_of, check, init, init_learner, is_superseded};
+pub(crate) use open::predecessors::Predecessors;
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
 pub use open::restore::{
     NewCluster, State, adopt_origin, restore, restore_at, restore_in_term, restore_state,

@@ -5,6 +5,7 @@
 //! its old identity it could cause acknowledged writes to be lost.
 
 pub(super) mod create;
+pub(super) mod predecessors;
 pub(super) mod repair;
 mod replay;
 pub(super) mod restore;

@@ -26,6 +26,7 @@ impl Service {
             published: Published::default(),
             snapshot_dir: Dir::new(Arc::new(MemDisk::new()), "/nowhere".into()),
             hash_seed: 1,
+            predecessors: None,
         };
         let overview = Overview::default();
         let service =

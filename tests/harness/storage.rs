@@ -41,6 +41,16 @@ impl Cluster {
         client.compact(client.delete("sample").await.unwrap().revision).await.unwrap();
     }
 
+    /// Overwrites the WAL of a stopped node, so that it cannot be repaired and the node rejoins.
+    pub fn destroy_wal(&self, i: usize) {
+        for file in fs::read_dir(self.node_path(i, "wal")).unwrap().map(Result::unwrap) {
+            if file.path().extension().is_some_and(|it| it == "wal" || it == "mark") {
+                let bytes = file.metadata().unwrap().len() as usize;
+                fs::write(file.path(), vec![0xA5; bytes]).unwrap();
+            }
+        }
+    }
+
     /// Calls [`until_evicted`] for each node of a cluster with [`SMALL_CACHE`].
     pub async fn until_evicted(&self) {
         for i in 0..self.len() {

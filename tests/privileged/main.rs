@@ -81,6 +81,8 @@ fn main() -> ExitCode {
     trials.push(trial("full_or_unmounted_backup_directory".to_owned(), Some(&TMPFS), backups));
     let corrupt = || -> Test { Box::pin(small_followers::corrupt_follower_and_peer()) };
     trials.push(trial("corrupt_full_follower_and_peer".to_owned(), Some(&TMPFS), corrupt));
+    let rejoined = || -> Test { Box::pin(small_followers::rejoined_follower()) };
+    trials.push(trial("rejoined_full_follower".to_owned(), Some(&TMPFS), rejoined));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 

@@ -114,6 +114,45 @@ pub(crate) async fn corrupt_follower_and_peer() {
     [0, 2].into_iter().for_each(|i| cluster.kill9(i));
 }
 
+/// A follower rejoins, and its former data leaves no space for the snapshot.
+pub(crate) async fn rejoined_follower() {
+    const KEYS: usize = 24;
+    const VALUE_BYTES: usize = 400_000;
+    let settings = format!("segment = \"1MiB\"\n{SMALL_CACHE}");
+    let mut cluster = Cluster::builder().size(3).settings(&settings).prepare();
+    let disk = Mount::under(&cluster, 2, &TMPFS);
+    (0..3).for_each(|i| cluster.spawn(i));
+    let client = cluster.client().await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    for key in 0..KEYS {
+        client.put(format!("key{key}"), seeded(key, VALUE_BYTES)).await.unwrap();
+    }
+    cluster.converge().await;
+    cluster.kill9(2);
+    cluster.destroy_wal(2);
+    // Only the membership file shows that the data belongs to this cluster.
+    let mut main_files = snapshot_files(&cluster, 2);
+    main_files.retain(|(path, _)| path.extension().is_some_and(|it| it != "values"));
+    main_files.iter().for_each(|(path, _)| fs::remove_file(path).unwrap());
+    let unknown = cluster.node_path(2, "lost-1/snapshots");
+    fs::create_dir_all(&unknown).unwrap();
+    let spare = disk.path.join("spare");
+    fs::write(&spare, vec![1; 4 << 20]).unwrap();
+    fill(&disk.path.join("other-program-data"));
+    fs::File::create(spare).unwrap();
+
+    cluster.spawn(2);
+    until("the rejoin", async || cluster.log(2).contains("as new member 4").then_some(())).await;
+    until("the removal", async || (!cluster.node_path(2, "lost-2").exists()).then_some(())).await;
+    for key in 0..KEYS {
+        let read = async || client.get_local(format!("key{key}"), Some(4)).await.ok()?;
+        assert!(until("a value on n3", read).await.bytes == seeded(key, VALUE_BYTES), "key{key}");
+    }
+    assert!(unknown.exists(), "n3 has removed data of unknown origin");
+    (0..3).for_each(|i| cluster.kill9(i));
+}
+
 async fn make_leader(cluster: &mut Cluster, i: usize) {
     until("a leadership transfer", async || {
         let is_leader = cluster.current_leader().await == Some(i);

@@ -15,6 +15,7 @@ test_native_and_etcd! {
     a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted: slow,
     nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks: slow,
     a_node_supplies_values_from_the_data_that_it_moved_aside: slow,
+    a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_its_peers: slow,
 }
 
 const KEYS: usize = 200;
@@ -114,6 +115,38 @@ async fn a_node_supplies_values_from_the_data_that_it_moved_aside(mode: Bootstra
     (0..3).for_each(|i| cluster.spawn(i));
     let client = cluster.client().await;
     for i in 0..3 {
+        until_readable(&client, i).await;
+    }
+}
+
+async fn a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_its_peers(
+    mode: Bootstrap,
+) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(&settings(mode)).start().await;
+    let client = cluster.client().await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    // A snapshot ends the current file, so n3 divides the values differently.
+    cluster.kill9(2);
+    cluster.spawn_with_settings(2, "snapshot_after = '64KiB'");
+    for number in 0..KEYS {
+        let before = cluster.converge().await.applied_index;
+        client.put(key(number), value(number)).await.unwrap();
+        until("snapshots that keep up with the writes", async || {
+            let all = cluster.statuses().await;
+            all.iter().all(|it| it.snapshot_index + 40 >= before).then_some(())
+        })
+        .await;
+    }
+    cluster.converge().await;
+    (0..3).for_each(|i| cluster.kill9(i));
+    (0..2).for_each(|i| corrupt(&cluster, i, 0, 60_000));
+    cluster.destroy_wal(2);
+    (0..3).for_each(|i| cluster.spawn(i));
+    until("the rejoin", async || cluster.log(2).contains("as new member 4").then_some(())).await;
+    for i in [0, 1, 3] {
+        let last = async || client.get_local(key(KEYS - 1), Some(i as u64 + 1)).await.ok()?;
+        until("the last key", last).await;
         until_readable(&client, i).await;
     }
 }

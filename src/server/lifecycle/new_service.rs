@@ -8,7 +8,7 @@ use quinn::Endpoint;
 use crate::compression::Compressor;
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
-use crate::node::Admission;
+use crate::node::{Admission, Predecessors};
 use crate::quic::Keyring;
 use crate::server::admin::node_joins;
 use crate::server::limits::Limits;
@@ -17,6 +17,7 @@ use crate::server::monitoring::Monitoring;
 use crate::server::monitoring::expiry::ExternalCertificates;
 use crate::server::service::confinement::AccessRules;
 use crate::server::service::etcd_ids::IdSources;
+use crate::server::service::former_data::FormerData;
 use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
@@ -32,6 +33,7 @@ pub(crate) struct InitialState {
     pub(crate) published: Published,
     pub(crate) snapshot_dir: snapshot::Dir,
     pub(crate) hash_seed: u64,
+    pub(crate) predecessors: Option<Predecessors>,
 }
 
 impl Service {
@@ -91,6 +93,7 @@ impl Service {
             watches: Watches::new(state.hash_seed),
             compressor: Compressor::new(settings.compresses),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
+            former_data: state.predecessors.map(FormerData::new),
             etcd_urls: urls::advertised(settings),
             id_sources: IdSources::new(settings),
             was_read: false.into(),

@@ -16,7 +16,7 @@ use super::repair::{self, wait_for_space};
 use super::replacement;
 use crate::disk::OsDisk;
 use crate::node::run::{Notifier, Threads};
-use crate::node::{Admission, Node, Opened, Opening, Promise};
+use crate::node::{Admission, Node, Opened, Opening, Predecessors, Promise};
 use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
@@ -31,11 +31,11 @@ use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
-use crate::server::peers::{accept, addresses, intake};
+use crate::server::peers::{accept, addresses, intake, predecessors};
 use crate::server::service::{audit, dictionaries, seen_writer, urls};
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
-use crate::store::snapshot;
+use crate::store::{self, snapshot};
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
 use crate::{datadir, node};
@@ -60,9 +60,9 @@ pub async fn run(
     move_wal(settings)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
-    let (own, cluster, data) =
-        (options.raft.id, options.identity.cluster, node::data_id(&options)?);
-    let (has_others, store_options) = (options.has_peers, options.store);
+    let (cluster, data) = (options.identity.cluster, node::data_id(&options)?);
+    let (own, has_others, store_options) = (options.raft.id, options.has_peers, options.store);
+    let predecessors = Predecessors::of(&options);
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new(settings.memory);
@@ -75,7 +75,7 @@ pub async fn run(
         }
         opened => opened?,
     };
-    let (state, promise_ms) = initial_state(&opening, snapshot_dir, store_options.hash_seed);
+    let (state, promise_ms) = initial_state(&opening, snapshot_dir, store_options, predecessors);
     let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
     let receiver = matches!(opening, Opening::Ready(_))
         .then(|| Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit));
@@ -137,6 +137,9 @@ fn maybe_adopt_origin(error: Error, settings: &Settings) -> Result<RunOutcome, E
 async fn close(service: &Service, ports: Ports, overview: &Overview) {
     service.inbox.close();
     service.release_store();
+    if let Some(former) = &service.former_data {
+        former.release().await;
+    }
     ports.close().await;
     overview.set_service(None);
 }
@@ -156,7 +159,12 @@ fn accept_peers(
 }
 
 /// The state for a new [`Service`], and the duration of the node's lease promise in milliseconds.
-fn initial_state(opening: &Opening, dir: snapshot::Dir, hash_seed: u64) -> (InitialState, u64) {
+fn initial_state(
+    opening: &Opening,
+    dir: snapshot::Dir,
+    store: store::Options,
+    predecessors: Option<Predecessors>,
+) -> (InitialState, u64) {
     let (admission, promise_ms, snapshot_dir) = match opening {
         Opening::Ready(opened) => {
             let dir = dir.with_reserve(opened.writer.reserve());
@@ -165,8 +173,8 @@ fn initial_state(opening: &Opening, dir: snapshot::Dir, hash_seed: u64) -> (Init
         // A repairing node does not respond to leaders, so it grants no leader lease.
         Opening::Repair(repair) => (repair.admission(), 0, dir),
     };
-    let published = Published::of(opening);
-    (InitialState { admission, published, snapshot_dir, hash_seed }, promise_ms)
+    let (published, hash_seed) = (Published::of(opening), store.hash_seed);
+    (InitialState { admission, published, snapshot_dir, hash_seed, predecessors }, promise_ms)
 }
 
 /// Spawns the background tasks, which are aborted when the returned set is dropped.
@@ -182,6 +190,7 @@ fn spawn_background(
         Box::pin(addresses::watch_own(Arc::clone(service), own_member(settings)?.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(seen_writer::run(Arc::clone(service))),
+        Box::pin(predecessors::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(backups::run(Arc::clone(service))),
         Box::pin(backups::configured::enable(Arc::clone(service), settings.backup_target.clone())),

@@ -110,6 +110,9 @@ async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Ser
     let latest = service.published().view.as_ref().map(|view| view.reader.latest().0);
     let has_passed = latest.is_some_and(|latest| latest >= keys.newest);
     let want = FetchRange { keys, index: Index(0), term: Term(0) };
+    if let Some(export) = former_value(&want, service) {
+        return send_keys(export, send, from, service).await;
+    }
     match service.request_internal(RequestBody::FetchRange(want), 0).await {
         Response::Exported(Some(export)) if !export.is_prefix() => {
             send_keys(*export, send, from, service).await;
@@ -117,6 +120,15 @@ async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Ser
         Response::Exported(None) if has_passed => send_unavailable(send).await,
         _ => {}
     }
+}
+
+/// The response to a request for a value, at a node that has rejoined and has no store yet.
+fn former_value(want: &FetchRange, service: &Service) -> Option<Export> {
+    let is_empty = service.published().status.applied_index == 0
+        && service.activity.phase() != Phase::Repairing;
+    let former = service.former_data.as_ref().filter(|_| is_empty && want.keys.is_for_value())?;
+    let cluster = service.membership.admission.borrow().clone();
+    former.export(want, cluster)
 }
 
 async fn receive_range(frame: &Frame, send: SendStream, from: &str, service: &Service) {
@@ -181,8 +193,9 @@ async fn receive_value(frame: &Frame, send: SendStream, from: &str, service: &Se
     let dir = service.snapshots.dir.clone();
     let current = (service.activity.phase() == Phase::Repairing).then(|| dir.clone());
     let read = move || {
-        let former = datadir::former_snapshots_dirs(&*dir.disk, dir.path().parent()?);
-        let former = former.into_iter().map(|path| Dir::new(Arc::clone(&dir.disk), path));
+        let former = datadir::lost_dirs(&*dir.disk, dir.path().parent()?);
+        let former =
+            former.iter().map(|it| Dir::new(Arc::clone(&dir.disk), datadir::snapshots_dir(it)));
         current.into_iter().chain(former).find_map(|dir| dir.read_value(want))
     };
     if let Ok(Some(value)) = blocking(read).await {
@@ -203,15 +216,7 @@ pub(crate) async fn request_snapshot(
     service: &Service,
     cluster: [u8; 16],
 ) -> Result<Option<Index>, snapshots::Error> {
-    let request = framed(FrameKind::FetchSnapshot, &want);
-    // The peer may have to take a snapshot first. It continues after this timeout.
-    let offer = timeout(KEYS_TIMEOUT, async {
-        let mut frames =
-            streams::request_stream(connection, &request, FRAME_BYTES_MAX).await.ok()?;
-        let first = frames.next().await.ok().filter(|first| first.kind == FrameKind::Snapshot)?;
-        Some((first, frames))
-    });
-    let Ok(Some((first, mut frames))) = offer.await else { return Ok(None) };
+    let Some((first, mut frames)) = snapshot_offer(connection, want).await else { return Ok(None) };
     let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
     let dir = service.snapshots.dir.clone();
     let (target, index, bytes) = (dir.clone(), header.index, header.bytes);
@@ -234,6 +239,26 @@ pub(crate) async fn request_snapshot(
         transfer = blocking(add).await??;
     }
     Ok(Some(blocking(move || transfer.keep(&cluster, &dir)).await??))
+}
+
+/// Receives a whole snapshot without storing it. Returns `None` unless the peer can send all of it.
+pub(super) async fn verify_snapshot(connection: &Connection, want: FetchSnapshot) -> Option<()> {
+    let (first, mut frames) = snapshot_offer(connection, want).await?;
+    let header: SnapshotHeader = proto::decode(&first.body, "snapshot header").ok()?;
+    intake::confirm_readable(&mut frames, header.bytes).await.ok()
+}
+
+/// Requests a snapshot, and returns its header frame and the stream of its chunks.
+async fn snapshot_offer(connection: &Connection, want: FetchSnapshot) -> Option<(Frame, Frames)> {
+    let request = framed(FrameKind::FetchSnapshot, &want);
+    // The peer may have to take a snapshot first. It continues after this timeout.
+    let offer = timeout(KEYS_TIMEOUT, async {
+        let mut frames =
+            streams::request_stream(connection, &request, FRAME_BYTES_MAX).await.ok()?;
+        let first = frames.next().await.ok().filter(|first| first.kind == FrameKind::Snapshot)?;
+        Some((first, frames))
+    });
+    offer.await.ok()?
 }
 
 /// Serves a request for a whole snapshot. A node sends nothing unless it has one that is new

@@ -118,6 +118,9 @@ impl Receiver {
                     service.metrics.turns.events.snapshots_no_space.add(1);
                     let last = service.published().status.last_log_index;
                     self.lacked_space_at.store(last, Ordering::Relaxed);
+                    if let Some(former) = &service.former_data {
+                        former.blocks_snapshot.store(true, Ordering::Relaxed);
+                    }
                 }
                 if let Error::NeedsOwnSpace { index } = error {
                     restart = Some(server::Error::SnapshotNeedsSpace { index });
@@ -209,10 +212,23 @@ impl Receiver {
                 }
             }
         }
+        self.install(transfer, peer, service).await
+    }
+
+    /// Loads a complete transfer, or saves it if the node must restart to load it.
+    async fn install(
+        &self,
+        transfer: Transfer,
+        peer: &RemotePeer,
+        service: &Service,
+    ) -> Result<Received, Error> {
+        if let Some(former) = &service.former_data {
+            former.release().await;
+        }
         let dir = self.dir.clone();
         let cluster = self.cluster_id;
         let options = self.store;
-        if !has_memory(bytes, service) {
+        if !has_memory(transfer.header().bytes, service) {
             tracing::info!("the snapshot does not fit in memory alongside the current store");
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));

@@ -10,6 +10,7 @@
 //! `first_member` keeps a removed first member from serving a second cluster. `schemes` decides
 //! which peer URLs require a certificate. `lost_values` replaces values in corrupt files.
 //! `restored` lets members that were restored independently agree on their first revision.
+//! `predecessors` frees the space that a rejoined node's former data takes.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -23,6 +24,7 @@ mod forwarded;
 pub(super) mod intake;
 pub(super) mod links;
 pub(super) mod lost_values;
+pub(super) mod predecessors;
 mod relay;
 mod remaining_etcd;
 mod reports;

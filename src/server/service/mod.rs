@@ -13,13 +13,15 @@
 //! has no sessions, and `watches` has the state that watches share. `seen` records the use of
 //! certificates, and `seen_writer` replicates the records. `retry` retries a request while the
 //! cluster has no leader. `dictionaries` keeps compression up to date. `renewals` renews leases in
-//! batches, and `quorum_waits` counts the round trips of a call.
+//! batches, and `quorum_waits` counts the round trips of a call. `former_data` supplies values from
+//! before a rejoin.
 
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod confinement;
 pub(super) mod dictionaries;
 pub(super) mod etcd_ids;
+pub(super) mod former_data;
 pub(super) mod inbox;
 pub(super) mod login;
 mod login_state;
@@ -47,6 +49,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
 use self::confinement::AccessRules;
+use self::former_data::FormerData;
 use self::inbox::Inbox;
 use self::pulse::Pulse;
 use self::retry::{Backoff, is_transient, retry_until};
@@ -107,6 +110,8 @@ pub struct Service {
     pub(crate) compressor: Compressor,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: SnapshotSource,
+    /// Set if the node has a `lost-N` directory.
+    pub(crate) former_data: Option<Arc<FormerData>>,
     pub(crate) mode: Mode,
     pub(crate) node_dir: std::path::PathBuf,
     /// The URLs that this node advertises to etcd clients.
