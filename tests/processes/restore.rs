@@ -200,10 +200,9 @@ async fn concurrent_writes_of_large_values_all_succeed(mode: Bootstrap) {
     let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(25)).await;
     let mut writes = JoinSet::new();
     for number in 0..COUNT {
-        let client = client.clone();
-        writes.spawn(async move {
-            client.put(format!("long/{number}"), incompressible(3_500_000)).await
-        });
+        // Generating a value in the task would use up the timeouts of the other writes.
+        let (client, value) = (client.clone(), incompressible(3_500_000));
+        writes.spawn(async move { client.put(format!("long/{number}"), value).await });
     }
     let written = writes.join_all().await;
     assert!(written.iter().all(Result::is_ok), "{written:?}");
