@@ -35,10 +35,12 @@ pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBu
             last + u64::from(moved.iter().any(|part| part == SNAPSHOTS || parts.contains(&part)))
         }
     };
-    let has_snapshot = |dir: &Path| disk.list(&snapshots_dir(dir)).is_ok_and(|it| !it.is_empty());
+    let snapshot_files = |dir: &Path| disk.list(&snapshots_dir(dir)).unwrap_or_default();
+    // An interrupted transfer leaves files behind, but no main file.
+    let has_snapshot = snapshot_files(node_dir).iter().any(|name| name.ends_with(MAIN_FILE_SUFFIX));
     for old in numbers().filter(|old| number - old >= LOST_DIRS_MAX).map(lost) {
         // A member that never received the cluster's data must not displace the last copy of it.
-        if has_snapshot(node_dir) || !has_snapshot(&old) {
+        if has_snapshot || snapshot_files(&old).is_empty() {
             remove_lost(disk, &old)?;
         }
     }
@@ -129,6 +131,7 @@ fn move_shared_files(from: &Path, to: &Path) -> disk::Result<()> {
     OsDisk.sync_dir(to)
 }
 
+const MAIN_FILE_SUFFIX: &str = ".snap";
 const SHARED_FILE_SUFFIX: &str = ".values";
 /// Receives the old WAL in the staging directory. It exists only if the old data is not kept.
 const DISCARDED: &str = "discarded";
@@ -151,6 +154,23 @@ mod tests {
             set_aside(&disk, data).unwrap();
         }
         assert_eq!(disk.list_dirs(data).unwrap(), ["lost-1", "lost-3", "lost-4"]);
+    }
+
+    #[test]
+    fn only_a_complete_snapshot_displaces_an_earlier_one() {
+        let disk = MemDisk::new();
+        let data = Path::new("/data");
+        let replace_member_with = |file: &str| {
+            disk.create_dir(&snapshots_dir(data)).unwrap();
+            disk.create(&snapshots_dir(data).join(file)).unwrap();
+            set_aside(&disk, data).unwrap();
+        };
+        for file in ["1.snap", "2.values", "3.values", "4.snap.tmp"] {
+            replace_member_with(file);
+            assert_eq!(disk.list(Path::new("/data/lost-1/snapshots")).unwrap(), ["1.snap"]);
+        }
+        replace_member_with("5.snap");
+        assert_eq!(disk.list_dirs(data).unwrap(), ["lost-4", "lost-5"]);
     }
 
     #[test]
