@@ -105,7 +105,7 @@ impl Archive {
     fn report(&self, label: &str) {
         let before = child_cpu_ms();
         for _ in 0..ROUNDS {
-            let mut list = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+            let mut list = Command::new(harness::binary());
             let output = list.args(["backup", "list"]).arg(self.dir.path()).output().unwrap();
             assert!(output.status.success(), "{output:?}");
         }

@@ -6,9 +6,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
-#[path = "../tests/harness/mod.rs"]
-mod harness;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

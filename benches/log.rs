@@ -10,9 +10,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
-#[path = "../tests/harness/mod.rs"]
-mod harness;
-
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;

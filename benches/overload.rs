@@ -15,8 +15,6 @@
 
 #[path = "overload/floods.rs"]
 mod floods;
-#[path = "../tests/harness/mod.rs"]
-mod harness;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -5,9 +5,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
-#[path = "../tests/harness/mod.rs"]
-mod harness;
-
 use std::time::{Duration, Instant};
 
 use harness::Cluster;

@@ -18,8 +18,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
-#[path = "../tests/harness/mod.rs"]
-mod harness;
 #[path = "soak/registers.rs"]
 mod registers;
 #[path = "soak/stats.rs"]
@@ -168,7 +166,7 @@ fn report(stats: &Stats, at: Duration, step: Duration, usage: &PeakUsage) {
 
 /// Saves and verifies a backup in the background, while the clients continue.
 fn save_backup(cluster: &Cluster, stats: &Stats) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+    let mut command = Command::new(harness::binary());
     let stats = stats.clone();
     clear_env(&mut command);
     command.args(["snapshot", "save", "soak.snap", "--overwrite"]).current_dir(cluster.path(""));

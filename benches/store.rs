@@ -15,9 +15,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
-#[path = "../tests/harness/mod.rs"]
-mod harness;
-
 mod store {
     pub(crate) mod checkpoint;
     pub(crate) mod compare;

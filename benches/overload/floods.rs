@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
-use quicraft::client::Client;
-use tokio::task::JoinSet;
-
-use super::harness::Cluster;
-use super::harness::floods::{
+use harness::Cluster;
+use harness::floods::{
     DatagramFlood, Flood, HostileClient, garbage, gets, initial_packets, memory, partial_frame,
     scan,
 };
-use crate::harness::values::incompressible;
+use harness::values::incompressible;
+use hdrhistogram::Histogram;
+use quicraft::client::Client;
+use tokio::task::JoinSet;
 
 /// Number of well-behaved clients. Half of them write, and half read.
 const CLIENTS: usize = 32;

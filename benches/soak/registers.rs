@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use harness::values::incompressible;
 use quicraft::client::Client;
 
-use crate::harness::values::incompressible;
 use crate::stats::Stats;
 
 /// Parameters of the register workload.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use harness::Cluster;
 use quicraft::client::Client;
 use quicraft::disk::OsDisk;
 use quicraft::proto;
@@ -17,7 +18,6 @@ use quicraft::store::snapshot::{Dir, SnapshotMeta};
 use quicraft::store::{Pace, Store};
 
 use super::load::{BenchStore, VALUE_BYTES, key, options};
-use crate::harness::Cluster;
 
 const ROUNDS: usize = 5;
 

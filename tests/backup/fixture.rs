@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use harness::s3::FakeS3;
 use quicraft::backup::{
     Backup, Error, Mark, Options, Recovered, RecoveryOptions, RecoveryTarget, Segment, Target,
     Timeline,
@@ -17,8 +18,6 @@ use quicraft::store::snapshot::{Dir, SnapshotMeta};
 use quicraft::store::{self, Outgoing, Pace, Range, Store};
 use quicraft::wal::BatchBuilder;
 use tempfile::TempDir;
-
-use crate::s3::FakeS3;
 
 /// 2026-01-01T00:00:00Z.
 pub(crate) const START_MS: u64 = 1_767_225_600_000;

@@ -3,9 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
-#[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]
-#[path = "../harness/etcd_dir.rs"]
-mod etcd_dir;
 mod fixture;
 mod formats;
 mod merging;
@@ -13,9 +10,4 @@ mod metadata;
 mod model;
 mod recovery;
 mod retention;
-#[path = "../sim/rng.rs"]
-mod rng;
-#[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]
-#[path = "../harness/s3.rs"]
-mod s3;
 mod targets;

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Once};
 
+use harness::s3::Fault;
 use quicraft::backup::{Options, Phase, Progress, Scrub, Target};
 use quicraft::proto::command::Op;
 use quicraft::raft::Index;
 
 use crate::fixture::{Cluster, LATER_MS, Storage, assert_contains};
-use crate::s3::Fault;
 
 fn with_segments(count: usize, target: &Target) -> Cluster {
     let mut cluster = Cluster::backed_up(1, target);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use harness::etcd_dir::EtcdDir;
 use proptest::prelude::*;
 use quicraft::bolt::{self, Database, Layout, Writer};
 use quicraft::disk::{Disk, MemDisk, OsDisk};
@@ -19,7 +20,6 @@ use quicraft::proto::users::{CertificateOwner, MetadataOp, Permission, Revocatio
 use quicraft::store::snapshot::Label;
 use quicraft::store::{Scratch, Store};
 
-use crate::etcd_dir::EtcdDir;
 use crate::fixture::{Cluster, LATER_MS, START_MS, Storage, assert_contains};
 
 /// The operations that involve `name`. `other` is a role, a prefix, a password or a CA.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use harness::rng::Rng;
 use quicraft::backup::{CarryOptions, RecoveryTarget, Retention, Scrub, Segment, Target};
 use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::lease::LeaseId;
@@ -15,7 +16,6 @@ use quicraft::raft::Index;
 use quicraft::store::Store;
 
 use crate::fixture::{Cluster, HOUR_MS, LATER_MS, RECOVERY, Storage, rows};
-use crate::rng::Rng;
 
 /// The state after one log entry.
 struct State {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use harness::s3::{ACCESS_KEY, FakeS3, Fault};
 use quicraft::backup::{
     Error, Location, Options, Phase, Progress, RecoveryTarget, Retention, Target,
 };
@@ -12,7 +13,6 @@ use quicraft::proto::command::{Op, Revision};
 use quicraft::raft::Index;
 
 use crate::fixture::{Cluster, LATER_MS, RECOVERY, Storage, assert_contains, open, refusal};
-use crate::s3::{ACCESS_KEY, FakeS3, Fault};
 
 fn bucket() -> (FakeS3, Target, Cluster) {
     let s3 = FakeS3::start();

@@ -2,15 +2,14 @@
 
 use std::net::SocketAddr;
 
+use harness::audit::matches;
+use harness::backups::{printed, restore_target};
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until, web};
 use quicraft::client::{Client, Options};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpStream;
-
-use crate::harness::audit::matches;
-use crate::harness::backups::{printed, restore_target};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until, web};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 /// Runs a command until it succeeds, and returns its standard output.
 async fn run(cluster: &Cluster, line: &str) -> String {

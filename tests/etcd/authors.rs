@@ -1,11 +1,10 @@
 //! Revisions that are written through the etcd port have an author on every node.
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use quicraft::proto::level::AUTHORS;
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 /// Repeats a request until it succeeds, or finds that an earlier attempt has.
 async fn call(connection: &mut Connection, method: &str, request: &str) {

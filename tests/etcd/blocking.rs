@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use harness::etcd_server::Server;
+use harness::rpc::{Connection, ResponseStream, text};
+use harness::until;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
-
-use crate::harness::until;
-use crate::rpc::{Connection, ResponseStream, text};
-use crate::server::Server;
 
 /// A timeout far longer than any of these calls takes.
 const TIMEOUT: Duration = Duration::from_secs(60);

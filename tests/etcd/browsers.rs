@@ -1,8 +1,8 @@
 //! A malicious web page must not be able to use a browser to access an etcd port without TLS.
 
-use crate::harness::web::{Response, send_head};
-use crate::rpc::Connection;
-use crate::server::Server;
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::web::{Response, send_head};
 
 const SECRET: &str = "c2VjcmV0";
 

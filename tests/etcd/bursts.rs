@@ -1,17 +1,16 @@
 //! Many logins or keep-alives arrive at the same time.
 
+use harness::drop_in::DropIn;
+use harness::rpc::Connection;
 use serde_json::json;
 use tokio::task::JoinSet;
-
-use crate::harness::drop_in::DropIn;
-use crate::rpc::Connection;
 
 async fn member_with_users() -> (DropIn, Connection) {
     let mut member = DropIn::new("n1");
     member.flags.push("--bcrypt-cost=5".to_owned());
     // With this budget, a batch has fewer than 1,000 requests.
     member.env.push(("QUICRAFT_MEMORY_MAX", "1GiB".to_owned()));
-    member.start(env!("CARGO_BIN_EXE_quicraft"));
+    member.start(harness::binary());
     member.enable_auth().await;
     let connection = Connection::open(member.client).await;
     (member, connection)

@@ -2,17 +2,16 @@
 
 use std::process::Command;
 
+use harness::drop_in::DropIn;
+use harness::rpc::{Connection, text};
+use harness::{binary, clear_env, until};
 use serde_json::json;
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::{QUICRAFT, clear_env, until};
-use crate::rpc::{Connection, text};
 
 #[tokio::test]
 async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_full() {
     let mut member = DropIn::new("n1");
     member.env.push(("QUICRAFT_MEMORY_MAX", "64MiB".to_owned()));
-    member.start(QUICRAFT);
+    member.start(binary());
     member.put("a", "1").await;
     let watch = async |key: &str, count: usize| {
         let request = format!("create_request {{ key: \"{key}\" start_revision: 3 }}");
@@ -40,7 +39,7 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
         assert!(text(&stream.next().await.unwrap().unwrap()).contains("events"));
     }
     until("the finding", async || {
-        let mut status = Command::new(QUICRAFT);
+        let mut status = Command::new(binary());
         clear_env(&mut status);
         status.args(["status", "-o", "json", "--endpoints", &format!("http://{}", member.client)]);
         let output = status.current_dir(member.path("")).output().unwrap().stdout;
@@ -53,7 +52,7 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
 async fn the_syntax_of_a_json_transaction_does_not_count_toward_the_request_size() {
     let mut member = DropIn::new("n1");
     member.flags.extend(["--max-txn-ops=8192", "--max-request-bytes=262144"].map(String::from));
-    member.start(QUICRAFT);
+    member.start(binary());
     let compare =
         json!({"key": "YQ==", "result": "NOT_EQUAL", "target": "CREATE", "create_revision": "1"});
     let get = json!({"request_range": {"key": "YQ==", "count_only": true, "serializable": true}});

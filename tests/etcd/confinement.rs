@@ -16,6 +16,9 @@ use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::proto::client::{Refusal, Reply};
 use quicraft::proto::command::{Command, Op};
@@ -31,10 +34,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
-use crate::rpc::Connection;
 
 const SECRET: &str = "secret";
 const DENIED: &str = "permission denied";

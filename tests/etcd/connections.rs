@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::web::{send, send_head};
+use harness::{Cluster, until};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::harness::web::{send, send_head};
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::{Server, free_address};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -4,12 +4,11 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::drop_in::DropIn;
+use harness::rpc::Connection;
+use harness::values::incompressible;
+use harness::{binary, until, web};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::values::incompressible;
-use crate::harness::{QUICRAFT, until, web};
-use crate::rpc::Connection;
 
 const FILES: u64 = 200;
 
@@ -17,7 +16,7 @@ const FILES: u64 = 200;
 async fn a_member_writes_and_is_monitored_with_more_connections_than_descriptors() {
     let (mut member, metrics) = (DropIn::new("n1"), web::free_address());
     member.flags.push(format!("--listen-metrics-urls=http://{metrics}"));
-    member.start(QUICRAFT);
+    member.start(binary());
     member.put("a", "1").await;
     let limit = Rlimit { current: Some(FILES), maximum: Some(FILES) };
     prlimit(Pid::from_raw(member.pid() as i32), Resource::Nofile, limit).unwrap();

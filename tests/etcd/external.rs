@@ -9,6 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use quicraft::pki::{Authority, Issue, Role};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
@@ -25,10 +28,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 const FILES: &str = "etcd_cert = \"server.crt\"\netcd_key = \"server.key\"\netcd_ca = \"ca.pem\"\n";
 const PUT: &str = "key: \"k\" value: \"v\"";

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
 use http_body_util::BodyExt;
 use hyper::client::conn::http2::Builder;
 use hyper_util::rt::TokioExecutor;
@@ -9,9 +11,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::rpc::Connection;
-use crate::server::Server;
 
 /// A timeout far longer than any of these calls takes.
 const TIMEOUT: Duration = Duration::from_secs(60);

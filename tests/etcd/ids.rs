@@ -1,10 +1,9 @@
 //! The cluster and member IDs of `quicraft etcd`.
 
+use harness::drop_in::DropIn;
+use harness::{binary, until};
 use quicraft::proto::etcd_ids::EtcdIds;
 use serde_json::json;
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::{QUICRAFT, until};
 
 #[tokio::test]
 async fn a_joining_member_gets_the_ids_of_the_bootstrap_and_keeps_them_when_it_is_forced() {
@@ -14,19 +13,19 @@ async fn a_joining_member_gets_the_ids_of_the_bootstrap_and_keeps_them_when_it_i
         let member = ids.member(node).to_string();
         json!({"cluster_id": ids.cluster.to_string(), "member_id": member})
     };
-    first.start(QUICRAFT);
+    first.start(binary());
     assert_eq!(first.ids().await, expected(1));
 
     first.call("cluster/member/add", json!({"peerURLs": [second.peer_url]})).await;
     second.initial_cluster = format!("{},{}", first.initial_cluster, second.initial_cluster);
     second.flags.push("--initial-cluster-state=existing".to_owned());
-    second.start(QUICRAFT);
+    second.start(binary());
     until("the IDs", async || (second.ids().await == expected(2)).then_some(())).await;
     second.put("barrier", "").await;
 
     first.kill9();
     second.kill9();
     second.flags.push("--force-new-cluster".to_owned());
-    second.start(QUICRAFT);
+    second.start(binary());
     assert_eq!(second.ids().await, expected(2));
 }

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
+use harness::etcd_server::Server;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-
-use crate::server::Server;
 
 /// Sends a POST request, and returns the stream from which to read the response.
 async fn send(address: SocketAddr, path: &str, headers: &str, body: &str) -> BufReader<TcpStream> {

@@ -2,13 +2,12 @@
 
 use std::fmt::Write;
 
+use harness::etcd_server::Server;
+use harness::rpc::{Connection, format_message};
 use prost_reflect::{DynamicMessage, Value};
 use serde_json::Value as Json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-
-use crate::rpc::{Connection, format_message};
-use crate::server::Server;
 
 fn field(message: &DynamicMessage, name: &str) -> Value {
     message.get_field_by_name(name).unwrap().into_owned()

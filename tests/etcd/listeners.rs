@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 
-use crate::harness::values::incompressible_text;
-use crate::harness::web::{get, send_head};
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::{Server, free_address};
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::values::incompressible_text;
+use harness::web::free_address;
+use harness::web::{get, send_head};
+use harness::{Cluster, until};
 
 /// Calls a method until its result is neither `Unavailable` nor "too many requests".
 async fn call(client: &mut Connection, method: &str, request: &str) -> String {

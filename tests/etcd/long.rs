@@ -11,18 +11,12 @@ mod connections;
 mod descriptors;
 mod external;
 mod faults;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod large;
 mod memory;
 mod metrics;
 mod migrate;
 mod permissions;
 mod restart;
-#[allow(dead_code, reason = "shared with main.rs")]
-mod rpc;
-#[allow(dead_code, reason = "shared with main.rs")]
-mod server;
 mod stale;
 mod takeover;
 mod usage;

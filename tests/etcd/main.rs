@@ -12,8 +12,6 @@ mod blocking;
 mod browsers;
 mod bursts;
 mod generator;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod ids;
 mod json;
 mod listeners;
@@ -21,17 +19,13 @@ mod random;
 mod replay;
 mod rollout;
 mod round_trips;
-#[allow(dead_code, reason = "shared with long.rs")]
-mod rpc;
-#[allow(dead_code, reason = "shared with long.rs")]
-mod server;
 mod tls;
 mod to_etcd;
 
 use std::error::Error;
 
-use rpc::Connection;
-use server::Server;
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
 use tokio::runtime::Runtime;
 
 /// Runs one golden script against a dedicated server.

@@ -1,13 +1,12 @@
 //! Responses that are larger than the node's buffers are streamed from the store, or rejected.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::web;
 use prost_reflect::DynamicMessage;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-
-use crate::harness::web;
-use crate::rpc::Connection;
-use crate::server::Server;
 
 const ALL: &str = r#"key: "k" range_end: "l""#;
 const ROWS: usize = 110;

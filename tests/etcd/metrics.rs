@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::{Server, free_address};
 
 /// The name, type and labels of each metric. Alerts and panels filter and aggregate by the labels.
 const REQUIRED: &[(&str, &str, &[&str])] = &[

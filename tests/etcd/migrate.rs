@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use harness::programs::ChildGuard;
+use harness::rpc::{Connection, call_when_available};
+use harness::web::free_address;
+use harness::{Cluster, binary, clear_env, until};
 use quicraft::client::{Change, Client, Error, LeaseId, Row, ScanRequest, Txn, key, prefix};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::harness::programs::ChildGuard;
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
-use crate::rpc::{Connection, call_when_available};
-use crate::server::free_address;
 
 /// A cluster with an etcd port on its first node, and a native client.
 struct Side {
@@ -47,7 +46,7 @@ impl Side {
     /// Starts `quicraft migrate from-etcd` with this cluster as its target.
     fn follow(&self, arguments: &str) -> ChildGuard {
         let log = File::create(self.cluster.path("migrate.log")).unwrap();
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(["migrate", "from-etcd"]).args(arguments.split(' '));
         command.current_dir(self.cluster.path(""));
@@ -66,7 +65,7 @@ impl Side {
 
     /// Runs `quicraft migrate`, checks its exit code, and returns its output.
     async fn migrate(&self, arguments: &str, code: i32) -> String {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.arg("migrate").args(arguments.split(' ')).args(["--timeout", "30s"]);
         command.current_dir(self.cluster.path("")).stdin(Stdio::null());

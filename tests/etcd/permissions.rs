@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use harness::etcd_server::Server;
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::{Server, free_address};
 
 /// Starts a server with auth enabled. `eve` may write `a`, and read and write the range `b` to `d`.
 async fn start_with_auth() -> (Server, Connection) {

@@ -6,14 +6,14 @@
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 
+use harness::etcd_server::Server;
+use harness::rng::Rng;
+use harness::rpc::{Connection, ResponseStream, text};
+use harness::{WAIT_TIMEOUT, until};
 use prost_reflect::{DynamicMessage, Value};
 use tokio::time::timeout;
 
 use crate::generator::{Generator, KEYS, TTL_STEP_S};
-use crate::harness::rng::Rng;
-use crate::harness::{WAIT_TIMEOUT, until};
-use crate::rpc::{Connection, ResponseStream, text};
-use crate::server::Server;
 
 const REQUESTS: usize = 5000;
 const GOLDEN_FILE: &str = "tests/golden/etcd-3.5-random.txt";

@@ -1,10 +1,9 @@
 //! After a restart, a node never reports a lower revision than it did before.
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 const READ: &str = "key: \"k\" serializable: true";
 

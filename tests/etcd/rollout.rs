@@ -4,11 +4,10 @@ use std::fs::File;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use harness::drop_in::DropIn;
+use harness::{WAIT_TIMEOUT, binary, until};
 use quicraft::datadir::EtcdDir;
 use rustix::process::Signal;
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::{QUICRAFT, WAIT_TIMEOUT, until};
 
 const BINARY: &str = "QUICRAFT_ETCD_BINARY";
 
@@ -37,7 +36,7 @@ async fn put(member: &DropIn, key: &str) {
 
 fn restart(member: &mut DropIn) {
     member.kill9();
-    member.start(QUICRAFT);
+    member.start(binary());
 }
 
 fn dir(member: &DropIn) -> EtcdDir {
@@ -76,8 +75,8 @@ async fn etcd_serves_until_all_members_have_a_supervisor() {
     until("etcd's exit", async || database.try_lock().ok().filter(|()| is_closed())).await;
     database.unlock().unwrap();
 
-    members[0].start(QUICRAFT);
-    members[2].start(QUICRAFT);
+    members[0].start(binary());
+    members[2].start(binary());
     assert_taken_over(&members).await;
 }
 
@@ -89,16 +88,16 @@ async fn a_failed_attempt_returns_to_etcd_and_a_fenced_member_completes_it_with_
     // The state of a supervisor whose peers have died during the countdown.
     let stage = r#"{"Attempt":{"failures":0}}"#;
     members[0].env.push(("QUICRAFT_SUPERVISOR_STAGE", stage.to_owned()));
-    members[0].start(QUICRAFT);
+    members[0].start(binary());
     members[0].logs("starting etcd again").await;
     members[1].start(etcd());
     put(&members[0], "during").await;
 
     members[1].stop(Signal::KILL).await;
     dir(&members[1]).fence().unwrap();
-    members[1].start(QUICRAFT);
+    members[1].start(binary());
     assert_taken_over(&members[..2]).await;
-    members[2].start(QUICRAFT);
+    members[2].start(binary());
     assert_taken_over(&members[2..]).await;
 }
 
@@ -106,7 +105,7 @@ async fn a_failed_attempt_returns_to_etcd_and_a_fenced_member_completes_it_with_
 async fn etcd_is_not_started_on_an_empty_directory() {
     let mut member = DropIn::new("n1");
     member.env.push((BINARY, "/no/such/etcd".to_owned()));
-    member.start(QUICRAFT);
+    member.start(binary());
     member.put("key", "value").await;
     assert!(!member.log().contains(BINARY), "{}", member.log());
 }

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::slice::ChunksMut;
 
+use harness::drop_in::DropIn;
+use harness::rpc::{Connection, DESCRIPTORS};
+use harness::{until, web};
 use serde_json::json;
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::{until, web};
-use crate::rpc::{Connection, DESCRIPTORS};
 
 /// The waits at the leader and at a follower, the method, the request, and part of the response.
 /// `<…>` is repeated [`ITEMS`] times, with a number in place of `#`. `$rev` and `$ID` are those
@@ -105,7 +104,7 @@ async fn each_method_waits_for_a_quorum_a_fixed_number_of_times() {
     let mut members = DropIn::cluster::<2>();
     for member in &mut members {
         member.flags = FLAGS.split(' ').map(str::to_owned).collect();
-        member.start(env!("CARGO_BIN_EXE_quicraft"));
+        member.start(harness::binary());
     }
     for member in &members {
         member.put("k", "v").await;

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, WAIT_TIMEOUT, until};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::restart::revision;
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 /// Requests whose responses have no revision of their own, and one that has.
 const CALLS: &[(&str, &str)] = &[

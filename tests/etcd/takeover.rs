@@ -5,14 +5,13 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 
+use harness::drop_in::DropIn;
+use harness::etcd_dir::{EtcdDir, publish_request, put_request};
+use harness::joiner::run_until_exit;
+use harness::rpc::call_when_available;
+use harness::web::free_address;
+use harness::{binary, clear_env, until};
 use tokio::net::TcpStream;
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::etcd_dir::{EtcdDir, publish_request, put_request};
-use crate::harness::joiner::run_until_exit;
-use crate::harness::{QUICRAFT, clear_env, until};
-use crate::rpc::call_when_available;
-use crate::server::free_address;
 
 fn member_with(data: &EtcdDir) -> DropIn {
     let member = DropIn::new("default");
@@ -27,7 +26,7 @@ impl DropIn {
 
     /// A command line without `--name` and `--initial-cluster`, as is usual after a restore.
     fn takeover_command(&self) -> Command {
-        let mut command = self.minimal_command(QUICRAFT);
+        let mut command = self.minimal_command(binary());
         command.arg("--data-dir").arg(self.data()).args(&self.flags);
         command
     }
@@ -108,11 +107,11 @@ fn a_running_etcd_is_checked_with_its_flags() {
         let member = member_with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
         let database = File::open(member.file("member/snap/db")).unwrap();
         database.lock().unwrap();
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(["migrate", "check", "--", flag, "--data-dir"]).arg(member.data());
         let output = command.output().unwrap();
-        assert!(crate::harness::backups::printed(&output).contains(expected), "{output:?}");
+        assert!(harness::backups::printed(&output).contains(expected), "{output:?}");
         assert_eq!(output.status.success(), expected.contains(" key"));
     }
 }

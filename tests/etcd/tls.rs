@@ -3,16 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Cluster, until};
 use quicraft::pki::{Authority, Credentials, Issue, Role};
 use quicraft::tls::{ServerVerifier, client};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-
-use crate::harness::{Cluster, until};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 async fn dial(
     cluster: &Cluster,

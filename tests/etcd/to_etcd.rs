@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use harness::backups::printed;
+use harness::drop_in::DropIn;
+use harness::{binary, clear_env};
 use quicraft::datadir;
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::migration::{EtcdFiles, LoadOptions};
@@ -16,13 +19,9 @@ use quicraft::wal::{self, BatchBuilder, LogIo};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
-use crate::harness::backups::printed;
-use crate::harness::drop_in::DropIn;
-use crate::harness::{QUICRAFT, clear_env};
-
 /// Returns the output of the command, as `Ok` if it succeeds.
 fn convert(member: &DropIn) -> Result<String, String> {
-    let mut command = Command::new(QUICRAFT);
+    let mut command = Command::new(binary());
     clear_env(&mut command);
     let output = command.args(["migrate", "to-etcd"]).arg(member.data()).output().unwrap();
     if output.status.success() { Ok(printed(&output)) } else { Err(printed(&output)) }
@@ -64,7 +63,7 @@ fn rewind(member: &DropIn, committed: Index, last: Index) {
 
 async fn start_cluster() -> [DropIn; 3] {
     let mut members = DropIn::cluster();
-    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    members.iter_mut().for_each(|member| member.start(binary()));
     for member in &members {
         member.has("key").await;
     }
@@ -147,7 +146,7 @@ impl Stages {
 /// Kills and converts a single member with every kind of data, and returns its content.
 async fn convert_single() -> (DropIn, Vec<Json>) {
     let [mut member] = DropIn::cluster();
-    member.start(QUICRAFT);
+    member.start(binary());
     member.fill(1).await;
     let committed = applied(&member).await;
     member.fill(2).await;
@@ -167,7 +166,7 @@ async fn a_killed_member_is_converted_and_taken_over_again() {
     assert!(convert(&member).unwrap().contains("already has etcd's format"));
     // The second conversion reads the snapshot that the takeover wrote.
     for _ in 0..2 {
-        member.start(QUICRAFT);
+        member.start(binary());
         member.login("root").await;
         assert_eq!(member.content().await, content);
         member.stop(Signal::KILL).await;
@@ -232,7 +231,7 @@ async fn an_uncommitted_entry_that_etcd_cannot_repeat_is_refused_until_it_is_com
         let error = convert(member).unwrap_err();
         assert!(error.contains(cause) && error.contains("with Quicraft"), "{error}");
     }
-    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    members.iter_mut().for_each(|member| member.start(binary()));
     for member in &members {
         assert!(member.has("a").await);
     }
@@ -246,7 +245,7 @@ async fn an_uncommitted_entry_that_etcd_cannot_repeat_is_refused_until_it_is_com
 #[ignore = "needs etcd"]
 async fn etcd_continues_a_single_member_and_is_taken_over_again() {
     let (mut member, mut content) = convert_single().await;
-    for binary in [etcd(), etcd(), QUICRAFT.into()] {
+    for binary in [etcd(), etcd(), binary().into()] {
         member.start(binary);
         member.login("root").await;
         assert_eq!(member.content().await, content);

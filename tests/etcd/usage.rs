@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{self, Cluster, until, web};
 use quicraft::client::{Client, prefix};
 use quicraft::proto::usage::Size;
 use serde_json::{Value as Json, json};
 use tokio::net::TcpStream;
-
-use crate::harness::{self, Cluster, until, web};
-use crate::rpc::Connection;
-use crate::server::free_address;
 
 const ANONYMOUS: &str = "anybody@127.0.0.1";
 
@@ -31,7 +30,7 @@ async fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>) {
 
 /// Runs `top` with these arguments, and repeats `load` until it has finished.
 async fn top(cluster: &Cluster, args: &[&str], mut load: impl AsyncFnMut()) -> Json {
-    let mut command = Command::new(harness::QUICRAFT);
+    let mut command = Command::new(harness::binary());
     harness::clear_env(&mut command);
     command.args(["top", "-o", "json"]).args(args).current_dir(cluster.path(""));
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();

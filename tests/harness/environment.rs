@@ -1,15 +1,38 @@
-//! Isolates child processes from the environment of the test runner.
+//! The environment of the test runner: what it selects, and what child processes must not inherit.
 
-use std::fs;
 use std::process::Command;
-use std::sync::Once;
+use std::sync::{LazyLock, Once};
+use std::{env, fs};
+
+/// The binary under test: the one that Cargo built with the test, or else the absolute path in
+/// `TEST_BINARY`, whose file name must be `quicraft`.
+pub fn binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        env::var("TEST_BINARY").unwrap_or_else(|_| {
+            // The path of a test program is TARGET/PROFILE/deps/NAME-HASH.
+            let program = env::current_exe().unwrap();
+            format!("{}/quicraft", program.ancestors().nth(2).unwrap().display())
+        })
+    });
+    &PATH
+}
+
+/// The binary of a real etcd.
+pub fn etcd_binary() -> String {
+    env::var("ETCD").expect("set ETCD to the absolute path of the etcd binary")
+}
+
+/// Returns `full` if `FULL_TESTS` is set, and `quick` otherwise.
+pub fn test_size<T>(quick: T, full: T) -> T {
+    if env::var_os("FULL_TESTS").is_some() { full } else { quick }
+}
 
 /// Keeps the `QUICRAFT_*` environment variables of the test runner from reaching a child process,
 /// and likewise the signals that the runner ignores under `nohup` or as a background job.
 pub fn clear_env(command: &mut Command) {
     static SIGNALS: Once = Once::new();
     SIGNALS.call_once(catch_ignored_signals);
-    for (name, _) in std::env::vars_os() {
+    for (name, _) in env::vars_os() {
         if ["QUICRAFT_", "ETCDCTL_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
             command.env_remove(name);
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{POLL, WAIT_TIMEOUT};
+use crate::{POLL, WAIT_TIMEOUT};
 
 /// Polls `probe` until it returns a value. On timeout, panics with `what` in the message.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
@@ -18,26 +18,26 @@ pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> 
 
 /// Adapts to the duration of each attempt. Many attempts start a process or connect to every node,
 /// and repeating them without a pause would starve the nodes of CPU time.
-pub(super) struct Poll {
+pub(crate) struct Poll {
     started: Instant,
     attempt_started: Instant,
     attempts: u32,
 }
 
 impl Poll {
-    pub(super) fn start() -> Poll {
+    pub(crate) fn start() -> Poll {
         let now = Instant::now();
         Poll { started: now, attempt_started: now, attempts: 0 }
     }
 
     /// Whether to give up. The timeout is extended if it has allowed only a few attempts.
-    pub(super) fn has_timed_out(&self) -> bool {
+    pub(crate) fn has_timed_out(&self) -> bool {
         let factor = if self.attempts < ATTEMPTS_MIN { 4 } else { 1 };
         self.started.elapsed() >= factor * WAIT_TIMEOUT
     }
 
     /// Records a failed attempt, and returns the pause before the next one.
-    pub(super) fn next_pause(&mut self) -> Duration {
+    pub(crate) fn next_pause(&mut self) -> Duration {
         let pause = (3 * self.attempt_started.elapsed()).clamp(POLL, PAUSE_MAX);
         self.attempt_started = Instant::now() + pause;
         self.attempts += 1;

@@ -6,8 +6,8 @@ use std::process::{Child, ChildStdout, Command, ExitStatus};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::poll::Poll;
-use super::until;
+use crate::poll::Poll;
+use crate::until;
 
 /// A server process whose standard error goes to a file. Dropping it kills and reaps the process,
 /// and prints the end of the file if the test is failing.
@@ -89,11 +89,11 @@ pub fn open_log(path: &Path) -> File {
     File::options().create(true).append(true).open(path).unwrap()
 }
 
-pub(super) fn read_log(path: &Path) -> String {
+pub(crate) fn read_log(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-pub(super) fn print_log_on_failure(path: &Path) {
+pub(crate) fn print_log_on_failure(path: &Path) {
     // Reading a FIFO would block.
     if std::thread::panicking() && path.is_file() {
         let log = read_log(path);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// A running relay. Dropping it stops its threads.
 pub struct Relay {

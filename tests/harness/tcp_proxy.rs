@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::ports::free_port;
+use crate::ports::free_port;
 
 /// A running proxy. It has its own thread, because tests block while they run a command.
 pub struct TcpProxy {

@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use super::WAIT_TIMEOUT;
-use super::ports::free_port;
+use crate::WAIT_TIMEOUT;
+use crate::ports::free_port;
 
 /// An HTTP response.
 #[derive(Debug)]

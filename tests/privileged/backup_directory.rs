@@ -3,12 +3,11 @@
 use std::fs;
 use std::sync::Arc;
 
+use harness::mounts::{Mount, TMPFS, fill};
 use quicraft::backup::{Location, Options, Target, Timeline};
 use quicraft::disk::OsDisk;
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{self, Pace, Store};
-
-use crate::mounts::{Mount, TMPFS, fill};
 
 pub(crate) async fn full_or_unmounted() {
     let dir = tempfile::tempdir().unwrap();

@@ -3,13 +3,12 @@
 use std::process::Command;
 use std::time::Instant;
 
+use harness::joiner::Joiner;
+use harness::mounts::run;
+use harness::values::incompressible;
+use harness::workload::{self, Workload};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Completion, Trial};
-
-use crate::harness::joiner::Joiner;
-use crate::harness::values::incompressible;
-use crate::harness::workload::{self, Workload};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
-use crate::mounts::run;
 
 pub(crate) fn trials() -> [Trial; 2] {
     [trial("under_load", under_load), trial("from_the_start", from_the_start)]

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use harness::mounts::{BTRFS, EXT4, FileSystem, LARGE_BLOCKS, Mount, fill, run};
+use harness::values::incompressible;
+use harness::{Cluster, until};
 use quicraft::client::{Client, Error};
-
-use crate::harness::values::incompressible;
-use crate::harness::{Cluster, until};
-use crate::mounts::{BTRFS, EXT4, FileSystem, LARGE_BLOCKS, Mount, fill, run};
 
 /// A single-node cluster on a dedicated file system.
 struct SingleNode {

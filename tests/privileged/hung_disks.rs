@@ -4,10 +4,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::harness::web::{free_address, get};
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
-use crate::mounts::{EXT4, Mount};
-use crate::rpc::{Connection, ResponseStream, text};
+use harness::mounts::{EXT4, Mount};
+use harness::rpc::{Connection, ResponseStream, text};
+use harness::web::{free_address, get};
+use harness::{Cluster, WAIT_TIMEOUT, until};
 
 const STATUS: &[&str] = &["status", "--check"];
 

@@ -10,16 +10,16 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use harness::backups::printed;
+use harness::drop_in::DropIn;
+use harness::values::incompressible;
+use harness::{binary, clear_env, until, web};
 use libtest_mimic::{Completion, Trial};
 use quicraft::datadir;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::cgroup::Cgroup;
-use crate::harness::backups::printed;
-use crate::harness::drop_in::DropIn;
-use crate::harness::values::incompressible;
-use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env, until, web};
 
 const MEMORY_BYTES: u64 = 160 << 20;
 const VALUE_BYTES: usize = 1 << 20;
@@ -27,9 +27,6 @@ const KEYS: usize = 200;
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("a_store_beyond_memory_is_taken_over_and_restored", || {
-        if !IS_OPTIMIZED {
-            return Ok(Completion::ignored_with("needs an optimized binary: set TEST_BINARY"));
-        }
         let group = match Cgroup::create("large", MEMORY_BYTES) {
             Ok(group) => group,
             Err(why) => {
@@ -52,7 +49,7 @@ async fn round_trip(group: &Cgroup) {
         assert!(output.status.success(), "{line}: {output:?}");
     };
 
-    member.start_with(QUICRAFT, |command| confine(group, command));
+    member.start_with(binary(), |command| confine(group, command));
     for key in 0..KEYS {
         let put = json!({"key": BASE64.encode(key.to_string()), "value": encoded_value(key)});
         member.call("kv/put", put).await;
@@ -72,7 +69,7 @@ async fn round_trip(group: &Cgroup) {
     let saved = File::options().write(true).open(root.join("saved.snap")).unwrap();
     saved.write_all_at(b"corrupt", 10 << 20).unwrap();
     assert!(!output(group, &root, &format!("snapshot restore saved.snap {own}")).status.success());
-    member.start(QUICRAFT);
+    member.start(binary());
     member.exit().await;
     assert!(member.log().contains("restore that was interrupted"), "{}", member.log());
 
@@ -88,12 +85,12 @@ async fn round_trip(group: &Cgroup) {
 
 /// A new member sends its clients elsewhere while it receives the snapshot.
 async fn join_slowly(first: &mut DropIn) {
-    first.start_with(QUICRAFT, |command| _ = command.env("QUICRAFT_TRANSFER_RATE", "1MiB"));
+    first.start_with(binary(), |command| _ = command.env("QUICRAFT_TRANSFER_RATE", "1MiB"));
     let [_, mut second] = DropIn::cluster();
     second.initial_cluster = format!("{},n2={}", first.initial_cluster, second.peer_url);
     first.has("key").await;
     first.call("cluster/member/add", json!({"peerURLs": [second.peer_url]})).await;
-    second.start_with(QUICRAFT, |command| _ = command.arg("--initial-cluster-state=existing"));
+    second.start_with(binary(), |command| _ = command.arg("--initial-cluster-state=existing"));
     let put = "POST /v3/kv/put HTTP/1.0\r\ncontent-length: 14\r\n\r\n{\"key\":\"a2V5\"}";
     let is_redirected =
         || web::send(second.client, put).filter(|it| it.body.contains("no connection available"));
@@ -127,7 +124,7 @@ fn encoded_value(key: usize) -> &'static str {
 
 /// Starts the member, and reads a value from each of its files.
 async fn verify(group: &Cgroup, member: &mut DropIn) {
-    member.start_with(QUICRAFT, |command| confine(group, command));
+    member.start_with(binary(), |command| confine(group, command));
     for key in (0..KEYS).step_by(7) {
         let found = member.call("kv/range", json!({"key": BASE64.encode(key.to_string())})).await;
         assert!(found["kvs"][0]["value"] == encoded_value(key), "key {key}");
@@ -136,7 +133,7 @@ async fn verify(group: &Cgroup, member: &mut DropIn) {
 }
 
 fn output(group: &Cgroup, dir: &Path, line: &str) -> Output {
-    let mut command = Command::new(QUICRAFT);
+    let mut command = Command::new(binary());
     clear_env(&mut command);
     confine(group, &mut command);
     command.args(line.split(' ')).current_dir(dir).output().unwrap()

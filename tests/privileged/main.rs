@@ -10,16 +10,10 @@ mod backup_directory;
 mod blocked_udp;
 mod cgroup;
 mod full_disk;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod hung_disks;
 mod large_store;
 mod memory;
-mod mounts;
 mod power_cuts;
-#[allow(dead_code, reason = "shared with the tests of the etcd API")]
-#[path = "../etcd/rpc.rs"]
-mod rpc;
 mod small_followers;
 mod wal_modes;
 
@@ -29,15 +23,15 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use full_disk::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
+use harness::mounts::{
+    BTRFS, EXT4, EXT4_METADATA_SIZE, EXT4_PACKED, FileSystem, LARGE_BLOCKS, Mount, TMPFS, XFS,
+    fill, run,
+};
 use harness::storage::SMALL_CACHE;
 use harness::values::incompressible;
 use harness::workload::{self, Workload};
 use harness::{Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Arguments, Completion, Trial};
-use mounts::{
-    BTRFS, EXT4, EXT4_METADATA_SIZE, EXT4_PACKED, FileSystem, LARGE_BLOCKS, Mount, TMPFS, XFS,
-    fill, run,
-};
 use quicraft::client::{Client, Error};
 use small_followers::filled_followers;
 

@@ -12,6 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::joiner::Joiner;
+use harness::rng::Rng;
+use harness::rpc::Connection;
+use harness::values::incompressible_text;
+use harness::{Cluster, Process, binary, clear_env, web};
 use http_body_util::BodyExt;
 use libtest_mimic::{Completion, Trial};
 use quicraft::client::{RoleName, Status};
@@ -20,11 +25,6 @@ use quicraft::server::MemoryBudget;
 use tokio::task::JoinSet;
 
 use crate::cgroup::Cgroup;
-use crate::harness::joiner::Joiner;
-use crate::harness::rng::Rng;
-use crate::harness::values::incompressible_text;
-use crate::harness::{Cluster, IS_OPTIMIZED, Process, QUICRAFT, clear_env, web};
-use crate::rpc::Connection;
 
 /// The range of all keys that the test writes, in protobuf text format.
 const ALL: &str = r#"key: "k/" range_end: "k0""#;
@@ -48,9 +48,6 @@ pub(crate) fn trial() -> Trial {
         let bytes = parse_size(size.as_deref().unwrap_or("256MiB"));
         let bytes = bytes.expect("TEST_MEMORY is a size such as 1GiB");
         let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-        if !IS_OPTIMIZED && size.is_none() {
-            return Ok(Completion::ignored_with("needs an optimized binary: set TEST_BINARY"));
-        }
         let groups = match ["n1", "n2"].map(|name| Cgroup::create(name, bytes)) {
             [Ok(first), Ok(second)] => [first, second],
             [Err(error), _] | [_, Err(error)] => {
@@ -168,7 +165,7 @@ impl Torture {
     }
 
     fn cli(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(args).args(["--timeout", &format!("{}s", TIMEOUT.as_secs())]);
         command.current_dir(self.cluster.path("")).stdin(Stdio::null()).stdout(Stdio::null());
@@ -331,7 +328,7 @@ impl Torture {
         if code == RESOURCE_EXHAUSTED {
             assert_eq!(self.settle("rejected deletion").await.keys, before.keys);
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
-        } else if code == UNAVAILABLE && (!IS_OPTIMIZED || before.keys > 1_000_000) {
+        } else if code == UNAVAILABLE && before.keys > 1_000_000 {
             eprintln!("deleting {} keys took longer than the etcd request timeout", before.keys);
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
         } else {

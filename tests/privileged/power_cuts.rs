@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::Cluster;
-use crate::harness::documents::run_until;
-use crate::harness::mapped_wal::assert_appends_are_mapped;
-use crate::harness::supervisor::Supervisor;
-use crate::harness::values::seeded;
-use crate::mounts::{BTRFS, LARGE_EXT4, Mount, run};
+use harness::Cluster;
+use harness::documents::run_until;
+use harness::mapped_wal::assert_appends_are_mapped;
+use harness::mounts::{BTRFS, LARGE_EXT4, Mount, run};
+use harness::supervisor::Supervisor;
+use harness::values::seeded;
 
 /// The README's first command writes through the map, and loses no put when all nodes are killed or
 /// the power fails.

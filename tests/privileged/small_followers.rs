@@ -4,12 +4,11 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use harness::mounts::{Mount, TMPFS, fill};
+use harness::storage::SMALL_CACHE;
+use harness::values::seeded;
+use harness::{Cluster, until};
 use quicraft::client::{Error, Manage};
-
-use crate::harness::storage::SMALL_CACHE;
-use crate::harness::values::seeded;
-use crate::harness::{Cluster, until};
-use crate::mounts::{Mount, TMPFS, fill};
 
 /// Fills the disks of both followers. Deletes, compaction and a member removal must still succeed.
 pub(crate) async fn filled_followers(log_io: &str) {

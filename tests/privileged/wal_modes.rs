@@ -3,12 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use harness::binary;
+use harness::drop_in::DropIn;
+use harness::mapped_wal::mapped_kib;
+use harness::mounts::{FileSystem, Mount, run};
 use rustix::process::Signal;
-
-use crate::harness::QUICRAFT;
-use crate::harness::drop_in::DropIn;
-use crate::harness::mapped_wal::mapped_kib;
-use crate::mounts::{FileSystem, Mount, run};
 
 /// Checks how a node appends on a file system, and on an overlay of it, as in a container.
 pub(crate) async fn default_mode(fs_type: &FileSystem, is_mapped: bool) {
@@ -25,7 +24,7 @@ pub(crate) async fn default_mode(fs_type: &FileSystem, is_mapped: bool) {
                 ["-t", "overlay", "-o", "lowerdir=lower,upperdir=upper,workdir=work", "none"];
             run(Command::new("mount").args(flags).arg(&data).current_dir(&data));
         }
-        member.start(QUICRAFT);
+        member.start(binary());
         member.put("key", "value").await;
         let kib = mapped_kib(member.pid());
         member.stop(Signal::TERM).await;

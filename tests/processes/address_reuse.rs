@@ -6,7 +6,7 @@
 use std::fs::{self};
 use std::process::Stdio;
 
-use crate::harness::{Cluster, Process, WAIT_TIMEOUT, until};
+use harness::{Cluster, Process, WAIT_TIMEOUT, until};
 use quicraft::client::{Client, Consistency, Error, ScanRequest};
 use quicraft::pki::{Authority, Issue};
 

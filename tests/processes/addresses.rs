@@ -5,10 +5,10 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use harness::documents::{run, run_until};
+use harness::web;
 use quicraft::pki::Credentials;
 
-use crate::harness::documents::{run, run_until};
-use crate::harness::web;
 use crate::join_tokens::{Machines, Node, voters};
 
 /// Starts the nodes `db1` to `db3` with the commands that they print.

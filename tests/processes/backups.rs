@@ -5,13 +5,12 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use harness::backups::{printed, restore_in};
+use harness::s3::{FakeS3, Fault};
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::pki::Role;
 use serde_json::Value as Json;
-
-use crate::harness::backups::{printed, restore_in};
-use crate::harness::s3::{FakeS3, Fault};
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory,

@@ -3,8 +3,7 @@
 
 use std::process::Stdio;
 
-use crate::harness;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use harness::WAIT_TIMEOUT;
+use harness::documents::{run, run_until};
 use quicraft::client::{Client, Options};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
@@ -19,8 +21,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
-use crate::harness::WAIT_TIMEOUT;
-use crate::harness::documents::{run, run_until};
 use crate::join_tokens::{Machines, Node, voters};
 
 /// A three-node cluster and one client machine.

@@ -5,10 +5,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use harness::short_lived::reissue;
+use harness::{Bootstrap, Cluster};
 use quicraft::pki::Credentials;
 
-use crate::harness::short_lived::reissue;
-use crate::harness::{Bootstrap, Cluster};
 use crate::revocation::{fails, succeeds};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

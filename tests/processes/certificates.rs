@@ -7,9 +7,9 @@
 use std::fs::{self};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::harness::ports::free_port;
-use crate::harness::short_lived::{replace, shorten};
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use harness::ports::free_port;
+use harness::short_lived::{replace, shorten};
+use harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
 use rustix::process::Signal;

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::rng::Rng;
-use crate::harness::{Process, QUICRAFT, clear_env, create_certs, free_ports};
+use harness::rng::Rng;
+use harness::{Process, binary, clear_env, create_certs, free_ports};
 use rustix::process::Signal;
 
 /// All valid exit codes, from `EXIT_CODES` in the CLI and from `quicraft node`.
@@ -73,7 +73,7 @@ struct CommandSpec {
 
 /// Collects the command at `path` and, recursively, all its subcommands.
 fn find_commands(path: &[String], found: &mut Vec<CommandSpec>) {
-    let mut command = Command::new(QUICRAFT);
+    let mut command = Command::new(binary());
     clear_env(&mut command);
     let output = command.args(path).arg("--help").output().unwrap();
     assert!(output.status.success(), "{path:?} --help: {output:?}");
@@ -253,7 +253,7 @@ impl Sandbox {
             other => (other, Stdio::null()),
         };
         command
-            .args(["-c", &format!("exec \"$0\" \"$@\" {stdin} {stdout} {stderr}"), QUICRAFT])
+            .args(["-c", &format!("exec \"$0\" \"$@\" {stdin} {stdout} {stderr}"), binary()])
             .args(line)
             .current_dir(self.dir())
             .env("HOME", self.root.path())

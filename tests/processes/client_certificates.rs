@@ -10,6 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use harness::documents::{run, run_until, shell};
+use harness::programs::ChildGuard;
+use harness::short_lived::reissue;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, until};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http2::{SendRequest, handshake};
@@ -22,12 +27,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_rustls::TlsConnector;
-
-use crate::harness::documents::{run, run_until, shell};
-use crate::harness::programs::ChildGuard;
-use crate::harness::short_lived::reissue;
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, until};
 
 /// Enrolls a client on a machine of its own, and returns the directory of that machine.
 fn enroll(cluster: &Cluster, machine: &str, client: &str) -> PathBuf {

@@ -5,12 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use harness::backups::{printed, restore_in};
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd, until};
 use quicraft::client::{Client, Error, ScanRequest, Txn, key, prefix};
 use tokio::task::JoinSet;
-
-use crate::harness::backups::{printed, restore_in};
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     no_deleted_password_is_in_a_backup_after_a_compaction: slow,

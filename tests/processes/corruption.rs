@@ -4,15 +4,16 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use tokio::task::JoinSet;
 
-use crate::harness::joiner::Joiner;
-use crate::harness::values::incompressible;
-use crate::harness::{
+use harness::joiner::Joiner;
+use harness::values::incompressible;
+use harness::{
     Bootstrap, Cluster, test_each_bootstrap, test_each_mode, test_native_and_etcd, until,
 };
-use crate::members::wait_for;
 use quicraft::client::{Client, RoleName};
+use tokio::task::JoinSet;
+
+use crate::members::wait_for;
 
 test_native_and_etcd! {
     three_nodes_without_memory_mapped_wals_repair_each_other: slow,

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::harness::documents::{blocks, run, run_transcript, run_until, shell, until_durable};
-use crate::harness::{Process, free_ports};
+use harness::documents::{blocks, run, run_transcript, run_until, shell, until_durable};
+use harness::{Process, free_ports};
 
 const OPERATE: &str = include_str!("../../docs/operate.md");
 const MEMBERSHIP: &str = include_str!("../../docs/membership.md");

@@ -7,10 +7,10 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
+use harness::backups::printed;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
-use crate::harness::backups::printed;
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::revocation::succeeds;
 
 test_native_and_etcd! {

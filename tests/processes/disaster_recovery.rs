@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use harness::WAIT_TIMEOUT;
+use harness::documents::{blocks, run, run_until, shell, until_durable};
+use harness::joiner::run_until_exit;
+use harness::s3::FakeS3;
+use harness::short_lived::reissue;
 use quicraft::pki::Credentials;
 use quicraft::tls::{ServerVerifier, client};
 
-use crate::harness::WAIT_TIMEOUT;
-use crate::harness::documents::{blocks, run, run_until, shell, until_durable};
-use crate::harness::joiner::run_until_exit;
-use crate::harness::s3::FakeS3;
-use crate::harness::short_lived::reissue;
 use crate::join_tokens::{Machines, Node, voters};
 
 const PAGE: &str = include_str!("../../docs/restore.md");

@@ -8,10 +8,10 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use harness::documents::{run, run_until, shell};
+use harness::joiner::run_until_exit;
 use rustix::process::Signal;
 
-use crate::harness::documents::{run, run_until, shell};
-use crate::harness::joiner::run_until_exit;
 use crate::join_tokens::{Machines, Node, voters};
 
 /// The machines, and the nodes that run on them.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
+use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::disk::OsDisk;
 use quicraft::proto::command::{Command, Op, Principal, SessionId};
 use quicraft::store::snapshot::Dir;

@@ -14,17 +14,16 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};
 use std::process::Command;
 
+use harness::drop_in::DropIn;
+use harness::ports::{free_port, is_free};
+use harness::tcp_proxy::TcpProxy;
+use harness::{binary, until, web};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde_json::{Value, json};
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::ports::{free_port, is_free};
-use crate::harness::tcp_proxy::TcpProxy;
-use crate::harness::{QUICRAFT, until, web};
 
 const NAMES: [&str; 3] = ["ip-10-0-1-23.eu-west-1.compute.internal", "Node_B", "c"];
 
@@ -38,7 +37,7 @@ impl DropIn {
     /// Starts or restarts the member with these additional flags, and no implied member list.
     fn launch(&mut self, flags: &[&str]) {
         self.kill9();
-        let mut command = self.minimal_command(QUICRAFT);
+        let mut command = self.minimal_command(binary());
         command.args(["--name", &self.name, "--initial-advertise-peer-urls", &self.peer_url]);
         command.args(["--log-format=console", "--heartbeat-interval=50", "--election-timeout=300"]);
         // These tests are about the leader's own check, which needs no waiting.

@@ -7,17 +7,16 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
+use harness::drop_in::DropIn;
+use harness::programs::{ChildGuard, example_command, first_line};
+use harness::{Cluster, WAIT_TIMEOUT, binary, clear_env, until, web};
 use quicraft::client::{Client, Error, EtcdCredentials, LogLevel, Manage};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
-use crate::harness::drop_in::DropIn;
-use crate::harness::programs::{ChildGuard, example_command, first_line};
-use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
-
 async fn start<const N: usize>() -> [DropIn; N] {
     let mut members = DropIn::cluster();
-    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    members.iter_mut().for_each(|member| member.start(binary()));
     for member in &members {
         member.put("1/ready", "yes").await;
     }
@@ -26,7 +25,7 @@ async fn start<const N: usize>() -> [DropIn; N] {
 
 /// A command that has only the variables of `etcdctl`. An empty `user` is anonymous.
 fn command(member: &DropIn, user: &str, line: &str) -> Command {
-    let mut command = Command::new(QUICRAFT);
+    let mut command = Command::new(binary());
     clear_env(&mut command);
     command.current_dir(member.data().parent().unwrap()).args(line.split(' '));
     command.env("ETCDCTL_ENDPOINTS", member.client.to_string());
@@ -193,8 +192,8 @@ async fn a_member_is_removed_by_its_etcd_id() {
 #[tokio::test]
 async fn a_member_that_has_never_started_may_still_run_etcd() {
     let [mut n1, mut n2, _n3] = DropIn::cluster();
-    n1.start(QUICRAFT);
-    n2.start(QUICRAFT);
+    n1.start(binary());
+    n2.start(binary());
     until_output(&n1, "", "status", "1 of 3 voters is down or still runs etcd (n3)").await;
 }
 
@@ -244,7 +243,7 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
     let mut members: [DropIn; 3] = DropIn::cluster();
     for member in &mut members {
         member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
-        member.start(QUICRAFT);
+        member.start(binary());
     }
     until_output(&members[0], "", "backup status", " ago").await;
     members[0].put("kept", "1").await;
@@ -269,7 +268,7 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
         list["timelines"].as_array().unwrap().clone()
     };
     let original = timelines(&members[0]);
-    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    members.iter_mut().for_each(|member| member.start(binary()));
     for member in &members {
         assert!(member.has("kept").await && !member.has("lost").await);
     }
@@ -285,7 +284,7 @@ async fn single_backups_of_a_wiped_cluster_and_its_replacement_are_not_mixed() {
     let [mut member] = DropIn::cluster();
     fs::create_dir(member.data().with_file_name("target")).unwrap();
     for clusters in 1..=2 {
-        member.start(QUICRAFT);
+        member.start(binary());
         for _ in 0..2 {
             member.put("key", "value").await;
             run(&member, "", "backup now --to target");
@@ -303,7 +302,7 @@ async fn the_backup_status_explains_an_unusable_configured_target() {
     let [mut member] = DropIn::cluster();
     let target = member.data().with_file_name("missing").display().to_string();
     member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
-    member.start(QUICRAFT);
+    member.start(binary());
     until_output(&member, "", "backup status", &target).await;
 }
 
@@ -323,7 +322,7 @@ async fn a_member_reports_the_variables_that_it_ignores() {
     let [mut member] = DropIn::cluster();
     let names = ["QUICRAFT_BACKUP_TRAGET", "QUICRAFT_STORE_MAX", "QUICRAFT_ENDPOINTS"];
     member.env.extend(names.map(|name| (name, "1".to_owned())));
-    member.start(QUICRAFT);
+    member.start(binary());
     member.logs("QUICRAFT_BACKUP_TRAGET: did you mean QUICRAFT_BACKUP_TARGET?").await;
     member.logs("QUICRAFT_STORE_MAX: it does not apply").await;
     assert!(!member.log().contains("QUICRAFT_ENDPOINTS"));
@@ -336,7 +335,7 @@ async fn a_certificate_directory_overrides_no_endpoint_silently() {
     let native = cluster.endpoint(0);
     fs::write(cluster.path("certs/client.toml"), format!("endpoints = [\"{native}\"]")).unwrap();
     let warns = |flags: &[&str]| {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.current_dir(cluster.path("")).env("ETCDCTL_ENDPOINTS", etcd.to_string());
         let output = command.args(["put", "k", "v", "--timeout=30s"]).args(flags).output().unwrap();

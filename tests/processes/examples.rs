@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::programs::{ChildGuard, example_command, first_line};
-use crate::harness::{Cluster, create_certs};
+use harness::programs::{ChildGuard, example_command, first_line};
+use harness::{Cluster, create_certs};
 
 const PROTOCOL: &str = include_str!("../../docs/protocol.md");
 /// The provider address that `docs/protocol.md` uses.

@@ -4,9 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::UdpSocket;
 use std::process::Stdio;
 
+use harness::{Bootstrap, Cluster, free_ports, test_each_mode, test_native_and_etcd, until};
 use serde_json::Value;
-
-use crate::harness::{Bootstrap, Cluster, free_ports, test_each_mode, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     errors_without_quorum_list_the_voters_that_are_down,

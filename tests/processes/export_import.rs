@@ -5,9 +5,9 @@ use std::fs;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use crate::harness::documents;
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::documents;
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Error, prefix};
 
 test_native_and_etcd! {

@@ -5,9 +5,9 @@
 
 use std::net::TcpListener;
 
-use crate::harness::tcp_proxy::TcpProxy;
-use crate::harness::workload::{self, Workload};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+use harness::tcp_proxy::TcpProxy;
+use harness::workload::{self, Workload};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_killed_leader_without_a_tcp_port_is_replaced_early: slow,

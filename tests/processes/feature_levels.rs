@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::disk::OsDisk;
 use quicraft::pki::Credentials;
 use quicraft::proto::closing::Closing;

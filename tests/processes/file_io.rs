@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, binary, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -32,7 +32,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
 /// Runs a line in bash, where `quicraft` calls the binary under test.
 fn shell(cluster: &Cluster, line: &str) -> Output {
     let mut command = cluster.command_of("bash");
-    let line = format!("set -o pipefail; quicraft() {{ {QUICRAFT} \"$@\"; }}; {line}");
+    let line = format!("set -o pipefail; quicraft() {{ {} \"$@\"; }}; {line}", binary());
     command.args(["-c", &line]).stdin(Stdio::null());
     command.output().unwrap()
 }
@@ -111,7 +111,7 @@ async fn an_existing_file_is_safe_until_the_new_one_is_complete(mode: Bootstrap)
         let overwrite = [args, &["--overwrite"]].concat();
         assert_exit(&cluster.cli(&[&overwrite[..], &unreachable].concat()), 3);
         // A file size limit simulates a full disk.
-        let line = format!("trap '' XFSZ; ulimit -f 8; {QUICRAFT} {}", overwrite.join(" "));
+        let line = format!("trap '' XFSZ; ulimit -f 8; {} {}", binary(), overwrite.join(" "));
         let text = assert_exit(&shell(&cluster, &line), 2);
         assert!(text.contains("cannot write old: File too large"), "{text}");
         assert_eq!(fs::read(cluster.path("old")).unwrap(), b"old");

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::harness;
-use crate::harness::floods::{
-    Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan,
-};
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::floods::{Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan};
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, FrontendStats};
 use quicraft::proto::client::Reply;
 use quicraft::proto::decode;

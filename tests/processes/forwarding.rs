@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::workload::{Workload, check};
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::workload::{Workload, check};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Builder, Manage};
 
 test_native_and_etcd! {

@@ -3,14 +3,14 @@
 
 use std::net::{SocketAddr, TcpStream};
 
+use harness::joiner::Joiner;
+use harness::suspend::SuspendedThread;
+use harness::values::incompressible;
+use harness::web::{free_address, get};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Error;
 use rustix::process::Signal;
 
-use crate::harness::joiner::Joiner;
-use crate::harness::suspend::SuspendedThread;
-use crate::harness::values::incompressible;
-use crate::harness::web::{free_address, get};
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::status_page::Page;
 
 test_native_and_etcd! {

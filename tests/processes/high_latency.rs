@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {

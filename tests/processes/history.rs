@@ -3,11 +3,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::proto::level;
 use serde_json::Value as Json;
 
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::status_page::Page;
 use crate::watch::WatchProcess;
 

@@ -8,14 +8,13 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
+use harness::Cluster;
+use harness::web::{Response, free_address, get, parse, send_head};
 use quicraft::pki::Credentials;
 use quicraft::tls::{ServerVerifier, client};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::harness::Cluster;
-use crate::harness::web::{Response, free_address, get, parse, send_head};
 
 async fn start(more: &str) -> (Cluster, SocketAddr) {
     let address = free_address();

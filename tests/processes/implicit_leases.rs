@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, LeaseId, key, prefix};
 
 test_native_and_etcd! {

@@ -4,9 +4,9 @@
 
 use std::fs;
 
-use crate::harness::isolated_init::init_isolated;
-use crate::harness::joiner::run_until_exit;
-use crate::harness::{Cluster, until};
+use harness::isolated_init::init_isolated;
+use harness::joiner::run_until_exit;
+use harness::{Cluster, until};
 
 const ARGS: &[&str] = &["--init-or-join"];
 

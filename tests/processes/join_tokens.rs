@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use crate::harness::documents::{blocks, run, run_until, shell, until_durable};
-use crate::harness::{Process, WAIT_TIMEOUT};
+use harness::documents::{blocks, run, run_until, shell, until_durable};
+use harness::{Process, WAIT_TIMEOUT};
+
 use crate::namespaces::Namespaces;
 
 const PAGE: &str = include_str!("../../docs/machines.md");

@@ -8,10 +8,10 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::harness::documents::run_until;
-use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::relay::Relay;
-use crate::harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
+use harness::documents::run_until;
+use harness::joiner::{Joiner, run_until_exit};
+use harness::relay::Relay;
+use harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
 use quicraft::client::{Client, Error, Manage, MemberKind};
 
 /// Returns a command's exit code and its combined standard output and standard error.

@@ -18,6 +18,10 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use harness::drop_in::DropIn;
+use harness::joiner::run_until_exit;
+use harness::ports::free_port;
+use harness::{WAIT_TIMEOUT, binary, clear_env, until, web};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -27,11 +31,6 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
-
-use crate::harness::drop_in::DropIn;
-use crate::harness::joiner::run_until_exit;
-use crate::harness::ports::free_port;
-use crate::harness::{QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
 
 /// A member whose command line comes from a launcher, and for which `etcd` is a link to the binary.
 struct Machine {
@@ -43,7 +42,7 @@ struct Machine {
 impl Machine {
     fn new() -> Machine {
         let member = DropIn::new("etcd");
-        std::os::unix::fs::symlink(QUICRAFT, member.path("etcd")).unwrap();
+        std::os::unix::fs::symlink(binary(), member.path("etcd")).unwrap();
         fs::create_dir(member.path("home")).unwrap();
         fs::write(member.path("home/node.toml"), "must not be read").unwrap();
         Machine { ports: [member.client.port(), member.peer_port(), free_port()], member }
@@ -406,7 +405,7 @@ fn the_version_and_the_exit_codes_are_as_scripts_expect() {
     let lines: Vec<_> = version.lines().filter(|line| line.contains("Version")).collect();
     assert!(matches!(lines[..], [line] if line.starts_with("etcd Version: 3.")), "{version}");
     assert!(version.contains("Quicraft"), "{version}");
-    let subcommand = Command::new(QUICRAFT).args(["etcd", "-version"]).output().unwrap();
+    let subcommand = Command::new(binary()).args(["etcd", "-version"]).output().unwrap();
     assert_eq!(subcommand.stdout, version.as_bytes());
 
     let ports = "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:{2380}
@@ -439,7 +438,7 @@ fn no_command_starts_empty_on_the_data_of_etcd() {
         [format!("{etcd} {data}"), format!("{cluster} {data}")]
     });
     for line in nodes.chain(others) {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(machine.localize(&line).split_whitespace()).current_dir(&dir);
         let output = run_until_exit(&mut command);

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::client::{Client, Manage};
-
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout: slow,

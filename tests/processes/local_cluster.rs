@@ -5,17 +5,16 @@
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use harness::documents::shell;
+use harness::joiner::run_until_exit;
+use harness::ports::base_port;
+use harness::supervisor::Supervisor;
+use harness::{binary, clear_env};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::harness::documents::shell;
-use crate::harness::joiner::run_until_exit;
-use crate::harness::ports::base_port;
-use crate::harness::supervisor::Supervisor;
-use crate::harness::{QUICRAFT, clear_env};
-
 fn start(dir: &TempDir, args: &[&str]) -> Supervisor {
-    Supervisor::start_with(dir.path(), QUICRAFT, |command| command.args(args))
+    Supervisor::start_with(dir.path(), binary(), |command| command.args(args))
 }
 
 impl Supervisor {
@@ -35,7 +34,7 @@ impl Supervisor {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(args).current_dir(&self.dir).output().unwrap()
     }
@@ -103,7 +102,7 @@ fn nodes_start_from_the_running_binary_even_if_its_file_was_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("quicraft");
     // Copy in a subprocess: a file that this process holds open for writing cannot be executed.
-    assert!(Command::new("cp").arg(QUICRAFT).arg(&program).status().unwrap().success());
+    assert!(Command::new("cp").arg(binary()).arg(&program).status().unwrap().success());
     let port = base_port().to_string();
     let cluster =
         Supervisor::start_with(dir.path(), &program, |it| it.args(["--base-port", &port]));

@@ -5,10 +5,9 @@ use std::fs;
 use std::io::Write;
 use std::process::{Child, ChildStdin, Stdio};
 
+use harness::{Bootstrap, Cluster, binary, test_native_and_etcd, until};
 use quicraft::client::{Client, prefix};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     losing_the_lock_kills_all_descendants_of_the_command,
@@ -45,7 +44,7 @@ impl Shell {
         let _ = fs::remove_file(cluster.path("code"));
         let _ = fs::remove_file(cluster.path("pids"));
         fs::write(cluster.path("job.sh"), JOB).unwrap();
-        fs::write(cluster.path("line.sh"), line.replace("quicraft", QUICRAFT)).unwrap();
+        fs::write(cluster.path("line.sh"), line.replace("quicraft", binary())).unwrap();
         let mut command = cluster.command_of(if on_terminal { "script" } else { "sh" });
         match on_terminal {
             true => command.args(["-qec", "sh line.sh", "/dev/null"]).env("SHELL", "/bin/sh"),
@@ -218,7 +217,7 @@ async fn a_suspended_command_never_resumes_without_its_lock(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let mut shell = Shell::start(&cluster, true, "exec bash --norc -i");
-    let line = format!("{QUICRAFT} lock job --ttl 2s -- sh job.sh\n");
+    let line = format!("{} lock job --ttl 2s -- sh job.sh\n", binary());
     shell.send_keys(&line);
     let pids = lines(&cluster, "pids", PROCESSES).await;
     shell.send_keys("\x1a");
@@ -231,14 +230,14 @@ async fn a_suspended_command_never_resumes_without_its_lock(mode: Bootstrap) {
     // A command that is resumed before its lease expires runs to completion.
     next.release().await.unwrap();
     let job = "echo > started; until [ -e suspended ]; do sleep 0.1; done; exit 5";
-    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c '{job}'\n"));
+    shell.send_keys(&format!("{} lock job -- sh -c '{job}'\n", binary()));
     lines(&cluster, "started", 1).await;
     shell.send_keys("\x1a");
     shell.send_keys("echo > suspended; fg; echo $? > second\n");
     assert_eq!(lines(&cluster, "second", 1).await, ["5"]);
     // Suspending also works while `quicraft lock` is still spawning its processes.
     for round in 0..10 {
-        let job = format!("{QUICRAFT} lock job -- sh -c 'kill -TSTP 0; exit 6'");
+        let job = format!("{} lock job -- sh -c 'kill -TSTP 0; exit 6'", binary());
         shell.send_keys(&format!("{job}\nfg; echo $? > round-{round}\n"));
         assert_eq!(lines(&cluster, &format!("round-{round}"), 1).await, ["6"]);
     }

@@ -7,11 +7,10 @@ use std::process::{Child, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::client::{Client, Error, prefix};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_waiter_whose_key_is_deleted_requeues,

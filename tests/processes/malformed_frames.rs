@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::harness::rng::Rng;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
+use harness::rng::Rng;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::proto::client::{Consistency, Get, Refusal, Reply};
 use quicraft::proto::frame::{Frame, FrameKind, encode_frame};
 use quicraft::proto::peer::SnapshotDone;

@@ -7,9 +7,9 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::isolated_init::init_isolated;
-use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, test_each_bootstrap, until};
+use harness::isolated_init::init_isolated;
+use harness::joiner::{Joiner, run_until_exit};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, test_each_bootstrap, until};
 use quicraft::client::{Client, Error, Manage, RoleName};
 use quicraft::pki::{Authority, Credentials, Issue};
 use quicraft::proto::command::{Command, Level};

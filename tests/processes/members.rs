@@ -4,10 +4,8 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::{
-    Bootstrap, Cluster, QUICRAFT, clear_env, free_ports, test_native_and_etcd, until,
-};
+use harness::joiner::{Joiner, run_until_exit};
+use harness::{Bootstrap, Cluster, binary, clear_env, free_ports, test_native_and_etcd, until};
 use quicraft::client::Manage;
 use serde_json::Value;
 
@@ -102,7 +100,7 @@ async fn a_join_interrupted_before_the_wal_is_created_resumes() {
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     // A file size limit simulates a full disk.
-    let node = format!("{QUICRAFT} node --config n4.toml --join {via}");
+    let node = format!("{} node --config n4.toml --join {via}", binary());
     let mut limited = Command::new("sh");
     clear_env(&mut limited);
     limited.args(["-c", &format!("trap '' XFSZ; ulimit -f 8; exec {node}")]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 
 test_native_and_etcd! {
     a_leader_without_quorum_serves_no_read_and_acknowledges_no_write: slow,

@@ -4,9 +4,8 @@
 use std::fs;
 use std::process::{Command, Output, Stdio};
 
-use crate::harness;
-use crate::harness::joiner::Joiner;
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd, until};
+use harness::joiner::Joiner;
+use harness::{Bootstrap, Cluster, binary, test_native_and_etcd, until};
 use quicraft::client::Client;
 use rustix::process::Signal;
 
@@ -23,7 +22,7 @@ fn limited(cluster: &Cluster, limit: &str, args: &str) -> Output {
 
 fn shell(cluster: &Cluster, limit: &str, args: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", &format!("{limit}; exec \"$0\" {args}"), QUICRAFT]);
+    command.args(["-c", &format!("{limit}; exec \"$0\" {args}"), binary()]);
     command.current_dir(cluster.path("")).stdin(Stdio::null());
     harness::clear_env(&mut command);
     command
@@ -189,7 +188,7 @@ fn misspelled_or_non_utf8_environment_variables_are_reported() {
     let cluster = Cluster::builder().prepare();
     for args in [&["node", "--print-config"][..], &["cert", "show"]] {
         let run = |name: &str, value: &[u8]| {
-            let mut command = Command::new(QUICRAFT);
+            let mut command = Command::new(binary());
             harness::clear_env(&mut command);
             command.args(args).env(name, std::ffi::OsStr::from_bytes(value));
             command.current_dir(cluster.path("")).output().unwrap()

@@ -9,13 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use harness::backups::restore_in;
+use harness::rng::Rng;
+use harness::{Bootstrap, Cluster};
 use quicraft::backup::format_time;
 use quicraft::client::{Change, Client, Error, Row, ScanRequest, prefix};
 use tokio::task::JoinHandle;
-
-use crate::harness::backups::restore_in;
-use crate::harness::rng::Rng;
-use crate::harness::{Bootstrap, Cluster};
 
 const RESTORES: usize = 20;
 /// The most time whose acknowledged writes may be lost when all nodes are destroyed.

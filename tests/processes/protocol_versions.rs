@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::client::Error;
 use quicraft::pki::Credentials;
 use quicraft::proto::client::Reply;
@@ -17,7 +18,6 @@ use quicraft::raft::{DataId, MembershipAt, NodeId};
 use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use crate::malformed_frames::{assert_serving, exchange, frame};
 
 test_native_and_etcd! {

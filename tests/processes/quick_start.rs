@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use harness::documents::run_until;
+use harness::storage::{open_value_files, until_evicted, write_until_dictionary};
+use harness::supervisor::Supervisor;
+use harness::values::incompressible;
+use harness::{WAIT_TIMEOUT, until, workload};
 use quicraft::client::Client;
-
-use crate::harness::documents::run_until;
-use crate::harness::storage::{open_value_files, until_evicted, write_until_dictionary};
-use crate::harness::supervisor::Supervisor;
-use crate::harness::values::incompressible;
-use crate::harness::{WAIT_TIMEOUT, until, workload};
 
 /// The default `value_cache`.
 const CACHE_BYTES: u64 = 32 << 20;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::workload::{Workload, check};
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
+use harness::workload::{Workload, check};
+use harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     a_new_cluster_gets_every_acknowledged_write_from_the_last_node: slow,

@@ -1,6 +1,6 @@
 //! In every mode, a relay carries all peer traffic, so that a test can partition the cluster.
 
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
+use harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     a_partitioned_leader_is_replaced,

@@ -7,11 +7,10 @@ use std::path::Path;
 use std::process::Output;
 use std::time::{Duration, SystemTime};
 
-use tokio::task::JoinSet;
-
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest};
+use tokio::task::JoinSet;
 
 test_native_and_etcd! {
     json_lines_carry_every_key_and_value_from_one_cluster_to_another,

@@ -5,12 +5,11 @@
 use std::fs::{self};
 use std::os::unix::fs::MetadataExt;
 
+use harness::documents::run;
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, open_log, until};
 use quicraft::client::Client;
 use serde_json::Value as Json;
-
-use crate::harness::documents::run;
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, open_log, until};
 
 /// Runs a command that must succeed, and returns its output.
 pub(crate) fn succeeds(cluster: &Cluster, line: &str) -> String {

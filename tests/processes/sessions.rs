@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use quicraft::client::Client;
 use quicraft::pki::Role;
 use quicraft::proto::client::{Refusal, Reply};

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd};
 
 test_native_and_etcd! {
     writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow: slow,

@@ -4,17 +4,14 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use harness::floods::{HostileClient, gets, scan};
+use harness::suspend::SuspendedThread;
+use harness::values::incompressible;
+use harness::web::{free_address, get};
+use harness::{Bootstrap, Cluster, ClusterBuilder, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::proto::client::Manage;
 use quicraft::quic::FrameReader;
 use tokio::time::{sleep, timeout};
-
-use crate::harness::floods::{HostileClient, gets, scan};
-use crate::harness::suspend::SuspendedThread;
-use crate::harness::values::incompressible;
-use crate::harness::web::{free_address, get};
-use crate::harness::{
-    Bootstrap, Cluster, ClusterBuilder, WAIT_TIMEOUT, test_native_and_etcd, until,
-};
 
 test_native_and_etcd! {
     network_latency_is_reported_as_the_cause: slow,

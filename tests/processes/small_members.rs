@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use harness::joiner::Joiner;
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Error};
 
-use crate::harness::joiner::Joiner;
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::members::wait_for;
 
 test_native_and_etcd! {

@@ -1,7 +1,7 @@
 //! Followers that need a snapshot because the entries they missed have been compacted.
 
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_follower_that_missed_compacted_entries_catches_up_by_snapshot: slow,

@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Client;
 
 test_native_and_etcd! {

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {

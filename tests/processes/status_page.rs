@@ -3,11 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use harness::programs::{ChildGuard, first_line};
+use harness::web::{free_address, send_head};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use serde_json::Value as Json;
-
-use crate::harness::programs::{ChildGuard, first_line};
-use crate::harness::web::{free_address, send_head};
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     any_node_reports_the_health_of_the_whole_cluster: slow,

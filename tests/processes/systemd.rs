@@ -5,14 +5,11 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::s3::{FakeS3, Fault};
+use harness::suspend::SuspendedThread;
+use harness::{Bootstrap, Cluster, Process, WAIT_TIMEOUT, binary, test_native_and_etcd, until};
 use quicraft::client::LogLevel;
 use rustix::process::Signal;
-
-use crate::harness::s3::{FakeS3, Fault};
-use crate::harness::suspend::SuspendedThread;
-use crate::harness::{
-    Bootstrap, Cluster, Process, QUICRAFT, WAIT_TIMEOUT, test_native_and_etcd, until,
-};
 
 test_native_and_etcd! {
     a_node_is_ready_after_recovery_even_without_quorum,
@@ -84,7 +81,7 @@ fn a_slow_restore_extends_the_startup_timeout() {
     s3.set_fault(Fault::Stall);
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    let mut command = Command::new(QUICRAFT);
+    let mut command = Command::new(binary());
     command.args(["node", "--new", "--host", "127.0.0.1", "--restore", &s3.url("prod")]);
     command.current_dir(&dir).envs(s3.env()).env("NOTIFY_SOCKET", path);
     let service = Service { socket, node: Process::spawn(&mut command, &dir.path().join("log")) };

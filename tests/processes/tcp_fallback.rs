@@ -1,12 +1,11 @@
 //! The TCP listeners of the QUIC ports. `tests/privileged/blocked_udp.rs` uses a real firewall.
 
+use harness::tcp_proxy::TcpProxy;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::pki::Credentials;
 use quicraft::quic::{Connection, client_endpoint, dial_any};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::harness::tcp_proxy::TcpProxy;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     other_protocols_are_closed_without_a_log_line,

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, binary, test_native_and_etcd};
 
 test_native_and_etcd!(
     control_characters_are_escaped_on_a_terminal,
@@ -19,7 +19,7 @@ fn on_tty(cluster: &Cluster, line: &str) -> (String, i32) {
 
 fn spawn_on_tty(cluster: &Cluster, line: &str) -> Child {
     let mut command = cluster.command_of("script");
-    let line = format!("stty cols 80 rows 24; exec {QUICRAFT} {line}");
+    let line = format!("stty cols 80 rows 24; exec {} {line}", binary());
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     command.env("XDG_STATE_HOME", cluster.path("")).spawn().unwrap()

@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 
-use crate::harness::web::{free_address, send_head};
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::web::{free_address, send_head};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 
 test_native_and_etcd!(
     scripts_and_imports_are_decoded,

@@ -5,8 +5,9 @@
 use std::fs;
 use std::path::Path;
 
+use harness::documents::{run, run_until};
+
 use crate::addresses::{stop, three_nodes};
-use crate::harness::documents::{run, run_until};
 use crate::join_tokens::{Machines, voters};
 
 const NEW: &str = "quicraft node --new --name db1";

@@ -4,10 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use harness::values::seeded;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest, prefix};
-
-use crate::harness::values::seeded;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes: slow,

@@ -8,13 +8,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Error, ScanRequest, Watch, key, prefix};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
 test_native_and_etcd! {
     a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch,

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, key};
 use quicraft::proto::client::{ChangeKinds, Refusal, Reply, Watch};
 use quicraft::proto::frame::{Frame, FrameKind};
@@ -12,8 +14,6 @@ use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
 use tokio::time::timeout;
 
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use crate::malformed_frames::{exchange, frame};
 
 test_native_and_etcd! {

@@ -1,6 +1,6 @@
 //! The actions of a randomized run, and their weights.
 
-use crate::rng::Rng;
+use harness::rng::Rng;
 
 /// One event of a run.
 #[derive(Clone, Copy, Debug)]

@@ -13,8 +13,6 @@ mod node;
 mod quorum_check;
 mod random;
 mod replacement;
-#[path = "../sim/rng.rs"]
-mod rng;
 mod script;
 mod slow_disks;
 mod trace;

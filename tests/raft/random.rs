@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use harness::rng::Rng;
 use quicraft::raft::{
     Config, DataId, Effects, Event, ExitHint, Index, MemberKey, Message, NodeId, ReadId, RoleKind,
     Term,
@@ -12,7 +13,6 @@ use quicraft::raft::{
 use crate::actions::{Action, weights};
 use crate::checks::Checks;
 use crate::node::{Disk, Node};
-use crate::rng::Rng;
 
 /// A snapshot in flight.
 #[derive(Clone, Copy, Debug)]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use harness::rng::Rng;
 use quicraft::raft::{Body, Config, Event, NodeId, Raft, Restriction, RoleKind, Term};
 
 use crate::cluster::Cluster;
-use crate::rng::Rng;
 use crate::script::config;
 
 const ELECTION_TICKS: u32 = 30;

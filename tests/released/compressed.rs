@@ -6,14 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use harness::files::files;
+use harness::storage::{SMALL_CACHE_BYTES, compressed_in_files, compressed_keys};
+use harness::until;
+use harness::values::{compressible, incompressible, seeded};
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::node::salvage;
 
 use crate::data::Expected;
-use crate::files::files;
-use crate::harness::storage::{SMALL_CACHE_BYTES, compressed_in_files, compressed_keys};
-use crate::harness::until;
-use crate::harness::values::{compressible, incompressible, seeded};
 use crate::node::{Node, copy};
 use crate::{prepare_upgrade, releases, restore_file, restore_target};
 

@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::Path;
 
+use harness::binary;
+use harness::drop_in::DropIn;
 use quicraft::datadir::{node_dir, snapshots_dir};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
 use crate::data::{read_lines, write_lines};
-use crate::harness::QUICRAFT;
-use crate::harness::drop_in::DropIn;
 use crate::node::copy;
 use crate::releases;
 
@@ -36,7 +36,7 @@ async fn upgrade(sample: &Path) {
     let mut expected = read_lines(&sample.join("expected.jsonl"));
     // The second start opens whatever the first one has converted the directory to.
     for _ in 0..2 {
-        member.start(QUICRAFT);
+        member.start(binary());
         member.login("ann").await;
         assert!(member.has("1/ann").await);
         member.login("root").await;
@@ -53,7 +53,7 @@ pub(crate) async fn responses(member: &DropIn) -> Vec<Json> {
 
 /// Records both directories. `etcd` is the path of etcd's binary.
 pub(crate) async fn freeze(release: &Path, etcd: &Path) {
-    for (name, first) in [(CREATED, Path::new(QUICRAFT)), (TAKEN_OVER, etcd)] {
+    for (name, first) in [(CREATED, Path::new(binary())), (TAKEN_OVER, etcd)] {
         let [mut member] = DropIn::cluster();
         member.start(first);
         member.fill(1).await;
@@ -62,7 +62,7 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
         if first == etcd {
             trim_etcd_files(&member);
         }
-        member.start(QUICRAFT);
+        member.start(binary());
         member.login("root").await;
         member.fill(2).await;
         let expected = responses(&member).await;

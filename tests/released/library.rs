@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use harness::files::{files, module};
 use quote::ToTokens;
 use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
-
-use crate::files::{files, module};
 
 /// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {

@@ -30,10 +30,6 @@
 mod compressed;
 mod data;
 mod drop_in;
-#[path = "../harness/files.rs"]
-mod files;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod library;
 mod node;
 mod programs;

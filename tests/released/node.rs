@@ -6,11 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use harness::programs::{ChildGuard, first_line};
+use harness::web::{self, Response, free_address};
+use harness::{Cluster, binary, clear_env, open_log, until};
 use serde_json::Value as Json;
-
-use crate::harness::programs::{ChildGuard, first_line};
-use crate::harness::web::{self, Response, free_address};
-use crate::harness::{Cluster, QUICRAFT, clear_env, open_log, until};
 
 /// A single-node cluster with the native, etcd and HTTP ports enabled.
 pub(crate) struct Node {
@@ -48,7 +47,7 @@ impl Node {
             node.etcd,
             node.http,
         );
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(binary());
         clear_env(&mut command);
         command.args(flags.split(' ')).current_dir(cluster.path(""));
         cluster.spawn_command(0, command.stdout(open_log(&cluster.log_path(0))));
@@ -107,7 +106,7 @@ impl Node {
 
     /// Returns the first JSON line of a command that may run indefinitely, then kills the command.
     pub(crate) fn run_first_line(&self, command: &str) -> String {
-        let mut process = Command::new(QUICRAFT);
+        let mut process = Command::new(binary());
         clear_env(&mut process);
         let process = process.args(["--output", "json"]).args(command.split(' '));
         first_line(&mut ChildGuard::start(process.current_dir(self.cluster.path(""))))
@@ -117,7 +116,7 @@ impl Node {
     pub(crate) fn script(&self, lines: &str) {
         let path = self.cluster.path("script");
         fs::write(&path, lines).unwrap();
-        let mut shell = Command::new(QUICRAFT);
+        let mut shell = Command::new(binary());
         clear_env(&mut shell);
         let shell = shell.arg("shell").current_dir(self.cluster.path(""));
         checked_stdout(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap());

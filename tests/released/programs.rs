@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::files::files;
-use crate::harness::QUICRAFT;
-use crate::harness::drop_in::DropIn;
-use crate::harness::programs::{ChildGuard, example_command, first_line};
+use harness::binary;
+use harness::drop_in::DropIn;
+use harness::files::files;
+use harness::programs::{ChildGuard, example_command, first_line};
+
 use crate::library;
 use crate::node::Node;
 use crate::releases;
@@ -106,12 +107,12 @@ async fn programs_of_each_release_compile_and_run() {
                 let first = first_line(&mut provider);
                 let address = first.strip_prefix("listening on ").unwrap();
                 let consumer = target_of(&path.with_file_name("consumer.rs"));
-                let mut consumer = crate::harness::programs::example_command(&consumer, &dir);
+                let mut consumer = harness::programs::example_command(&consumer, &dir);
                 let output = consumer.args([address, "certs", "client"]).output().unwrap();
                 assert!(output.status.success(), "{consumer:?}: {output:?}");
             } else if path.ends_with("etcd_port.rs") {
                 let [mut member] = DropIn::cluster();
-                member.start(QUICRAFT);
+                member.start(binary());
                 assert!(!member.has("greeting").await);
                 let output = program.arg(member.client.to_string()).output().unwrap();
                 assert!(output.status.success() && member.has("greeting").await, "{output:?}");

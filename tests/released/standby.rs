@@ -5,13 +5,13 @@ use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
+use harness::drop_in::DropIn;
+use harness::{binary, until};
 use quicraft::datadir::EtcdDir;
 use rustix::process::Signal;
 
 use crate::data::{read_lines, write_lines};
 use crate::drop_in::{responses, trim_etcd_files};
-use crate::harness::drop_in::DropIn;
-use crate::harness::{QUICRAFT, until};
 use crate::node::copy;
 use crate::releases;
 
@@ -26,7 +26,7 @@ async fn a_takeover_that_a_release_started_is_completed() {
         stages[1..].sort_unstable();
         assert_eq!(stages, ["unfenced", "fenced", "voted"]);
         start_standby(&mut members[0]).await;
-        members[1..].iter_mut().for_each(|member| member.start(QUICRAFT));
+        members[1..].iter_mut().for_each(|member| member.start(binary()));
         for (i, member) in members.iter().enumerate() {
             let expected = read_lines(&sample(i).join("expected.jsonl"));
             assert_eq!(responses(member).await, expected, "{}", sample(i).display());
@@ -56,17 +56,17 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
         member.stop(Signal::TERM).await;
         trim_etcd_files(member);
         fs::write(obstacle(member), "").unwrap();
-        member.start(QUICRAFT);
+        member.start(binary());
     }
     let first = || [&*a, b].iter().position(|member| member.log().contains("fencing"));
     let first = until("the standby with the highest rank", async || first()).await;
     let (source, voter) = if first == 0 { (a, b) } else { (b, a) };
     source.exit().await;
     fs::remove_file(obstacle(source)).unwrap();
-    source.start(QUICRAFT);
+    source.start(binary());
     voter.exit().await;
     fs::rename(obstacle(voter), obstacle(source)).unwrap();
-    voter.start(QUICRAFT);
+    voter.start(binary());
     source.exit().await;
     fs::remove_file(obstacle(source)).unwrap();
     voter.stop(Signal::KILL).await;
@@ -79,7 +79,7 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
 }
 
 async fn start_standby(member: &mut DropIn) {
-    member.start(QUICRAFT);
+    member.start(binary());
     member.logs("members in standby").await;
 }
 

@@ -9,12 +9,12 @@ use std::fs;
 use std::path::Path;
 
 use clap::{Arg, Command};
+use harness::files::{files, module};
 use quicraft::cli::{EXIT_CODES, definition};
 use quicraft::config::{Config, KEYS};
 use quicraft::health::Name;
 use serde_json::Value as Json;
 
-use crate::files::{files, module};
 use crate::node::{Node, copy};
 use crate::{library, renames};
 

@@ -259,7 +259,7 @@ impl World {
             _ => self.rng.below(2) * 99,
         });
         let data = DataId(match self.rng.coin() {
-            true => self.rng.next(),
+            true => self.rng.next_u64(),
             // This may be a member's data directory ID under another node ID.
             false => 1001 + self.rng.below(hosts),
         });
@@ -306,8 +306,8 @@ impl World {
             6 => Body::Heartbeat { commit_index: Index(1 << 40), round: self.rng.below(9) },
             7 => Body::HeartbeatReply { round: self.rng.below(99) },
             8 => Body::TimeoutNow,
-            9 => Body::ReadIndex { id: ReadId(self.rng.next()) },
-            _ => Body::ReadIndexReply { id: ReadId(self.rng.next()), index },
+            9 => Body::ReadIndex { id: ReadId(self.rng.next_u64()) },
+            _ => Body::ReadIndexReply { id: ReadId(self.rng.next_u64()), index },
         }
     }
 

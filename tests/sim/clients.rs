@@ -3,6 +3,7 @@
 //!
 //! The `workloads` and `lockers` modules choose the requests.
 
+use harness::rng::Rng;
 use quicraft::node::{self, ReadView, RequestBody};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
@@ -14,7 +15,6 @@ use quicraft::store::{Reader, TxnOutcome};
 
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult, Record};
-use crate::rng::Rng;
 use crate::steps::StepOutput;
 use crate::workloads::{Completion, Context, NextOp, Workload};
 
@@ -116,7 +116,7 @@ impl Client {
                         self.next_seq += 1;
                         // Some writes are sessionless, with an ID that no session can have.
                         let is_once = rng.permille(300);
-                        let once = (rng.next() | 1 << 63, 0);
+                        let once = (rng.next_u64() | 1 << 63, 0);
                         let (session, seq) =
                             if is_once { once } else { (session, self.next_seq - 1) };
                         Invocation::Write { session, seq, op }

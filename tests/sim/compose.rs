@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use harness::rng::Rng;
 use quicraft::proto::client::ScanMode;
 use quicraft::proto::command::Op;
 use quicraft::proto::lease::LeaseId;
@@ -12,7 +13,6 @@ use quicraft::proto::txn::{
 };
 
 use crate::history::Encoded;
-use crate::rng::Rng;
 use crate::state::Row;
 
 pub(crate) struct Composer<'s> {
@@ -106,7 +106,7 @@ impl<'s> Composer<'s> {
             (0 | 1, Some(lease)) => NewLease::Attach(lease),
             (2, _) => NewLease::Keep,
             (3, _) if self.has_leases && self.rng.permille(300) => {
-                let id = LeaseId(self.rng.next() | 1);
+                let id = LeaseId(self.rng.next_u64() | 1);
                 NewLease::Own { id, ttl_s: *self.rng.pick(&[2, 3, 100]) }
             }
             _ => NewLease::None,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use harness::rng::Rng;
 use quicraft::disk::{Disk, MemDisk};
 use quicraft::node::{ClientIdentity, RequestBody};
 use quicraft::proto::command::Op;
@@ -12,7 +13,6 @@ use quicraft::store::{Error, Outgoing, Pace, Range, Row, Store};
 
 use crate::options::Options;
 use crate::revocation::ADMINISTRATOR;
-use crate::rng::Rng;
 use crate::world::World;
 
 impl Options {
@@ -29,7 +29,7 @@ impl Options {
 pub(crate) fn pad(value: &[u8], padding: usize, rng: &mut Rng) -> Vec<u8> {
     let words = padding / 8 * rng.below(4) as usize / 5;
     let mut padded = value.to_vec();
-    padded.extend((0..words).flat_map(|_| rng.next().to_le_bytes()));
+    padded.extend((0..words).flat_map(|_| rng.next_u64().to_le_bytes()));
     padded.resize(value.len() + padding, b'.');
     padded
 }

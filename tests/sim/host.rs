@@ -20,10 +20,11 @@ use crate::coverage::Coverage;
 use crate::images::Images;
 use crate::options::{JOINERS_MAX, Options, Tuning};
 use crate::oracle::NodeProgress;
+
 pub(crate) use crate::process::Process;
-use crate::rng::Rng;
 use crate::versions;
 use crate::watchers::Watches;
+use harness::rng::Rng;
 
 pub(crate) const CLUSTER: [u8; 16] = *b"simulated world.";
 

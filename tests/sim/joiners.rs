@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use harness::rng::Rng;
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::limits::JOIN_TOKEN_TTL_MS;
 use quicraft::proto::users::{JoinTokenRecord, Joiner, MetadataOp};
@@ -13,7 +14,6 @@ use quicraft::proto::users::{JoinTokenRecord, Joiner, MetadataOp};
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult};
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::workloads::{Completion, Context, NextOp};
 
 /// A workload that issues and redeems join tokens.

@@ -178,7 +178,7 @@ impl Action {
 /// Compares the checker with a brute-force search on small random histories, about half of which
 /// are not linearizable.
 pub(crate) fn self_test(histories: u64) -> Result<(), String> {
-    let mut rng = crate::rng::Rng::new(4711);
+    let mut rng = harness::rng::Rng::new(4711);
     let (mut right, mut wrong) = (0, 0);
     for _ in 0..histories {
         let operations: Vec<_> = (0..rng.between(1, 5))

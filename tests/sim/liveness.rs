@@ -9,6 +9,7 @@
 //! - No node holds more data than its store limit allows, plus one value.
 //! - A running leader keeps its term, unless its disk is full or another node's disk is faster.
 
+use harness::rng::Rng;
 use quicraft::node::{Node, RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
@@ -19,7 +20,6 @@ use crate::host::Host;
 use crate::machines::{Machine, slow_sync_us};
 use crate::options::{Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::wan::PROBE;
 use crate::world::World;
 

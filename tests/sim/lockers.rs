@@ -4,6 +4,7 @@
 //! A holder writes its fencing revision to [`GUARDED`], on condition that it still holds the lock.
 //! Some holders keep writing after their lease must have expired, as a paused process would.
 
+use harness::rng::Rng;
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::range::KeyRange;
@@ -15,7 +16,6 @@ use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult};
 use crate::model::Model;
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::steps::StepOutput;
 use crate::workloads::{Completion, Context, NextOp};
 
@@ -83,7 +83,7 @@ impl Locker {
         };
         match self.request {
             LockRequest::Grant => {
-                self.lease = LeaseId(rng.next() | 1);
+                self.lease = LeaseId(rng.next_u64() | 1);
                 self.key = format!("{LOCK}{}", self.lease).into_bytes();
                 self.is_careless = rng.permille(100);
                 NextOp::write(&Op::GrantLease { id: self.lease, ttl_s: rng.between(2, 3) })

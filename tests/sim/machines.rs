@@ -1,6 +1,7 @@
 //! Draws each node's memory, disk size and fsync time separately, and delivers the reports in which
 //! nodes tell each other about them.
 
+use harness::rng::Rng;
 use quicraft::proto::level::RESOURCES;
 use quicraft::proto::peer::ResourceReport;
 use quicraft::raft::NodeId;
@@ -8,7 +9,6 @@ use quicraft::wal::{Ordinal, Record};
 
 use crate::host::SMALL_DISK_BYTES;
 use crate::options::{JOINERS_MAX, Options};
-use crate::rng::Rng;
 use crate::wire::host_index;
 use crate::world::World;
 

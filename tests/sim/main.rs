@@ -48,7 +48,6 @@ mod process;
 mod repair;
 mod requests;
 mod revocation;
-mod rng;
 mod run;
 mod state;
 mod steps;

@@ -1,8 +1,9 @@
 //! The simulated network, which delays, drops, duplicates and partitions messages.
 
+use harness::rng::Rng;
+
 use crate::coverage::Coverage;
 use crate::options::Net;
-use crate::rng::Rng;
 
 pub(crate) struct Network {
     net: Net,

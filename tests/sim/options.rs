@@ -3,13 +3,13 @@
 //! Every option is a separate draw. Arithmetic on the seed, such as `seed % 8`, would correlate the
 //! options, and some combinations would never run.
 
+use harness::rng::Rng;
 use quicraft::raft::MemberKey;
 use quicraft::store;
 use quicraft::wal::LogIo;
 
 use crate::host::SMALL_DISK_BYTES;
 use crate::machines::{self, Machine};
-use crate::rng::Rng;
 
 /// The parameters of one run. Times are in microseconds, and probabilities are per mille.
 #[derive(Clone, Debug)]
@@ -243,12 +243,12 @@ impl Options {
             nemesis_us: *rng.pick(&[50_000, 200_000, 800_000]),
             at_leader: if rng.coin() { 800 } else { 0 },
             has_exit_hints: rng.permille(333),
-            faults: rng.next() as u32 | rng.next() as u32,
+            faults: rng.next_u64() as u32 | rng.next_u64() as u32,
             changes_members: rng.permille(300),
             // Hostile clients' sessions would fill a small store for an hour.
             hostile: if !is_tight && rng.coin() { rng.between(20, 400) as u32 } else { 0 },
             is_rolling: rng.permille(200),
-            upgraded: rng.next() & rng.next(),
+            upgraded: rng.next_u64() & rng.next_u64(),
             has_moves: rng.permille(333),
             has_clones: rng.permille(125),
             revokes_certificates: rng.coin(),

@@ -95,7 +95,7 @@ impl World {
 
     /// Sends a write to a node, and ignores the response.
     pub(crate) fn write_through(&mut self, at: usize, client: Arc<ClientIdentity>, op: Op<'_>) {
-        let id = self.rng.next() | 1 << 63;
+        let id = self.rng.next_u64() | 1 << 63;
         let mut command = Vec::new();
         let since_index = self.oracle.committed();
         proto::encode(&Command::WriteOnce { id, since_index, op }, &mut command);

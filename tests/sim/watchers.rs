@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use harness::rng::Rng;
 use quicraft::node::ReadView;
 use quicraft::proto::client::ChangeKinds;
 use quicraft::proto::command::Revision;
@@ -15,7 +16,6 @@ use quicraft::watch::{Compacted, Hub, Notifier, WatchSpec, Watcher};
 use crate::coverage::Coverage;
 use crate::event::Event;
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::state::{Row, State};
 use crate::world::World;
 

@@ -1,5 +1,6 @@
 //! Client workloads. Most clients send random requests; `lockers` has the lock workload.
 
+use harness::rng::Rng;
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::range::KeyRange;
@@ -12,7 +13,6 @@ use crate::history::{Encoded, Invocation, OpResult};
 use crate::joiners::JoinWorkload;
 use crate::lockers::Locker;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::state::Row;
 use crate::steps::StepOutput;
 
@@ -160,7 +160,7 @@ impl RandomWorkload {
             None => {
                 // The long TTL exercises lease checkpointing.
                 let ttl_s = *rng.pick(&[1, 2, 3, 100]);
-                NextOp::write(&Op::GrantLease { id: LeaseId(rng.next() | 1), ttl_s })
+                NextOp::write(&Op::GrantLease { id: LeaseId(rng.next_u64() | 1), ttl_s })
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use harness::rng::Rng;
 use quicraft::node::{Output, Response};
 use quicraft::proto::command::Outcome;
 use quicraft::raft::{Index, NodeId, RoleKind};
@@ -16,7 +17,6 @@ use crate::member_rules::MemberRules;
 use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
 use crate::oracle::{Oracle, Violation};
-use crate::rng::Rng;
 use crate::watchers::Watch;
 use crate::workloads;
 

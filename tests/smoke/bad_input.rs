@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::harness::rng::Rng;
-use crate::harness::{Cluster, QUICRAFT, create_certs, free_ports, until};
+use harness::rng::Rng;
+use harness::{Cluster, binary, create_certs, free_ports, until};
 use quicraft::client::{Client, Error, ScanRequest, TIMEOUT_MAX};
 
 /// Runs a node that must reject its input with exit code 2, and returns its error line.
@@ -44,7 +44,7 @@ fn the_syntax_of_other_tools_gets_one_tip() {
         ("-o json ls a z", "--from KEY --to KEY"),
         ("statu", "'status'"),
     ] {
-        let output = Command::new(QUICRAFT).args(line.split(' ')).output().unwrap();
+        let output = Command::new(binary()).args(line.split(' ')).output().unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{line}: {text}");
         assert!(text.contains(tip) && text.matches("tip:").count() == 1, "{line}: {text}");
@@ -137,7 +137,7 @@ fn a_full_disk_at_startup_gives_a_clear_error() {
     let cluster = Cluster::builder().prepare();
     // A file size limit simulates a full disk: WAL preallocation fails.
     let mut command = Command::new("sh");
-    command.args(["-c", "trap '' XFSZ; ulimit -f 8; exec \"$0\" node --config n1.toml", QUICRAFT]);
+    command.args(["-c", "trap '' XFSZ; ulimit -f 8; exec \"$0\" node --config n1.toml", binary()]);
     command.current_dir(cluster.path("")).stdin(Stdio::null()).stdout(Stdio::null());
     assert!(exit_error(command, 1).contains("data/n1"));
 }
@@ -190,8 +190,7 @@ async fn a_timeout_of_any_length_is_accepted() {
     client.put("key", "value").await.unwrap();
     assert!(client.get("key").await.unwrap().is_some());
     assert_eq!(client.scan(ScanRequest::default()).await.unwrap().finish().await.unwrap().rows, 1);
-    crate::harness::until("a status", async || client.status_all().await.remove(0).status.ok())
-        .await;
+    harness::until("a status", async || client.status_all().await.remove(0).status.ok()).await;
 }
 
 #[tokio::test]

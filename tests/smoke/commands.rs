@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Output, Stdio};
 
-use crate::harness::{Bootstrap, Cluster, documents, test_each_mode};
+use harness::{Bootstrap, Cluster, documents, test_each_mode};
 
 test_each_mode! {
     multi_key_commands_print_a_row_per_key_and_report_missing_keys,

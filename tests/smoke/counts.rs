@@ -1,8 +1,7 @@
 //! A count of more keys than one page of a scan visits.
 
+use harness::Cluster;
 use quicraft::client::{ScanMode, ScanRequest, key};
-
-use crate::harness::Cluster;
 
 #[tokio::test]
 async fn a_long_range_is_counted_up_to_the_limit() {

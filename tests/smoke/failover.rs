@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
-use crate::harness;
-use crate::harness::Cluster;
-use crate::harness::workload::{Workload, check};
+use harness::workload::{Workload, check};
+use harness::{Cluster, test_size};
 
 const CLIENTS: u64 = 8;
-const KEYS: u64 = if harness::IS_OPTIMIZED { 20_000 } else { 800 };
 const KILLS: u64 = 3;
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
     let mut cluster = Cluster::start(3).await;
-    let load = Workload::start(&cluster, CLIENTS, KEYS / CLIENTS, Duration::from_secs(60)).await;
+    let keys = test_size(800, 20_000);
+    let load = Workload::start(&cluster, CLIENTS, keys / CLIENTS, Duration::from_secs(60)).await;
     for kill in 1..=KILLS {
-        load.wait_for_total(KEYS * kill / (KILLS + 1)).await;
+        load.wait_for_total(keys * kill / (KILLS + 1)).await;
         let leader = cluster.leader().await;
         cluster.kill9(leader);
         let next = cluster.leader().await;
@@ -29,13 +28,13 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
     let records = load.finish().await;
     let acknowledged = check(&mut cluster, &records).await;
     // Clients retry across leader changes, so with a one-minute timeout no write fails.
-    assert_eq!(acknowledged as u64, KEYS);
+    assert_eq!(acknowledged as u64, keys);
 }
 
 #[tokio::test]
 async fn a_graceful_stop_of_the_leader_loses_nothing_and_exits_with_0() {
     let mut cluster = Cluster::start(3).await;
-    let keys = if harness::IS_OPTIMIZED { 1000 } else { 300 };
+    let keys = test_size(300, 1000);
     let load = Workload::start(&cluster, 2, keys / 2, Duration::from_secs(60)).await;
     load.wait_for_total(keys / 5).await;
     let leader = cluster.leader().await;

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use crate::harness::documents::run;
-use crate::harness::{Bootstrap, Cluster, Process, QUICRAFT, clear_env};
+use harness::documents::run;
+use harness::{Bootstrap, Cluster, Process, binary, clear_env};
 
 const USER: u32 = 65534;
 
@@ -16,14 +16,14 @@ async fn files_of_root_are_reported_with_a_chown_command_that_works() {
         let mut cluster = Cluster::builder().mode(mode).start().await;
         let dir = cluster.path("");
         // The build directory may be inaccessible to other users.
-        let binary = cluster.path("binary");
-        assert!(run(&dir, &format!("install -m 755 '{QUICRAFT}' binary")).0);
+        let copy = cluster.path("binary");
+        assert!(run(&dir, &format!("install -m 755 '{}' binary", binary())).0);
         let as_root = cluster.node_command(0);
         let as_user = || {
             let words = [as_root.get_program()].into_iter().chain(as_root.get_args());
             let mut command = Command::new("env");
             clear_env(&mut command);
-            command.args(words.map(|it| if it == QUICRAFT { binary.as_os_str() } else { it }));
+            command.args(words.map(|it| if it == binary() { copy.as_os_str() } else { it }));
             command.current_dir(&dir).uid(USER).gid(USER).stdout(Stdio::null());
             command
         };

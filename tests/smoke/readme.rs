@@ -3,14 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quicraft::proto::level::Levels;
-use rustix::process::Signal;
-
-use crate::harness::documents::{
+use harness::documents::{
     START, blocks, run_sample, run_transcript, run_until, shell, without_numbers,
 };
-use crate::harness::supervisor::Supervisor;
-use crate::harness::{IS_OPTIMIZED, WAIT_TIMEOUT, free_ports};
+use harness::supervisor::Supervisor;
+use harness::{WAIT_TIMEOUT, binary, free_ports};
+use quicraft::proto::level::Levels;
+use rustix::process::Signal;
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
@@ -30,12 +29,12 @@ fn pages() -> Vec<(PathBuf, String)> {
 #[track_caller]
 fn assert_warns_once_if_unoptimized(output: &str) {
     let warnings = output.matches("this build is unoptimized").count();
-    assert_eq!(warnings, usize::from(!IS_OPTIMIZED), "{output}");
+    assert_eq!(warnings, usize::from(binary().ends_with("/debug/quicraft")), "{output}");
 }
 
 #[tokio::test]
 async fn an_unoptimized_node_and_benchmark_warn_once() {
-    let cluster = crate::harness::Cluster::start(1).await;
+    let cluster = harness::Cluster::start(1).await;
     // The warning comes first, so it does not matter whether any operation completes.
     let bench = "bench put --clients 1 --conns 1 --keys 10 --warmup 10ms --duration 100ms";
     let output = cluster.cli(&bench.split(' ').collect::<Vec<_>>());
@@ -122,7 +121,7 @@ fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
 
 #[tokio::test]
 async fn the_commands_and_runbooks_work_with_etcds_flags() {
-    use crate::harness::{Bootstrap, Cluster};
+    use harness::{Bootstrap, Cluster};
     let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
     let dir = cluster.path("");
     run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));

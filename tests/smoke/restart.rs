@@ -2,25 +2,24 @@
 
 use std::time::Duration;
 
-use crate::harness::values::incompressible;
-use crate::harness::workload::{Workload, check};
-use crate::harness::{Cluster, IS_OPTIMIZED, until};
+use harness::values::incompressible;
+use harness::workload::{Workload, check};
+use harness::{Cluster, test_size, until};
 
-/// Writes that are acknowledged before the nodes are killed.
-const WRITES: u64 = if IS_OPTIMIZED { 1000 } else { 300 };
 const MANY_KEYS: u64 = 1_000_000;
 
 async fn kill_all_under_load(cluster: &mut Cluster) {
     let n = cluster.len();
+    let writes = test_size(300, 1000);
     let mut records = Vec::new();
     let load = Workload::start(cluster, 4, MANY_KEYS, Duration::from_secs(3)).await;
-    load.wait_for_total(WRITES).await;
+    load.wait_for_total(writes).await;
     (0..n).for_each(|i| cluster.kill9(i));
     load.stop();
     records.extend(load.finish().await);
     (0..n).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
-    assert!(check(cluster, &records).await as u64 >= WRITES);
+    assert!(check(cluster, &records).await as u64 >= writes);
 }
 
 #[tokio::test]

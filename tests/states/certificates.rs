@@ -3,9 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
+use harness::short_lived::shorten;
+use harness::{Bootstrap, Cluster, test_each_bootstrap};
+
 use crate::expected::{HEALTHY, State};
-use crate::harness::short_lived::shorten;
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
 
 test_each_bootstrap! {
     a_clock_is_wrong,

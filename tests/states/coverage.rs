@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::binary;
+use harness::files::files;
 use quicraft::health::Name;
 
-use crate::files::files;
-use crate::harness::QUICRAFT;
 use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
 
 /// A state that expects a finding also runs its command, so it is enough to find such a state.
@@ -40,7 +40,7 @@ fn every_command_in_an_error_is_run_by_a_test() {
             for command in commands_in(literal).filter(|it| !it.starts_with("quicraft {")) {
                 found += 1;
                 if form(command) == "manual" {
-                    let output = Command::new(QUICRAFT).args(command.split(' ').skip(1)).output();
+                    let output = Command::new(binary()).args(command.split(' ').skip(1)).output();
                     assert!(output.unwrap().status.success(), "{}: {command}", path.display());
                 } else if !tested.contains(&form(command)) {
                     untested.insert(format!("{}: {}", path.display(), form(command)));

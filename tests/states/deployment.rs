@@ -11,15 +11,14 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use harness::relay::Relay;
+use harness::values::incompressible;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, ClusterBuilder, clear_env, etcd_flags, until};
 use quicraft::client::Client;
 use quicraft::proto::level::Levels;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
-
-use crate::harness::relay::Relay;
-use crate::harness::values::incompressible;
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, ClusterBuilder, clear_env, etcd_flags, until};
 
 /// A cluster with one directory per node. Node 0 is `n1`.
 pub(crate) struct Deployment {

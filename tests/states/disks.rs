@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode};
 use quicraft::client::{Client, Error};
 use tokio::time::sleep;
 
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode};
 use crate::sources::Finding;
 
 test_each_mode! {

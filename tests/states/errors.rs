@@ -9,12 +9,12 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use harness::joiner::run_until_exit;
+use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::disk::ReadDisk;
 use quicraft::wal::{self, Item, RecordContent};
 
 use crate::deployment::Deployment;
-use crate::harness::joiner::run_until_exit;
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 use crate::sources::Finding;
 use crate::suggestions::{commands_in, form};
 
@@ -302,7 +302,7 @@ async fn the_errors_lead_from_an_empty_directory_to_a_running_node() {
     let start = suggested(&deployment.error_of(0, &init), "node");
 
     let certs = deployment.node_dir(0).join("certs");
-    crate::harness::short_lived::shorten(&certs, "n1", std::time::Duration::ZERO);
+    harness::short_lived::shorten(&certs, "n1", std::time::Duration::ZERO);
     let check = || deployment.exec(&deployment.node_dir(0), "quicraft node --check").status;
     until("the certificate's expiry", async || (!check().success()).then_some(())).await;
     let elsewhere = deployment.error_of(0, &format!("{start} --certs {}", certs.display()));
@@ -319,7 +319,7 @@ async fn a_certificate_that_lacks_the_etcd_host_is_issued_again() {
     for line in ["cert init", "cert node n1", "cert client", "node --init"] {
         deployment.run_on(0, &format!("quicraft {line}"));
     }
-    let start = format!("quicraft node --etcd-listen {}", crate::harness::web::free_address());
+    let start = format!("quicraft node --etcd-listen {}", harness::web::free_address());
     deployment.start_node_with(0, &start);
     deployment.cluster.leader().await;
     let warning = until("the warning", async || {
@@ -434,8 +434,8 @@ async fn an_expired_client_certificate_is_replaced_without_the_ca_key() {
     deployment.run_on(0, "rm copy/ca.key");
     let [certs, app] = ["copy", "app"].map(|dir| deployment.node_dir(0).join(dir));
     let expired = std::time::SystemTime::now() - std::time::Duration::from_secs(2 * 24 * 3600);
-    crate::harness::short_lived::reissue(&certs, &app, "app", expired);
-    crate::harness::short_lived::reissue(&certs, &certs, "client", expired);
+    harness::short_lived::reissue(&certs, &app, "app", expired);
+    harness::short_lived::reissue(&certs, &certs, "client", expired);
     // The first machine's administrator has nobody to ask, but has the intermediate CA.
     let put = "quicraft put key value --certs copy";
     deployment.run_on(0, &suggested(&deployment.error_of(0, put), "cert renew --certs"));

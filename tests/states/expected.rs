@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::documents::without_numbers;
+
 use crate::deployment::Deployment;
-use crate::harness::documents::without_numbers;
 use crate::sources::{self, Finding, Report};
 
 /// The expected health of a cluster in one state.

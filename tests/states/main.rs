@@ -10,13 +10,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
-#[allow(dead_code, reason = "shared with the tidy tests")]
-#[path = "../harness/files.rs"]
-mod files;
-
 mod certificates;
 mod coverage;
 mod deployment;

@@ -3,9 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd};
+
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd};
 
 test_each_mode! {
     members_are_added_and_removed,
@@ -107,7 +108,7 @@ async fn a_wal_is_repaired(bootstrap: Bootstrap) {
     if deployment.has_etcd_flags() {
         // The node cannot read its users, so it rejects every login with the reason.
         let line = "quicraft status --timeout 2s";
-        crate::harness::until("a report of the repair", async || {
+        harness::until("a report of the repair", async || {
             let output = deployment.exec(&deployment.cluster.path(""), line);
             String::from_utf8_lossy(&output.stderr).contains("is repairing").then_some(())
         })

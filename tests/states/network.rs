@@ -1,7 +1,8 @@
 //! Health findings for partitions between the nodes. Clients can still reach every node.
 
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
+
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, Cluster, test_native_and_etcd};
 
 test_native_and_etcd! {
     the_network_is_partitioned,

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use harness::backups::printed;
+use harness::until;
 use serde_json::Value as Json;
 
 use crate::deployment::Deployment;
-use crate::harness::backups::printed;
-use crate::harness::until;
 
 /// The most repairs in one test.
 const REPAIRS_MAX: usize = 5;

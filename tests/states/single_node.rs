@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::client::{Client, Error};
 
 use crate::expected::{HEALTHY, State};
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
     one_node_fills_up,

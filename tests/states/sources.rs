@@ -5,12 +5,12 @@ use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::Output;
 
+use harness::programs::ChildGuard;
+use harness::web::{get, send_head};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
 use crate::deployment::Deployment;
-use crate::harness::programs::ChildGuard;
-use crate::harness::web::{get, send_head};
 
 /// A health finding, as it appears in JSON output.
 #[derive(Clone, Debug, Default, Deserialize)]

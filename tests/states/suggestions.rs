@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use harness::documents::run_until;
+
 use crate::deployment::Deployment;
-use crate::harness::documents::run_until;
 use crate::sources::Finding;
 
 /// The findings that never suggest a command, and so need no test of one.

@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
+use harness::{Bootstrap, Cluster, test_each_bootstrap};
+
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
 
 test_each_bootstrap! {
     a_systemd_service_is_restarted_with_systemctl,

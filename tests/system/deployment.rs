@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use harness::{WAIT_TIMEOUT, clear_env};
 use quicraft::pki::{Authority, Issue, Role};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::Value as Json;
 
 use crate::clients::grpc::ETCD_PORT;
 use crate::clients::{ADMIN, CONFINED};
-use crate::harness::{WAIT_TIMEOUT, clear_env};
 use crate::lab::Lab;
 use crate::lab::machine::DATA;
 use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};

@@ -8,12 +8,7 @@
 
 mod clients;
 mod deployment;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod lab;
-#[allow(dead_code, reason = "shared with the privileged tests")]
-#[path = "../privileged/mounts.rs"]
-mod mounts;
 mod plan;
 mod run;
 
@@ -63,7 +58,7 @@ struct Arguments {
 #[derive(Clone, clap::Args)]
 struct Programs {
     /// The binary under test
-    #[arg(long, default_value = harness::QUICRAFT, value_parser = find_program)]
+    #[arg(long, default_value = harness::binary(), value_parser = find_program)]
     quicraft: PathBuf,
     /// The etcd server, version 3.4 or later
     #[arg(long, env = "ETCD", default_value = "etcd", value_parser = find_program)]

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use harness::files::files;
+
 use super::assert_no_violations;
-use crate::files::files;
 
 const RULES: &str = "packaging/prometheus/quicraft.rules.yml";
 const FAMILIES: &str = "src/api/metrics/families.md";

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use harness::files::files;
+
 use crate::assert_no_violations;
-use crate::files::files;
 
 /// The path, relative to `docs`, and the text of each page.
 fn pages() -> Vec<(String, String)> {

@@ -4,8 +4,9 @@
 use std::fs;
 use std::path::Path;
 
+use harness::files::files;
+
 use crate::assert_no_violations;
-use crate::files::files;
 
 #[test]
 fn storage_tests_use_no_module_of_the_server() {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use harness::files::module;
+
 use super::source::Source;
-use crate::files::module;
 
 /// An index of the source files that resolves their imports.
 pub(crate) struct Imports<'a> {

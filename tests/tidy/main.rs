@@ -6,8 +6,6 @@
 mod alerts;
 mod book;
 mod features;
-#[path = "../harness/files.rs"]
-mod files;
 mod imports;
 mod rules;
 mod source;
@@ -16,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use files::files;
+use harness::files::files;
 use imports::{Imports, cycles};
 use rules::{COLUMNS_MAX, DATA_FILES, MODULES, RESTRICTIONS, SHARED, SUBMODULES, UNSAFE};
 use source::source_tree;

@@ -5,9 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use harness::files::{files, module};
 use syn::visit::{self, Visit};
-
-use crate::files::{files, module};
 
 /// A parsed Rust source file.
 pub(crate) struct Source {

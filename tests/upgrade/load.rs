@@ -5,14 +5,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use harness::rpc::Connection;
+use harness::values::compressible;
+use harness::{Cluster, WAIT_TIMEOUT, clear_env, until};
 use quicraft::client::Client;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
-
-use crate::harness::values::compressible;
-use crate::harness::{Cluster, WAIT_TIMEOUT, clear_env, until};
-use crate::rpc::Connection;
 
 /// The running clients. A request that fails makes its client panic.
 #[derive(Default)]

@@ -5,30 +5,23 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod load;
-#[allow(dead_code, reason = "shared with the etcd tests")]
-#[path = "../etcd/rpc.rs"]
-mod rpc;
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use harness::drop_in::DropIn;
+use harness::storage::{SMALL_CACHE, SMALL_CACHE_BYTES, until_evicted, write_until_dictionary};
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, binary, until};
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
 use quicraft::{datadir, node};
 use rustix::process::Signal;
 
-use crate::harness::drop_in::DropIn;
-use crate::harness::storage::{
-    SMALL_CACHE, SMALL_CACHE_BYTES, until_evicted, write_until_dictionary,
-};
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, until};
 use crate::load::Load;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +55,7 @@ async fn a_cluster_with_etcds_flags_is_upgraded_under_load() {
         let ids = member.ids().await;
         load.drain(i, async {
             member.stop(Signal::TERM).await;
-            member.start(QUICRAFT);
+            member.start(binary());
             assert_eq!(member.ids().await, ids);
         })
         .await;
@@ -90,12 +83,12 @@ async fn upgrade(bootstrap: Bootstrap) {
 
     // A node can be rolled back until the feature level rises.
     let follower = (cluster.leader().await + 1) % 3;
-    for binary in [QUICRAFT.into(), cluster.binary.clone()] {
+    for binary in [binary().into(), cluster.binary.clone()] {
         cluster.binary = binary;
         restart(&mut cluster, &load, follower).await;
     }
 
-    cluster.binary = QUICRAFT.into();
+    cluster.binary = binary().into();
     let mut remaining = vec![0, 1, 2];
     while !remaining.is_empty() {
         let leader = cluster.leader().await;

@@ -24,7 +24,7 @@ mod keys;
 mod large_responses;
 mod login;
 mod long_reads;
-pub(crate) mod messages;
+pub mod messages;
 mod methods;
 mod passwords;
 mod shared;

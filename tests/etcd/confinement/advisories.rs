@@ -17,6 +17,10 @@
 use std::fs;
 use std::path::Path;
 
+use harness::rng::Rng;
+use harness::rpc::{Connection, text};
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use quicraft::client::{Client, Error, key};
 use quicraft::disk::ReadDisk;
 use quicraft::proto::client::{ChangeKinds, Consistency, Get, Watch};
@@ -31,10 +35,6 @@ use tokio::time::timeout;
 
 use super::matrix::ranges;
 use super::{DENIED, Fixture, Mode, SECRET, call, fails, run_as, succeeds, tls};
-use crate::harness::rng::Rng;
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
-use crate::rpc::{Connection, text};
 
 /// A random transaction in the form of both ports.
 #[derive(Default)]

@@ -2,13 +2,13 @@
 
 use std::fs;
 
+use harness::rpc::Connection;
+use harness::web::free_address;
+use harness::{Bootstrap, Cluster, until};
 use quicraft::pki::{Authority, Issue, Role};
 use serde_json::json;
 
 use super::{DENIED, Fixture, Mode, SECRET, call, enroll, fails, run_as, succeeds, tls};
-use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, until};
-use crate::rpc::Connection;
 
 #[tokio::test]
 async fn ordinary_commands_work_within_the_prefix() {

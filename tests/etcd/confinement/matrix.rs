@@ -9,6 +9,8 @@ use std::fs;
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use harness::rpc::{DESCRIPTORS, find_method};
+use harness::web::send_head;
 use prost_reflect::DynamicMessage;
 use quicraft::proto::client::{
     ChangeKinds, Consistency, Get, History, Manage, Query, Reply, Scan, ScanMode, Watch,
@@ -27,8 +29,6 @@ use quicraft::proto::variant;
 
 use super::every::every;
 use super::{DENIED, FOREIGN_LEASES, Fixture, Mode, Native, OWN_LEASE, SECRET, call, succeeds};
-use crate::harness::web::send_head;
-use crate::rpc::{DESCRIPTORS, find_method};
 
 #[tokio::test]
 async fn a_client_is_confined_by_its_token() {

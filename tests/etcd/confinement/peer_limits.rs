@@ -3,14 +3,13 @@
 //! The tests send only a frame header and keep the stream open, so a node without the limit would
 //! wait for the body. They retry, because a peer connection can time out on a busy machine.
 
+use harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::proto::frame::{FrameKind, encode_header};
 use quicraft::proto::limits::FRAME_BYTES_MAX;
 use quicraft::quic::{PortKind, client_endpoint, dial};
 use quinn::{Connection, SendStream};
 use tokio::time::timeout;
-
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 
 /// Connects to n1 as n2, and sends each of `contents` on a separate unidirectional stream.
 async fn connect(cluster: &Cluster, contents: &[&[u8]]) -> Option<(Connection, Vec<SendStream>)> {

@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use harness::{Cluster, until};
 use serde_json::Value as Json;
 
 use super::{DENIED, Fixture, Mode, call, enroll, fails, run_as, succeeds};
-use crate::harness::{Cluster, until};
 
 fn json(cluster: &Cluster, name: &str, line: &str) -> Json {
     serde_json::from_str(&succeeds(cluster, name, &format!("{line} -o json"))).unwrap()

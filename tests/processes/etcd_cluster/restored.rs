@@ -2,11 +2,11 @@
 //!
 //! Modes: etcd's flags only.
 
+use harness::WAIT_TIMEOUT;
+use harness::values::seeded;
 use quicraft::client::{Client, EtcdCredentials};
 
 use super::*;
-use crate::harness::WAIT_TIMEOUT;
-use crate::harness::values::seeded;
 
 const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/etcd-3.5.db");
 

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use harness::etcd_dir::{EtcdDir, put_request};
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::node::StoppedNode;
 use quicraft::proto::command;
@@ -13,7 +14,6 @@ use quicraft::wal;
 
 use super::standby::listed;
 use super::*;
-use crate::harness::etcd_dir::{EtcdDir, put_request};
 
 /// Members with etcd's data, and a copy of it in `etcd`.
 pub(super) fn stopped_etcd<const N: usize>() -> ([DropIn; N], EtcdDir) {

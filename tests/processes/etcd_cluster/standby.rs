@@ -8,6 +8,7 @@ mod checks;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use harness::etcd_dir::EtcdDir;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -19,13 +20,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::harness::etcd_dir::EtcdDir;
 
 impl DropIn {
     pub(super) fn shell(&self, line: &str) -> String {
         let mut command = Command::new("sh");
         let output =
-            command.args(["-c", line, QUICRAFT]).current_dir(self.path("")).output().unwrap();
+            command.args(["-c", line, binary()]).current_dir(self.path("")).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }

@@ -2,9 +2,10 @@
 //!
 //! Modes: etcd's flags only.
 
+use harness::etcd_dir::put_request;
+
 use super::rollback::{cancel, start_failing_voter, stopped_etcd};
 use super::*;
-use crate::harness::etcd_dir::put_request;
 
 /// Starts a supervisor whose etcd only reports its version.
 fn supervise(member: &mut DropIn, version: &str) {

@@ -311,7 +311,7 @@ async fn a_member_never_starts_without_its_separate_wal() {
     let [data, copy] = ["data", "copy"].map(|name| machine.path(name));
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     let [refused, output] = [copy, data]
-        .map(|dir| run_until_exit(Command::new(QUICRAFT).args(["migrate", "to-etcd"]).arg(dir)));
+        .map(|dir| run_until_exit(Command::new(binary()).args(["migrate", "to-etcd"]).arg(dir)));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("it is a copy"), "{refused:?}");
     assert!(output.status.success(), "{output:?}");
     // etcd itself creates no link.

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use harness::etcd_dir::EtcdDir;
 use quicraft::datadir;
 use rustix::fs::{Mode, OFlags};
 
 use super::machine::Outcome::{self, Backup, Current, Empty, Joining, Killed, Refused};
 use super::machine::{Machine, ProcessGroup, READY};
 use super::*;
-use crate::harness::etcd_dir::EtcdDir;
 
 struct Operation<'a> {
     line: &'a str,
@@ -158,7 +158,7 @@ async fn a_restore_that_stops_while_reading_never_starts_empty_and_a_typo_change
         let open = || {
             rustix::fs::open(machine.path("slow"), OFlags::WRONLY | OFlags::NONBLOCK, Mode::empty())
         };
-        let _writer = crate::harness::until("the reader", async || open().ok()).await;
+        let _writer = harness::until("the reader", async || open().ok()).await;
         drop(reading);
         assert_reserved().await;
 

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
+use harness::etcd_dir::EtcdDir;
+use harness::ports::{base_port, is_free};
+use harness::{Process, binary, clear_env, open_log, until, web};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
 use super::NODE;
-use crate::harness::etcd_dir::EtcdDir;
-use crate::harness::ports::{base_port, is_free};
-use crate::harness::{Process, QUICRAFT, clear_env, open_log, until, web};
 
 /// C source of an `LD_PRELOAD` library that kills the process before the rename or fsync with the
 /// number `KILL_AT`, or before the first one at which the file `KILL_WHEN` exists. The tests do not
@@ -136,7 +136,7 @@ impl Machine {
     }
 
     fn command(&self, line: &str) -> Command {
-        let bin = Path::new(QUICRAFT).parent().unwrap().display();
+        let bin = Path::new(binary()).parent().unwrap().display();
         let [own, seed] = [100, 100 + SEED].map(|offset| self.address(offset));
         let members = format!("--initial-cluster n1=http://{own},seed=http://{seed}");
         let mut command = Command::new("/bin/sh");

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use harness::backups::printed;
+use harness::{Bootstrap, Cluster, until};
+
 use super::suggested;
-use crate::harness::backups::printed;
-use crate::harness::{Bootstrap, Cluster, until};
 
 #[tokio::test]
 async fn the_advice_of_backup_commands_works() {

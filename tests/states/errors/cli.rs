@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use harness::ports::base_port;
+use harness::values::incompressible;
+use harness::{Bootstrap, Cluster, open_log, until, web};
+
 use super::{empty_machine, suggested};
 use crate::deployment::Deployment;
-use crate::harness::ports::base_port;
-use crate::harness::values::incompressible;
-use crate::harness::{Bootstrap, Cluster, open_log, until, web};
 use crate::suggestions::form;
 
 impl Deployment {

@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 
+use harness::etcd_dir::EtcdDir;
+use harness::{Bootstrap, until, web};
+
 use super::{empty_machine, suggested, with_a_key};
-use crate::harness::etcd_dir::EtcdDir;
-use crate::harness::{Bootstrap, until, web};
 
 #[tokio::test]
 async fn the_errors_of_commands_refer_to_etcds_flags() {

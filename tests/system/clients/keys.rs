@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::rng::Rng;
 use quicraft::client::Client;
 use tokio::time::sleep;
 
@@ -11,7 +12,6 @@ use super::grpc::Connection;
 use super::history::{RecoveryPoint, Revision};
 use super::messages::*;
 use crate::Result;
-use crate::harness::rng::Rng;
 
 /// The prefix of the keys that change all the time.
 pub(crate) const HOT: &str = "hot/";

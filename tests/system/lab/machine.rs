@@ -7,14 +7,14 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use harness::mounts::{MEDIUM_EXT4, Mount, fill, run};
+use harness::{Process, clear_env};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
 use super::file_faults;
 use super::namespaces::{DEVICE, NetworkNamespace};
 use super::router::{MTU, SMALL_MTU};
-use crate::harness::{Process, clear_env};
-use crate::mounts::{MEDIUM_EXT4, Mount, fill, run};
 use crate::plan::machine_set::MachineId;
 use crate::plan::script::{Condition, FileFault};
 

@@ -13,10 +13,11 @@ use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use harness::mounts::run;
+
 use self::machine::Machine;
 use self::namespaces::NetworkNamespace;
 use self::router::{CLIENT_HOST, Router};
-use crate::mounts::run;
 use crate::plan::machine_set::{MachineId, MachineSet};
 use crate::plan::script::Condition;
 

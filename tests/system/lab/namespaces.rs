@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::mounts::run;
+use harness::mounts::run;
 
 pub(super) const DEVICE: &str = "eth0";
 

@@ -3,13 +3,14 @@
 //! Each seed uses only a few themes, so that their steps meet often (swarm testing, Groce et al.
 //! 2012). Every script ends with the steps by which an operator would recover the cluster.
 
+use harness::rng::Rng;
+
 use super::machine_set::{MachineId, MachineSet};
 use super::script::Condition::{self, *};
 use super::script::{
     BackupTool, Cache, FileFault, Mode, Prefix, Procedure, Script, Setup, Shutdown, Step,
 };
 use super::state::State;
-use crate::harness::rng::Rng;
 
 const MANY_LEASES: usize = 200;
 /// The number of random steps, without pauses, checks and recoveries.

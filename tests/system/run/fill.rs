@@ -1,8 +1,9 @@
 //! The step in which the store itself fills the disks.
 
+use harness::values::incompressible;
+
 use super::Run;
 use crate::clients::messages::*;
-use crate::harness::values::incompressible;
 use crate::{Result, ensure};
 
 const VALUE_LENGTH: usize = 64 << 10;

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::rc::Rc;
 use std::time::SystemTime;
 
+use harness::rng::Rng;
 use quicraft::client::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -18,7 +19,6 @@ use crate::clients::history::{RecoveryPoint, Revision};
 use crate::clients::watch::Watch;
 use crate::clients::{ADMIN, Clients};
 use crate::deployment::{Deployment, native_address};
-use crate::harness::rng::Rng;
 use crate::lab::Lab;
 use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};
 use crate::plan::script::{Script, Step};

@@ -4,12 +4,12 @@
 //! Names and field numbers must match etcd's. `bytes` fields are slices of the request buffer, not
 //! copies.
 
-#![allow(missing_docs, unreachable_pub, clippy::enum_variant_names, reason = "generated code")]
+#![allow(missing_docs, clippy::enum_variant_names, reason = "generated code")]
 
-pub(crate) mod authpb;
-pub(crate) mod etcdserverpb;
+pub mod authpb;
+pub mod etcdserverpb;
 #[path = "grpc.health.v1.rs"]
-pub(crate) mod health;
-pub(crate) mod mvccpb;
-pub(crate) mod v3electionpb;
-pub(crate) mod v3lockpb;
+pub mod health;
+pub mod mvccpb;
+pub mod v3electionpb;
+pub mod v3lockpb;

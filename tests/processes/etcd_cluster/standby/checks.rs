@@ -4,8 +4,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use harness::etcd_dir::put_request;
+
 use super::*;
-use crate::harness::etcd_dir::put_request;
 
 impl DropIn {
     /// Waits until the output of `migrate check`, followed by its exit code, has all `parts`.

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, WAIT_TIMEOUT};
+use crate::{Cluster, WAIT_TIMEOUT};
 
 /// A file system type and the size with which the tests create it.
-pub(crate) struct FileSystem {
-    pub(crate) name: &'static str,
+pub struct FileSystem {
+    pub name: &'static str,
     /// The `mkfs` command and its flags; empty for tmpfs.
     mkfs: &'static [&'static str],
     mebibytes: u64,
@@ -27,15 +27,15 @@ const fn file_system(
     FileSystem { name, mkfs, mebibytes, block_bytes: 512 }
 }
 
-pub(crate) const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
+pub const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
 /// An ext4 with space for one node and a few snapshots.
 #[allow(dead_code, reason = "only the system test uses it")]
-pub(crate) const MEDIUM_EXT4: FileSystem =
+pub const MEDIUM_EXT4: FileSystem =
     file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096"], 400);
 /// An ext4 with space for three nodes with default settings.
-pub(crate) const LARGE_EXT4: FileSystem = FileSystem { mebibytes: 4096, ..EXT4 };
+pub const LARGE_EXT4: FileSystem = FileSystem { mebibytes: 4096, ..EXT4 };
 /// An ext4 with all its metadata in the first `EXT4_METADATA_SIZE` bytes of the device.
-pub(crate) const EXT4_PACKED: FileSystem = file_system(
+pub const EXT4_PACKED: FileSystem = file_system(
     "ext4",
     &[
         "mkfs.ext4",
@@ -48,19 +48,19 @@ pub(crate) const EXT4_PACKED: FileSystem = file_system(
     ],
     48,
 );
-pub(crate) const EXT4_METADATA_SIZE: &str = "8MiB";
-pub(crate) const XFS: FileSystem = file_system("XFS", &["mkfs.xfs", "-q"], 300);
-pub(crate) const BTRFS: FileSystem = file_system("btrfs", &["mkfs.btrfs", "-q"], 128);
-pub(crate) const TMPFS: FileSystem = file_system("tmpfs", &[], 48);
+pub const EXT4_METADATA_SIZE: &str = "8MiB";
+pub const XFS: FileSystem = file_system("XFS", &["mkfs.xfs", "-q"], 300);
+pub const BTRFS: FileSystem = file_system("btrfs", &["mkfs.btrfs", "-q"], 128);
+pub const TMPFS: FileSystem = file_system("tmpfs", &[], 48);
 /// XFS with 16 KiB blocks. Mounting it requires Linux 6.12, and its loop device Linux 6.15.
-pub(crate) const LARGE_BLOCKS: FileSystem = FileSystem {
+pub const LARGE_BLOCKS: FileSystem = FileSystem {
     block_bytes: 16 << 10,
     ..file_system("XFS", &["mkfs.xfs", "-q", "-b", "size=16384", "-s", "size=16384"], 300)
 };
 
 impl FileSystem {
     /// Checks that this machine can create and mount the file system.
-    pub(crate) fn probe(&self) -> Result<(), String> {
+    pub fn probe(&self) -> Result<(), String> {
         let dir = tempfile::tempdir().unwrap();
         let mount_point = dir.path().join("mount");
         fs::create_dir(&mount_point).unwrap();
@@ -69,25 +69,20 @@ impl FileSystem {
 }
 
 /// A mounted file system. Dropping it unmounts the file system.
-pub(crate) struct Mount {
-    pub(crate) path: PathBuf,
+pub struct Mount {
+    pub path: PathBuf,
     /// The path of the loop device (`Ok`), or the size of a tmpfs in MiB (`Err`).
     device: Result<String, u64>,
 }
 
 impl Mount {
     /// Creates a file system and mounts it on a node's data directory, preserving the data.
-    pub(crate) fn under(cluster: &Cluster, node: usize, fs_type: &FileSystem) -> Mount {
+    pub fn under(cluster: &Cluster, node: usize, fs_type: &FileSystem) -> Mount {
         Mount::with_image(cluster, node, fs_type, &cluster.path(&format!("disk{node}")))
     }
 
     /// Like `under`, but stores the file system in the given image file.
-    pub(crate) fn with_image(
-        cluster: &Cluster,
-        node: usize,
-        fs_type: &FileSystem,
-        image: &Path,
-    ) -> Mount {
+    pub fn with_image(cluster: &Cluster, node: usize, fs_type: &FileSystem, image: &Path) -> Mount {
         let data = cluster.path(&format!("data/n{}", node + 1));
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
@@ -99,11 +94,7 @@ impl Mount {
     }
 
     /// Creates a file system and mounts it on an empty directory.
-    pub(crate) fn create(
-        fs_type: &FileSystem,
-        image: &Path,
-        mount_point: &Path,
-    ) -> Result<Mount, String> {
+    pub fn create(fs_type: &FileSystem, image: &Path, mount_point: &Path) -> Result<Mount, String> {
         let mount = match fs_type.mkfs {
             [] => Mount { path: mount_point.to_owned(), device: Err(fs_type.mebibytes) },
             [program, flags @ ..] => {
@@ -124,13 +115,13 @@ impl Mount {
     }
 
     /// The path of the loop device.
-    pub(crate) fn device(&self) -> &str {
+    pub fn device(&self) -> &str {
         self.device.as_ref().unwrap()
     }
 
     /// Mounts the file system again, once the kernel has released the device. Until then, a mount
     /// would reuse the state of the previous one, including a simulated power cut.
-    pub(crate) fn mount(&self) {
+    pub fn mount(&self) {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let claim =
             || fs::File::options().read(true).custom_flags(libc::O_EXCL).open(self.device());
@@ -157,7 +148,7 @@ impl Mount {
     }
 
     /// Unmounts the file system, retrying while a process still uses it.
-    pub(crate) fn unmount(&self) {
+    pub fn unmount(&self) {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = try_run(Command::new("umount").arg(&self.path)) {
             assert!(Instant::now() < deadline, "{error}");
@@ -166,14 +157,14 @@ impl Mount {
     }
 
     /// Freezes the file system, which blocks all writes, or unfreezes it.
-    pub(crate) fn freeze(&self, is_frozen: bool) {
+    pub fn freeze(&self, is_frozen: bool) {
         let how = if is_frozen { "--freeze" } else { "--unfreeze" };
         run(Command::new("fsfreeze").arg(how).arg(&self.path));
     }
 
     /// Simulates a power cut: everything that the file system has not written to its device is
     /// lost, including unflushed journal entries.
-    pub(crate) fn cut_power(&self) {
+    pub fn cut_power(&self) {
         let root = fs::File::open(&self.path).unwrap();
         let no_log_flush: u32 = 2;
         // SAFETY: FS_IOC_SHUTDOWN reads one u32 through the pointer, which refers to a live local.
@@ -196,7 +187,7 @@ impl Drop for Mount {
 }
 
 /// Runs a command that must succeed.
-pub(crate) fn run(command: &mut Command) {
+pub fn run(command: &mut Command) {
     try_run(command).unwrap();
 }
 
@@ -214,7 +205,7 @@ fn try_run(command: &mut Command) -> Result<String, String> {
 }
 
 /// Writes to a file until its file system is full.
-pub(crate) fn fill(path: &Path) {
+pub fn fill(path: &Path) {
     use std::io::Write as _;
     let mut file = fs::File::create(path).unwrap();
     for bytes in [64 << 10, 4 << 10] {

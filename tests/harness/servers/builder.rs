@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use quicraft::pki::{Authority, Issue, Role};
 
-use super::bootstrap::certs_name;
-use super::ports::free_port;
-use super::relay::Relay;
-use super::{Bootstrap, Cluster, QUICRAFT, free_ports, until};
+use crate::bootstrap::certs_name;
+use crate::ports::free_port;
+use crate::relay::Relay;
+use crate::{Bootstrap, Cluster, binary, free_ports, until};
 
 /// Attempts to start a cluster. Another process may bind a free port before the node does.
 const START_ATTEMPTS: usize = 3;
@@ -163,7 +163,7 @@ impl Cluster {
             mode: Bootstrap::Configuration,
             settings: String::new(),
             delay: None,
-            binary: QUICRAFT.into(),
+            binary: binary().into(),
         }
     }
 
@@ -210,7 +210,7 @@ impl Cluster {
 
     /// The test's settings, with small WAL segments unless the test sets their size, because
     /// preallocating the default size is slow on some disks.
-    pub(super) fn settings(&self) -> String {
+    pub(crate) fn settings(&self) -> String {
         let segment = if self.extra.contains("segment =") { "" } else { "segment = \"4MiB\"\n" };
         format!("{segment}{}", self.extra)
     }

@@ -19,41 +19,41 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../../src/api/etcd/messages/descriptors.bin");
     DescriptorPool::decode(&bytes[..]).unwrap()
 });
 
-pub(crate) struct Connection {
+pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// The `:authority` header of each request.
-    pub(crate) authority: String,
+    pub authority: String,
     /// The etcd auth token of the authenticated user, if any.
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
     /// The `grpc-timeout` header of each call, such as `50m` for 50 milliseconds.
-    pub(crate) timeout: Option<String>,
+    pub timeout: Option<String>,
     /// Whether requests are compressed with gzip.
-    pub(crate) is_compressed: bool,
+    pub is_compressed: bool,
     /// Remaining lease TTLs in responses are rounded up to a multiple of this many seconds.
-    pub(crate) ttl_step_s: i64,
+    pub ttl_step_s: i64,
 }
 
 impl Connection {
-    pub(crate) async fn open(address: SocketAddr) -> Connection {
+    pub async fn open(address: SocketAddr) -> Connection {
         let stream = TcpStream::connect(address).await.unwrap();
         // Disable Nagle's algorithm: the headers and the body of a request are separate packets.
         stream.set_nodelay(true).unwrap();
         Connection::from_stream(stream).await
     }
 
-    pub(crate) async fn from_stream(
+    pub async fn from_stream(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Connection {
         Connection::with_settings(&Builder::new(TokioExecutor::new()), stream).await
     }
 
     /// Creates a client on `stream` with custom HTTP/2 settings.
-    pub(crate) async fn with_settings(
+    pub async fn with_settings(
         http: &Builder<TokioExecutor>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Connection {
@@ -70,7 +70,7 @@ impl Connection {
     }
 
     /// Returns another client that shares this client's connection.
-    pub(crate) fn share(&self) -> Connection {
+    pub fn share(&self) -> Connection {
         let sender = self.sender.clone();
         let authority = self.authority.clone();
         let token = self.token.clone();
@@ -81,11 +81,7 @@ impl Connection {
     /// Calls a method such as `KV/Put`, and returns the response messages or the error as text. For
     /// an endless stream, `request` starts with the number of messages to wait for. `; ` separates
     /// the messages to send. The pseudo-method `logout` discards the auth token.
-    pub(crate) async fn call(
-        &mut self,
-        method: &str,
-        request: &str,
-    ) -> Result<String, Box<dyn Error>> {
+    pub async fn call(&mut self, method: &str, request: &str) -> Result<String, Box<dyn Error>> {
         if method == "logout" {
             self.token = None;
             return Ok(String::new());
@@ -101,7 +97,7 @@ impl Connection {
     }
 
     /// Starts a call whose response messages are read one at a time.
-    pub(crate) async fn open_stream(
+    pub async fn open_stream(
         &mut self,
         method: &str,
         request: &str,
@@ -110,7 +106,7 @@ impl Connection {
     }
 
     /// Sends a request (without a message count), and returns the response with its body unread.
-    pub(crate) async fn send(
+    pub async fn send(
         &mut self,
         method: &str,
         request: &str,
@@ -167,7 +163,7 @@ impl Connection {
 }
 
 /// The stream of response messages of one call.
-pub(crate) struct ResponseStream {
+pub struct ResponseStream {
     method: MethodDescriptor,
     body: Incoming,
     /// Received bytes that have not been decoded into a message yet.
@@ -178,7 +174,7 @@ pub(crate) struct ResponseStream {
 
 impl ResponseStream {
     /// The gRPC error that closed the stream, or an empty string if there was none.
-    pub(crate) fn error(&self) -> String {
+    pub fn error(&self) -> String {
         error(&self.status).unwrap_or_default()
     }
 
@@ -188,12 +184,12 @@ impl ResponseStream {
     }
 
     /// Returns the next message, or `None` at the end of the stream.
-    pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Box<dyn Error>> {
+    pub async fn next(&mut self) -> Result<Option<DynamicMessage>, Box<dyn Error>> {
         let Some(message) = self.next_encoded().await? else { return Ok(None) };
         Ok(Some(DynamicMessage::decode(self.method.output(), &message[..])?))
     }
 
-    pub(crate) async fn next_encoded(&mut self) -> Result<Option<Vec<u8>>, Box<dyn Error>> {
+    pub async fn next_encoded(&mut self) -> Result<Option<Vec<u8>>, Box<dyn Error>> {
         loop {
             if let [0, a, b, c, d, rest @ ..] = &self.buffer[..]
                 && let length = u32::from_be_bytes([*a, *b, *c, *d]) as usize
@@ -212,7 +208,7 @@ impl ResponseStream {
     }
 }
 
-pub(crate) fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
+pub fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
     let (service, method) = name.split_once('/').ok_or("expected SERVICE/METHOD")?;
     let found = DESCRIPTORS.services().find(|found| found.name() == service);
     let found = found.and_then(|found| found.methods().find(|one| one.name() == method));
@@ -220,7 +216,7 @@ pub(crate) fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>
 }
 
 /// Formats a message as text, without the cluster ID, member ID and Raft term.
-pub(crate) fn format_message(mut message: DynamicMessage, ttl_step_s: i64) -> String {
+pub fn format_message(mut message: DynamicMessage, ttl_step_s: i64) -> String {
     if let Some(Value::Message(header)) = message.get_field_by_name_mut("header") {
         for name in ["cluster_id", "member_id", "raft_term"] {
             header.clear_field_by_name(name);
@@ -238,7 +234,7 @@ pub(crate) fn format_message(mut message: DynamicMessage, ttl_step_s: i64) -> St
 }
 
 /// Formats the fields of a message on one line.
-pub(crate) fn text(message: &DynamicMessage) -> String {
+pub fn text(message: &DynamicMessage) -> String {
     message.to_text_format_with_options(&FormatOptions::new().pretty(false))
 }
 
@@ -250,12 +246,8 @@ fn error(headers: &HeaderMap) -> Option<String> {
 
 /// Calls a method on a new connection until the server is available, and returns the response.
 /// The request may be applied more than once.
-pub(crate) async fn call_when_available(
-    address: SocketAddr,
-    method: &str,
-    request: &str,
-) -> String {
-    crate::harness::until(method, async || {
+pub async fn call_when_available(address: SocketAddr, method: &str, request: &str) -> String {
+    crate::until(method, async || {
         let mut connection = Connection::from_stream(TcpStream::connect(address).await.ok()?).await;
         let response = connection.call(method, request).await.ok()?;
         (!response.contains("error 14: ")).then_some(response)

@@ -10,8 +10,8 @@ use quicraft::disk::{Disk, ReadDisk};
 use quicraft::store::{Options, Range, Store, Value};
 use quicraft::{datadir, node};
 
-use super::values::compressible;
-use super::{Cluster, until};
+use crate::values::compressible;
+use crate::{Cluster, until};
 
 /// The `value_cache` of [`SMALL_CACHE`].
 pub const SMALL_CACHE_BYTES: u64 = 4 << 10;

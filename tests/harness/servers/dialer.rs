@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::{Bootstrap, Cluster, until};
+use crate::{Bootstrap, Cluster, until};
 
 /// Connects to one port of one node, with one certificate.
 pub struct Dialer {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
 use quicraft::pki::{Authority, Issue, Role};
 
-use super::poll::Poll;
-use super::{Bootstrap, Cluster, POLL, WAIT_TIMEOUT, until};
+use crate::poll::Poll;
+use crate::{Bootstrap, Cluster, POLL, WAIT_TIMEOUT, until};
 
 impl Cluster {
     /// Connects a client to the endpoints of all nodes.

@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 
 use serde_json::Value as Json;
 
-use super::{Cluster, until};
+use crate::{Cluster, until};
 
 /// How a test cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +36,11 @@ impl Bootstrap {
 
 /// Defines the tests `NAME::configuration` and `NAME::tokens` for each
 /// `async fn NAME(bootstrap: Bootstrap)`.
-#[allow(unused_macros, reason = "each test binary uses a different subset")]
+#[macro_export]
 macro_rules! test_each_bootstrap {
     ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
         mod $name {
-            use $crate::harness::bootstrap::test_with;
+            use $crate::test_with;
             test_with!($(#[$attribute])* configuration, $name, Configuration);
             test_with!($(#[$attribute])* tokens, $name, Tokens);
         }
@@ -49,11 +49,11 @@ macro_rules! test_each_bootstrap {
 
 /// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`. For an entry `NAME: slow`, that
 /// test is `NAME::slow_etcd_flags`, which `.ci/run` skips.
-#[allow(unused_macros, reason = "each test binary uses a different subset")]
+#[macro_export]
 macro_rules! test_each_mode {
     ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
         mod $name {
-            use $crate::harness::bootstrap::test_with;
+            use $crate::test_with;
             test_with!($(#[$attribute])* configuration, $name, Configuration);
             test_with!($(#[$attribute])* tokens, $name, Tokens);
             test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
@@ -63,18 +63,18 @@ macro_rules! test_each_mode {
 
 /// Like `test_each_mode` without `NAME::tokens`, for a test in which the origin of the native
 /// certificates makes no difference.
-#[allow(unused_macros, reason = "each test binary uses a different subset")]
+#[macro_export]
 macro_rules! test_native_and_etcd {
     ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
         mod $name {
-            use $crate::harness::bootstrap::test_with;
+            use $crate::test_with;
             test_with!($(#[$attribute])* configuration, $name, Configuration);
             test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
         }
     )+};
 }
 
-#[allow(unused_macros, reason = "each test binary uses a different subset")]
+#[macro_export]
 macro_rules! test_with {
     ($(#[$attribute:meta])* slow etcd_flags, $name:ident, $bootstrap:ident) => {
         test_with!($(#[$attribute])* slow_etcd_flags, $name, $bootstrap);
@@ -83,12 +83,10 @@ macro_rules! test_with {
         #[tokio::test]
         $(#[$attribute])*
         async fn $test() {
-            super::$name($crate::harness::Bootstrap::$bootstrap).await;
+            super::$name($crate::Bootstrap::$bootstrap).await;
         }
     };
 }
-#[allow(unused_imports, reason = "each test binary uses a different subset")]
-pub(crate) use {test_each_bootstrap, test_each_mode, test_native_and_etcd, test_with};
 
 impl Cluster {
     /// The certificate directory of the node with this name.
@@ -101,7 +99,7 @@ impl Cluster {
         until("a join token", async || self.try_token()).await
     }
 
-    pub(super) fn try_token(&self) -> Option<Vec<String>> {
+    pub(crate) fn try_token(&self) -> Option<Vec<String>> {
         let output = self.cli(&["token", "node", "-o", "json"]);
         let pass: Json = serde_json::from_slice(&output.stdout).ok()?;
         let flags = ["--join", pass["address"].as_str()?, "--token", pass["token"].as_str()?];
@@ -136,7 +134,7 @@ impl Cluster {
 }
 
 /// The name of a node's certificate directory, relative to the cluster's directory.
-pub(super) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
+pub(crate) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
     match bootstrap {
         Bootstrap::Tokens if name != "n1" => format!("certs-{name}"),
         _ => "certs".to_owned(),
@@ -144,7 +142,7 @@ pub(super) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
 }
 
 /// The keys and values of TOML `settings`, as a command line has them.
-pub(super) fn parse_settings(settings: &str) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn parse_settings(settings: &str) -> impl Iterator<Item = (String, String)> {
     let table: toml::Table = settings.parse().unwrap();
     table
         .into_iter()
@@ -152,6 +150,6 @@ pub(super) fn parse_settings(settings: &str) -> impl Iterator<Item = (String, St
 }
 
 /// The flags of `quicraft node` for TOML `settings`.
-pub(super) fn native_flags(settings: &str) -> impl Iterator<Item = String> {
+pub(crate) fn native_flags(settings: &str) -> impl Iterator<Item = String> {
     parse_settings(settings).map(|(key, value)| format!("--{}={value}", key.replace('_', "-")))
 }

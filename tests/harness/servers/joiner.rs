@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use quicraft::pki::{Authority, Issue};
 
-use super::bootstrap::{certs_name, native_flags};
-use super::etcd_flags::add_settings;
-use super::{Bootstrap, Cluster, POLL, Process, WAIT_TIMEOUT, clear_env, free_ports, until};
+use crate::bootstrap::{certs_name, native_flags};
+use crate::etcd_flags::add_settings;
+use crate::{Bootstrap, Cluster, POLL, Process, WAIT_TIMEOUT, clear_env, free_ports, until};
 
 /// Runs a node that is expected to exit, and returns its output. A node that is still running after
 /// the timeout is killed, so that the test fails instead of hanging.

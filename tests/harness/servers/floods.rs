@@ -14,9 +14,9 @@ use quicraft::quic::PortKind;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinHandle;
 
-use super::Cluster;
-use super::dialer::Dialer;
-use super::rng::Rng;
+use crate::Cluster;
+use crate::dialer::Dialer;
+use crate::rng::Rng;
 
 /// A misbehaving client with a read-only certificate.
 pub struct HostileClient {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quicraft::client::{Client, ScanRequest};
 use tokio::task::JoinHandle;
 
-use super::Cluster;
-use super::values::{compressible, incompressible};
+use crate::Cluster;
+use crate::values::{compressible, incompressible};
 
 /// Each client appends a unique token to its own key once per this many puts.
 const APPEND_EVERY: u64 = 10;
@@ -40,7 +40,7 @@ impl Workload {
         for _ in 0..clients {
             let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
             all.push(
-                cluster.client_for(endpoints, super::WAIT_TIMEOUT).await.with_timeout(timeout),
+                cluster.client_for(endpoints, crate::WAIT_TIMEOUT).await.with_timeout(timeout),
             );
         }
         Self::with_clients(all, keys)
@@ -74,7 +74,7 @@ impl Workload {
         let mut seen = self.acknowledged();
         while seen < puts {
             let before = seen;
-            seen = super::until("workload progress", async || {
+            seen = crate::until("workload progress", async || {
                 Some(self.acknowledged()).filter(|&now| now > before)
             })
             .await;

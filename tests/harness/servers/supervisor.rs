@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::documents::START;
-use super::ports::is_free;
-use super::{Process, QUICRAFT, clear_env, open_log};
+use crate::documents::START;
+use crate::ports::is_free;
+use crate::{Process, binary, clear_env, open_log};
 
 const NODES: u16 = 3;
 
@@ -23,12 +23,12 @@ impl Supervisor {
     /// Starts the cluster for the first time, on free ports.
     pub fn start(dir: &Path) -> Self {
         let port = base_port().to_string();
-        Self::start_with(dir, QUICRAFT, |command| command.env("QUICRAFT_BASE_PORT", port))
+        Self::start_with(dir, binary(), |command| command.env("QUICRAFT_BASE_PORT", port))
     }
 
     /// Restarts the cluster with the existing data in `dir`.
     pub fn restart(dir: &Path) -> Self {
-        Self::start_with(dir, QUICRAFT, |command| command)
+        Self::start_with(dir, binary(), |command| command)
     }
 
     /// Runs the README's command with `binary`, after `adjust` has changed it.
@@ -78,7 +78,7 @@ impl Supervisor {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).ok();
             status.is_none_or(|it| it.contains("(zombie)") && it.contains("Threads:\t1\n"))
         };
-        super::until("the exit of the nodes", async || nodes.iter().all(has_exited).then_some(()))
+        crate::until("the exit of the nodes", async || nodes.iter().all(has_exited).then_some(()))
             .await;
     }
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use quicraft::client::EtcdCredentials;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use super::Cluster;
-use super::bootstrap::parse_settings;
+use crate::Cluster;
+use crate::bootstrap::parse_settings;
 
 const VARIABLES_FILE: &str = "etcdctl.env";
 
@@ -22,7 +22,7 @@ pub fn variables(dir: &Path) -> Vec<(String, String)> {
 
 impl Cluster {
     /// Creates the certificates, and the [`variables`] that refer to them.
-    pub(super) fn create_external_ca(&self) {
+    pub(crate) fn create_external_ca(&self) {
         let mut ca = params("etcd-ca");
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -43,7 +43,7 @@ impl Cluster {
         fs::write(self.path(VARIABLES_FILE), lines.concat()).unwrap();
     }
 
-    pub(super) fn issue_external(&self, name: &str) {
+    pub(crate) fn issue_external(&self, name: &str) {
         let read = |file| fs::read_to_string(self.pki(file)).unwrap();
         let ca_key = KeyPair::from_pem(&read("ca.key")).unwrap();
         let ca = Issuer::from_ca_cert_pem(&read("ca.crt"), ca_key).unwrap();
@@ -53,13 +53,13 @@ impl Cluster {
         fs::write(key_file, key.serialize_pem()).unwrap();
     }
 
-    pub(super) fn etcd_credentials(&self, name: &str) -> EtcdCredentials {
+    pub(crate) fn etcd_credentials(&self, name: &str) -> EtcdCredentials {
         let [cert, key] = self.external_files(name);
         EtcdCredentials::default().ca(self.pki("ca.crt")).certificate(cert, key)
     }
 
     /// TLS settings that present the certificate `name`, and accept any server.
-    pub(super) fn external_tls(&self, name: &str, protocol: &[u8]) -> Arc<rustls::ClientConfig> {
+    pub(crate) fn external_tls(&self, name: &str, protocol: &[u8]) -> Arc<rustls::ClientConfig> {
         let [cert, key] = self.external_files(name);
         let own = (Path::new(&cert), Path::new(&key));
         let mut tls = quicraft::tls::etcd_client(None, Some(own), true).unwrap();
@@ -77,14 +77,14 @@ impl Cluster {
         words
     }
 
-    pub(super) fn initial_cluster_flag(&self, members: usize) -> String {
+    pub(crate) fn initial_cluster_flag(&self, members: usize) -> String {
         let initial: Vec<_> =
             (0..members).map(|i| format!("n{}={}", i + 1, self.peer_url(i))).collect();
         format!("--initial-cluster={}", initial.join(","))
     }
 
     /// The arguments of `env` that give a member its name, listeners and certificates.
-    pub(super) fn member_arguments(&self, name: &str, (client, peer): (u16, u16)) -> Vec<String> {
+    pub(crate) fn member_arguments(&self, name: &str, (client, peer): (u16, u16)) -> Vec<String> {
         let mut words = vec![
             self.binary.display().to_string(),
             "etcd".to_owned(),
@@ -130,7 +130,7 @@ fn params(name: &str) -> CertificateParams {
 
 /// Adds the equivalents of the TOML `settings` to the arguments of `env`, where they override
 /// earlier settings. Panics if a setting has no equivalent, because the node would ignore it.
-pub(super) fn add_settings(words: &mut Vec<String>, settings: &str) {
+pub(crate) fn add_settings(words: &mut Vec<String>, settings: &str) {
     for (key, value) in parse_settings(settings) {
         let millis = || humantime::parse_duration(&value).unwrap().as_millis();
         let flag = match &*key {

@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::{Cluster, until};
+use crate::{Cluster, until};
 
 /// Whether a record has each of the fields of `expected`.
 pub fn matches(record: &Json, expected: &Json) -> bool {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::until;
+use crate::until;
 
 /// Calls `put` until each process has stored into a writable map of a WAL segment.
 ///

@@ -9,21 +9,21 @@ use quicraft::client::Client;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::bootstrap::native_flags;
-use super::process::{print_log_on_failure, read_log};
-use super::relay::Relay;
-use super::{Bootstrap, Process, clear_env, etcd_flags, until};
+use crate::bootstrap::native_flags;
+use crate::process::{print_log_on_failure, read_log};
+use crate::relay::Relay;
+use crate::{Bootstrap, Process, clear_env, etcd_flags, until};
 
 /// A test cluster. Dropping it kills all its processes. Node indexes start at 0: node 0 is named
 /// `n1` and has member ID 1.
 pub struct Cluster {
-    pub(super) dir: TempDir,
-    pub(super) extra: String,
-    pub(super) ports: Vec<(u16, u16)>,
+    pub(crate) dir: TempDir,
+    pub(crate) extra: String,
+    pub(crate) ports: Vec<(u16, u16)>,
     /// The peer addresses from [`Cluster::advertise_peers`].
-    pub(super) advertised: Vec<String>,
-    pub(super) children: Vec<Option<Process>>,
-    pub(super) monitor: Option<Client>,
+    pub(crate) advertised: Vec<String>,
+    pub(crate) children: Vec<Option<Process>>,
+    pub(crate) monitor: Option<Client>,
     /// The relay that carries the traffic between the nodes, if the test uses one.
     pub relay: Option<Relay>,
     /// How the cluster was created.

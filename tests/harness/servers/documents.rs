@@ -12,8 +12,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use super::poll::Poll;
-use super::{IS_OPTIMIZED, QUICRAFT, WAIT_TIMEOUT, clear_env};
+use crate::poll::Poll;
+use crate::{WAIT_TIMEOUT, binary, clear_env, test_size};
 
 pub const START: &str = "cargo run -- cluster";
 
@@ -30,12 +30,12 @@ pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
 
 /// A shell command that runs in `dir` with the built `quicraft` on its `PATH`.
 pub fn shell(dir: &Path, line: &str) -> Command {
-    let bin = Path::new(QUICRAFT).parent().unwrap().display();
+    let bin = Path::new(binary()).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     // With a changed `PATH`, only an absolute path avoids the cost of forking the test process.
     let mut command = Command::new("/bin/sh");
     clear_env(&mut command);
-    command.envs(super::etcd_flags::variables(dir));
+    command.envs(crate::etcd_flags::variables(dir));
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
     command
 }
@@ -141,8 +141,8 @@ pub fn run_transcript(dir: &Path, transcript: &[&str]) {
                     && pairs.all(|(actual, expected)| line_matches(actual, expected))
         };
         match command.split(' ').nth(1) {
-            // An unoptimized cluster cannot take the load.
-            Some("bench") if !IS_OPTIMIZED => {}
+            // The benchmarks of the manual have no quick size.
+            Some("bench") if test_size(true, false) => {}
             // These report a node that is slow at this moment as unhealthy.
             Some("health" | "status") => drop(run_until(dir, &command, matches)),
             _ => {

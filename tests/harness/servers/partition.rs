@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use quicraft::client::Client;
 use tokio::time::sleep;
 
-use super::values::incompressible;
-use super::{Cluster, until};
+use crate::values::incompressible;
+use crate::{Cluster, until};
 
 /// Partitions a follower for `duration` while a client writes. Returns the time from the end of
 /// the partition until the follower has a leader, and, with `catch_up`, has applied every entry.

@@ -3,13 +3,13 @@
 use std::ffi::OsStr;
 use std::net::{SocketAddr, TcpStream};
 
-use crate::harness::drop_in::DropIn;
-pub(crate) use crate::harness::web::free_address;
-use crate::harness::{Cluster, floods, until};
+use crate::drop_in::DropIn;
+use crate::web::free_address;
+use crate::{Cluster, floods, until};
 
 /// A server that starts with an empty store. Dropping it kills the process.
-pub(crate) struct Server {
-    pub(crate) address: SocketAddr,
+pub struct Server {
+    pub address: SocketAddr,
     process: Process,
 }
 
@@ -20,25 +20,25 @@ enum Process {
 
 impl Server {
     /// Starts a node, or the binary in `ETCD` if `UPDATE_GOLDENFILES` is also set.
-    pub(crate) async fn start() -> Server {
+    pub async fn start() -> Server {
         match std::env::var_os("UPDATE_GOLDENFILES").and(std::env::var_os("ETCD")) {
             None => Server::start_node().await,
             Some(program) => Server::start_etcd(&program).await,
         }
     }
 
-    pub(crate) async fn start_node() -> Server {
+    pub async fn start_node() -> Server {
         Server::start_node_with("").await
     }
 
-    pub(crate) async fn start_node_with(settings: &str) -> Server {
+    pub async fn start_node_with(settings: &str) -> Server {
         let address = free_address();
         let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n{settings}");
         let process = Process::Node(Cluster::builder().settings(&extra).start().await);
         Server::ready(address, process).await
     }
 
-    pub(crate) async fn start_etcd(program: &OsStr) -> Server {
+    pub async fn start_etcd(program: &OsStr) -> Server {
         let mut etcd = DropIn::new("default");
         etcd.start(program);
         Server::ready(etcd.client, Process::Etcd(etcd)).await
@@ -50,26 +50,26 @@ impl Server {
     }
 
     /// Returns the number of response bytes that the node has buffered for its clients.
-    pub(crate) async fn unread_bytes(&self) -> u64 {
+    pub async fn unread_bytes(&self) -> u64 {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
         let nodes = cluster.client().await.status_all().await;
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes
     }
 
     /// Makes the node compress the values that are written from now on.
-    pub(crate) async fn add_dictionary(&self) {
+    pub async fn add_dictionary(&self) {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
         cluster.add_dictionary().await;
     }
 
     /// Returns the number of open watches, including those of clients that wait for a lock.
-    pub(crate) async fn watches(&self) -> u64 {
+    pub async fn watches(&self) -> u64 {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
         cluster.client().await.status(1).await.unwrap().watches
     }
 
     /// Returns the node's anonymous resident memory, in bytes.
-    pub(crate) fn memory(&self) -> u64 {
+    pub fn memory(&self) -> u64 {
         match &self.process {
             Process::Node(cluster) => floods::memory(cluster, 0),
             Process::Etcd(..) => unreachable!("not a Quicraft node"),

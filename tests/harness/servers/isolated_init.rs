@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::Cluster;
+use crate::Cluster;
 
 /// Runs `quicraft node --init` for node `i` with the other nodes unreachable, because the command
 /// would otherwise detect their running cluster.

@@ -12,8 +12,8 @@ use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-use super::web::{self, free_address};
-use super::{Process, clear_env, until};
+use crate::web::{self, free_address};
+use crate::{Process, clear_env, until};
 
 /// One member, with its own directory and ports. Dropping it kills its process.
 pub struct DropIn {

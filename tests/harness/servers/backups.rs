@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value as Json;
 
-use super::{Bootstrap, Cluster, until};
+use crate::{Bootstrap, Cluster, until};
 
 /// Standard output and standard error of a command.
 pub fn printed(output: &Output) -> String {

@@ -9,7 +9,7 @@ use quicraft::proto::peer::PeerHello;
 use quicraft::raft::NodeId;
 use quicraft::wal;
 
-use super::{Bootstrap, Cluster};
+use crate::{Bootstrap, Cluster};
 
 impl Cluster {
     /// A peer address in the form that the member list has.

@@ -1,0 +1,28 @@
+//! The fixtures that run the `quicraft` binary. `cargo test-storage` does not build them.
+
+pub mod audit;
+pub mod backups;
+pub mod bootstrap;
+mod builder;
+mod clients;
+mod cluster;
+pub mod dialer;
+pub mod documents;
+pub mod drop_in;
+pub mod etcd_flags;
+pub mod etcd_server;
+pub mod floods;
+pub mod isolated_init;
+pub mod joiner;
+pub mod mapped_wal;
+pub mod mounts;
+pub mod partition;
+pub mod peer_hello;
+pub mod short_lived;
+pub mod storage;
+pub mod supervisor;
+pub mod workload;
+
+pub use bootstrap::Bootstrap;
+pub use builder::{ClusterBuilder, create_certs};
+pub use cluster::Cluster;
