@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use harness::{WAIT_TIMEOUT, clear_env};
+use harness::clear_env;
 use quicraft::pki::{Authority, Issue, Role};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::Value as Json;
@@ -16,7 +16,7 @@ use crate::lab::Lab;
 use crate::lab::machine::DATA;
 use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};
 use crate::plan::script::{Mode, Setup};
-use crate::{Programs, Result, ensure, eventually};
+use crate::{Programs, Result, ensure, eventually, wait};
 
 pub(crate) struct Deployment {
     pub(crate) lab: Lab,
@@ -79,6 +79,7 @@ impl Deployment {
         let mut server = self.lab[id].command(program);
         server.args(flags.split_whitespace()).args(extra.split_whitespace());
         server.env("QUICRAFT_VALUE_CACHE", self.setup.cache.to_string());
+        server.env("QUICRAFT_MEMORY_MAX", self.setup.memory.to_string());
         if self.supervised.contains(id) {
             server.env("QUICRAFT_ETCD_BINARY", &self.programs.etcd).process_group(0);
         }
@@ -163,6 +164,14 @@ impl Deployment {
         if self.setup.mode == Mode::Tokens {
             let first = members.iter().next().unwrap();
             self.start_new_node(first, &format!("--new --restore ../{source} --ca-from ../pki"));
+            let started = async || {
+                if self.lab[first].is_running() {
+                    self.member(first.into(), first).await?;
+                }
+                Ok(self.lab[first].is_running())
+            };
+            let is_running = eventually("the restore ends", started).await?;
+            ensure!(is_running, "the restore has failed: {}", self.lab[first].last_log_line());
             return self.join_first(members).await;
         }
         self.initial.fill((members, "new"));
@@ -217,7 +226,8 @@ impl Deployment {
 
 /// Completes and runs a `timeout` command. Returns the standard output of a successful program.
 async fn output(mut timeout: Command, program: &Path, words: &str) -> Result<String> {
-    timeout.args(["--signal=KILL", &WAIT_TIMEOUT.as_secs().to_string()]);
+    // This leaves time for a second attempt.
+    timeout.args(["--signal=KILL", &(wait::timeout() / 2).as_secs().to_string()]);
     timeout.arg(program).args(words.split_whitespace());
     let output = tokio::task::spawn_blocking(move || timeout.output()).await??;
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));

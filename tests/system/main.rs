@@ -8,9 +8,11 @@
 
 mod clients;
 mod deployment;
+mod known_faults;
 mod lab;
 mod plan;
 mod run;
+mod wait;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -19,19 +21,19 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{fs, thread};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::SetOnce;
 
+use crate::known_faults::{Check, ENABLED};
 use crate::lab::Lab;
 use crate::plan::generator::generate;
 use crate::plan::script::Script;
+use crate::wait::eventually;
 
 const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
 const SCRIPTS: &str = "tests/system/scripts";
-/// The longest wait for a condition. A member may have to fetch a snapshot that fills its disk, and
-/// supervisors wait 210 s in total after three failed takeovers.
-const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Without --seed, --replay or --duration, runs the saved scripts and a fixed set of seeds.
 #[derive(Parser)]
@@ -48,6 +50,12 @@ struct Arguments {
     /// The number of concurrent runs
     #[arg(long, default_value = "3")]
     jobs: std::num::NonZeroUsize,
+    /// Enable checks that the product is known to fail
+    #[arg(long, num_args = 1.., value_name = "CHECK")]
+    enable: Vec<Check>,
+    /// Enable all of those checks
+    #[arg(long, conflicts_with = "enable")]
+    enable_all: bool,
     /// Print the scripts without running them
     #[arg(long)]
     print: bool,
@@ -85,6 +93,11 @@ async fn main() -> Result<ExitCode> {
         scripts.for_each(|(name, script)| println!("# {name}\n{script}"));
         return Ok(ExitCode::SUCCESS);
     }
+    let checks = if arguments.enable_all { Check::value_variants() } else { &arguments.enable };
+    ENABLED.get_or_init(|| checks.to_vec());
+    // Each run may have more than 1,000 connections.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
         let mut signals = signal(kind)?;
         tokio::spawn(async move { signals.recv().await.map(|()| INTERRUPTED.set(())) });
@@ -151,10 +164,11 @@ fn run_and_report(name: &str, script: &Script, programs: &Programs) -> bool {
             let transcript = dir.join(run::TRANSCRIPT);
             println!(
                 "\nFAILED {name}: {violation}\n{}logs: {}\n\
-                 replay: cargo test --release --test system -- --replay {}\n",
+                 replay: cargo test --release --test system -- --replay {}{}\n",
                 fs::read_to_string(&transcript).unwrap_or_default(),
                 dir.display(),
                 transcript.display(),
+                known_faults::flags(),
             );
             false
         }
@@ -184,16 +198,3 @@ macro_rules! ensure {
     };
 }
 use ensure;
-
-/// Repeats an attempt until it succeeds. After the timeout, returns its last error.
-async fn eventually<T>(expected: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        let error = match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        ensure!(started.elapsed() < TIMEOUT, "timed out waiting until {expected}: {error}");
-        tokio::time::sleep(Duration::from_millis(20) + started.elapsed() / 10).await;
-    }
-}

@@ -21,6 +21,8 @@ use crate::plan::machine_set::MachineId;
 
 pub(crate) const ETCD_PORT: u16 = 2379;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// This exceeds the time after which a member responds with its own timeout error.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(15);
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// A client certificate, and the CA of the members.
@@ -41,16 +43,24 @@ impl Identity {
 
     /// Connects by IP address, so that a DNS outage affects only the members.
     pub(crate) async fn connect(&self, machine: MachineId) -> Result<Connection> {
+        self.connect_with_window(machine, WINDOW_BYTES).await
+    }
+
+    pub(super) async fn connect_with_window(
+        &self,
+        machine: MachineId,
+        window_bytes: u32,
+    ) -> Result<Connection> {
         timeout(REQUEST_TIMEOUT, async {
             let tcp = TcpStream::connect((machine.ip(), ETCD_PORT)).await?;
             tcp.set_nodelay(true)?;
             let tls = self.0.connect(machine.host().try_into()?, tcp).await?;
             let mut builder = h2::client::Builder::new();
-            builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+            builder.initial_window_size(window_bytes).initial_connection_window_size(WINDOW_BYTES);
             let (sender, driver) = builder.handshake(tls).await?;
             // The task ends when the last stream and the last clone of the sender are dropped.
             tokio::task::spawn_local(driver);
-            Ok(Connection { machine, sender })
+            Ok(Connection { machine, sender, call_timeout: REQUEST_TIMEOUT })
         })
         .await?
     }
@@ -60,9 +70,15 @@ impl Identity {
 pub(crate) struct Connection {
     pub(crate) machine: MachineId,
     sender: SendRequest<Bytes>,
+    call_timeout: Duration,
 }
 
 impl Connection {
+    /// The same connection, with a longer timeout for unary calls.
+    pub(crate) fn patient(&self) -> Connection {
+        Connection { call_timeout: PATIENT_TIMEOUT, ..self.clone() }
+    }
+
     /// Calls a unary method such as `KV/Put`.
     pub(crate) async fn call<R: Message + Default>(
         &self,
@@ -76,7 +92,16 @@ impl Connection {
             let _ = responses.body.trailers().await;
             response
         };
-        timeout(REQUEST_TIMEOUT, call).await?
+        timeout(self.call_timeout, call).await?
+    }
+
+    /// Calls a unary method without reading its response.
+    pub(super) async fn start_call(
+        &self,
+        method: &str,
+        request: impl Message,
+    ) -> Result<Responses> {
+        timeout(self.call_timeout, self.send(method, [request], true)).await?
     }
 
     /// Sends requests on a new stream, which stays open.
@@ -108,21 +133,15 @@ impl Connection {
         requests: impl IntoIterator<Item: Message>,
         is_complete: bool,
     ) -> Result<Responses> {
-        let mut framed = Vec::new();
-        for request in requests {
-            framed.push(0);
-            framed.extend((request.encoded_len() as u32).to_be_bytes());
-            request.encode(&mut framed)?;
-        }
         let head = Request::post(self.url(&format!("/etcdserverpb.{method}")))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
         let (response, mut stream) =
             self.sender.clone().ready().await?.send_request(head, false)?;
-        stream.send_data(framed.into(), is_complete)?;
+        stream.send_data(frame(requests), is_complete)?;
         let (head, body) = response.await?.into_parts();
-        Ok(Responses { _requests: stream, headers: head.headers, body, buffer: BytesMut::new() })
+        Ok(Responses { requests: stream, headers: head.headers, body, buffer: BytesMut::new() })
     }
 
     fn url(&self, path: &str) -> String {
@@ -131,13 +150,18 @@ impl Connection {
 }
 
 pub(crate) struct Responses {
-    _requests: SendStream<Bytes>,
+    requests: SendStream<Bytes>,
     headers: HeaderMap,
     body: RecvStream,
     buffer: BytesMut,
 }
 
 impl Responses {
+    /// Sends another request. If the stream has ended, [`Responses::next`] returns the reason.
+    pub(super) fn send(&mut self, request: impl Message) {
+        let _ = self.requests.send_data(frame([request]), false);
+    }
+
     /// The end of the stream is an error, with the message of its gRPC status.
     pub(crate) async fn next<R: Message + Default>(&mut self) -> Result<R> {
         loop {
@@ -148,13 +172,29 @@ impl Responses {
                 self.buffer.advance(5);
                 return Ok(R::decode(self.buffer.split_to(length).freeze())?);
             }
-            let Some(data) = self.body.data().await.transpose()? else {
-                self.headers.extend(self.body.trailers().await?.unwrap_or_default());
-                let status = tonic::Status::from_header_map(&self.headers);
-                return Err(status.as_ref().map_or("no gRPC status", |it| it.message()).into());
-            };
-            self.body.flow_control().release_capacity(data.len())?;
-            self.buffer.extend_from_slice(&data);
+            self.receive().await?;
         }
     }
+
+    /// Buffers the next piece of the response body.
+    pub(super) async fn receive(&mut self) -> Result {
+        let Some(data) = self.body.data().await.transpose()? else {
+            self.headers.extend(self.body.trailers().await?.unwrap_or_default());
+            let status = tonic::Status::from_header_map(&self.headers);
+            return Err(status.as_ref().map_or("no gRPC status", |it| it.message()).into());
+        };
+        self.body.flow_control().release_capacity(data.len())?;
+        self.buffer.extend_from_slice(&data);
+        Ok(())
+    }
+}
+
+fn frame(messages: impl IntoIterator<Item: Message>) -> Bytes {
+    let mut framed = Vec::new();
+    for message in messages {
+        framed.push(0);
+        framed.extend((message.encoded_len() as u32).to_be_bytes());
+        message.encode(&mut framed).unwrap();
+    }
+    framed.into()
 }

@@ -1,11 +1,10 @@
-//! Writers and readers, on the etcd port and on the native port.
+//! Checked reads, puts and deletes, on the etcd port and on the native port.
+//!
+//! No key is a prefix of another key, so a key can be read and checked as a prefix.
 
-use std::time::Duration;
+use std::ops::Range;
 
-use bytes::Bytes;
-use harness::rng::Rng;
 use quicraft::client::Client;
-use tokio::time::sleep;
 
 use super::Clients;
 use super::grpc::Connection;
@@ -13,91 +12,16 @@ use super::history::{RecoveryPoint, Revision};
 use super::messages::*;
 use crate::Result;
 
-/// The prefix of the keys that change all the time.
-pub(crate) const HOT: &str = "hot/";
-const HOT_KEYS: u64 = 8;
-/// Only some keys are ever deleted, because a failed delete excuses the loss of its key.
-const DELETED_KEYS: u64 = 2;
-/// These lie on both sides of the thresholds for value files, compression and one datagram.
-const VALUE_LENGTHS: [usize; 5] = [0, 40, 200, 900, 4000];
-const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-/// A session ends after this number of requests, so that every member gets some.
-const SESSION_REQUESTS: usize = 40;
-const PROBE_KEY: &str = "hot/probe";
-const PROBE_LENGTH: usize = 4000;
-
-const BATCHES_PER_LOAD: usize = 20;
-const KEYS_PER_BATCH: usize = 16;
-const BULK_LENGTH: usize = 48 << 10;
-
-/// The prefixes that the `load` step with this index fills. Each fits in one response.
-pub(crate) fn batches(load: usize) -> impl Iterator<Item = String> {
-    (0..BATCHES_PER_LOAD).map(move |batch| format!("bulk/{load}/{batch}/"))
-}
-
-pub(crate) fn all_prefixes(loads: usize) -> impl Iterator<Item = String> {
-    (0..loads).flat_map(batches).chain([HOT.to_owned()])
-}
-
-pub(super) fn range_end(prefix: &str) -> Bytes {
-    format!("{prefix}\x7f").into()
-}
-
-pub(super) fn revision(header: Option<ResponseHeader>) -> Revision {
-    header.unwrap_or_default().revision
-}
-
 impl Clients {
-    pub(crate) async fn write_and_read(&self, connection: &Connection, rng: &mut Rng) -> Result {
-        for _ in 0..SESSION_REQUESTS {
-            match rng.below(8) {
-                0 => self.delete(connection, &hot_key(rng, DELETED_KEYS)).await?,
-                1..3 => self.read(connection, HOT).await.map(drop)?,
-                _ => {
-                    let length = *rng.pick(&VALUE_LENGTHS);
-                    self.put(connection, &hot_key(rng, HOT_KEYS), length).await?;
-                }
-            }
-            sleep(REQUEST_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn write_and_read_natively(&self, client: &Client, mut rng: Rng) {
-        loop {
-            let length = *rng.pick(&VALUE_LENGTHS);
-            let _ = self.put_natively(client, &hot_key(&mut rng, HOT_KEYS), length).await;
-            let _ = self.get_natively(client, &hot_key(&mut rng, HOT_KEYS)).await;
-            sleep(2 * REQUEST_INTERVAL).await;
-        }
-    }
-
-    /// Writes a watched key, with a value that needs full-size datagrams.
-    pub(crate) async fn probe(&self, connection: &Connection) -> Result<Revision> {
-        self.put(connection, PROBE_KEY, PROBE_LENGTH).await
-    }
-
-    pub(crate) async fn probe_natively(&self, client: &Client) -> Result {
-        self.put_natively(client, PROBE_KEY, PROBE_LENGTH).await
-    }
-
-    pub(crate) async fn write_batch(&self, connection: &Connection, prefix: &str) -> Result {
-        let keys: Vec<_> = (0..KEYS_PER_BATCH).map(|number| format!("{prefix}{number}")).collect();
-        let puts = keys.iter().map(|key| self.put(connection, key, BULK_LENGTH));
-        futures_util::future::try_join_all(puts).await.map(drop)
-    }
-
     pub(crate) async fn read(
         &self,
         connection: &Connection,
         prefix: &str,
     ) -> Result<Vec<KeyValue>> {
         let floor = self.latest();
-        let (key, range_end) = (prefix.to_owned().into(), range_end(prefix));
-        let request = RangeRequest { key, range_end, ..Default::default() };
-        let RangeResponse { header, kvs, .. } = connection.call("KV/Range", request).await?;
-        let verdict = self.history.borrow_mut().on_read(prefix, &kvs, floor, revision(header));
-        self.report(connection.machine, verdict);
+        let RangeResponse { header, kvs, .. } =
+            connection.call("KV/Range", list_request(prefix)).await?;
+        self.check(connection.machine, |it| it.on_read(prefix, &kvs, floor, revision(header)));
         Ok(kvs)
     }
 
@@ -109,47 +33,63 @@ impl Clients {
         point: &RecoveryPoint,
     ) -> Result {
         let rows = self.read(connection, prefix).await?;
-        self.report(connection.machine, self.history.borrow().compare(prefix, &rows, point));
+        self.check(connection.machine, |history| history.compare(prefix, &rows, point).map(drop));
         Ok(())
     }
 
-    async fn put(&self, connection: &Connection, key: &str, length: usize) -> Result<Revision> {
+    /// Every other put also requests the previous value.
+    pub(crate) async fn put(
+        &self,
+        connection: &Connection,
+        key: &str,
+        length: usize,
+    ) -> Result<Revision> {
         let floor = self.latest();
-        let (id, value) = self.history.borrow_mut().start_put(key, length);
-        let request =
-            PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
-        let PutResponse { header, .. } = connection.call("KV/Put", request).await?;
-        let verdict = self.history.borrow_mut().on_write(key, Some(id), floor, revision(header));
-        self.report(connection.machine, verdict);
+        let (id, mut puts) = self.history.borrow_mut().start_write(vec![key.into()], length);
+        let wants_previous = id.is_multiple_of(2);
+        let request = PutRequest { prev_kv: wants_previous, ..puts.remove(0) };
+        let PutResponse { header, prev_kv } = connection.call("KV/Put", request).await?;
+        self.check(connection.machine, |history| {
+            if wants_previous {
+                history.on_state(history.epoch(), key, prev_kv.as_slice(), revision(header) - 1)?;
+            }
+            history.on_write(id, floor, revision(header))
+        });
         Ok(revision(header))
     }
 
-    async fn delete(&self, connection: &Connection, key: &str) -> Result {
-        let floor = self.latest();
-        self.history.borrow_mut().start_delete(key);
-        let request = DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let DeleteRangeResponse { header, deleted, .. } =
+    /// Deletes keys that no client will write again. Checks the previous value of a single key.
+    pub(crate) async fn delete(&self, connection: &Connection, keys: Range<String>) -> Result {
+        let (floor, versions) = (self.latest(), self.history.borrow().versions(keys.clone()));
+        self.history.borrow_mut().start_delete(&versions);
+        let (key, range_end) = (keys.start.into(), keys.end.into());
+        let request = DeleteRangeRequest { key, range_end, prev_kv: versions.len() == 1 };
+        let DeleteRangeResponse { header, deleted, prev_kvs } =
             connection.call("KV/DeleteRange", request).await?;
-        let mut history = self.history.borrow_mut();
-        history.confirm_delete(key);
-        let verdict = match deleted {
-            0 => history.on_read(key, &[], floor, revision(header)),
-            _ => history.on_write(key, None, floor, revision(header)),
-        };
-        self.report(connection.machine, verdict);
+        let revision = revision(header);
+        self.check(connection.machine, |history| {
+            history.finish_delete(&versions);
+            if deleted == 0 {
+                let mut keys = versions.iter().map(|(key, _)| key);
+                return keys.try_for_each(|key| history.on_read(key, &[], floor, revision));
+            }
+            if let [(key, _)] = &versions[..] {
+                history.on_state(history.epoch(), key, &prev_kvs, revision - 1)?;
+            }
+            history.on_delete(&versions, floor, revision)
+        });
         Ok(())
     }
 
-    async fn put_natively(&self, client: &Client, key: &str, length: usize) -> Result {
+    pub(super) async fn put_natively(&self, client: &Client, key: &str, length: usize) -> Result {
         let floor = self.latest();
-        let (id, value) = self.history.borrow_mut().start_put(key, length);
-        let revision = client.put(key, value).await? as Revision;
-        let verdict = self.history.borrow_mut().on_write(key, Some(id), floor, revision);
-        self.report("the native port", verdict);
+        let (id, puts) = self.history.borrow_mut().start_write(vec![key.into()], length);
+        let revision = client.put(key, puts[0].value.to_vec()).await? as Revision;
+        self.check("the native port", |history| history.on_write(id, floor, revision));
         Ok(())
     }
 
-    async fn get_natively(&self, client: &Client, key: &str) -> Result {
+    pub(super) async fn get_natively(&self, client: &Client, key: &str) -> Result {
         let floor = self.latest();
         let row = client.get(key).await?.map(|value| KeyValue {
             key: key.to_owned().into(),
@@ -158,15 +98,12 @@ impl Clients {
             value: value.bytes,
             ..Default::default()
         });
-        // The response does not carry the revision of the read.
-        let mut history = self.history.borrow_mut();
-        let point = RecoveryPoint { epoch: history.epoch(), revisions: floor..=Revision::MAX };
-        let verdict = row.iter().try_for_each(|row| history.on_event(point.epoch, row));
-        self.report("the native port", verdict.and(history.compare(key, row.as_slice(), &point)));
+        self.check("the native port", |history| {
+            // The response does not carry the revision of the read.
+            let point = RecoveryPoint { epoch: history.epoch(), revisions: floor..=Revision::MAX };
+            row.iter().try_for_each(|row| history.on_row(point.epoch, row))?;
+            history.compare(key, row.as_slice(), &point).map(drop)
+        });
         Ok(())
     }
-}
-
-fn hot_key(rng: &mut Rng, keys: u64) -> String {
-    format!("{HOT}{}", rng.below(keys))
 }

@@ -3,15 +3,22 @@
 //! A request may fail at any time, and returns its error. A wrong response is a violation, which
 //! ends the run.
 
-pub(crate) mod confined;
+pub(crate) mod compaction;
+mod confined;
+mod cursor;
 pub(crate) mod grpc;
 pub(crate) mod history;
-pub(crate) mod keys;
+mod keys;
 pub(crate) mod leases;
 pub(crate) mod messages;
+pub(crate) mod stalled;
+mod transactions;
 pub(crate) mod watch;
+pub(crate) mod workload;
+pub(crate) mod writes;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 use std::rc::Rc;
@@ -21,12 +28,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::compaction::Compactions;
 use self::grpc::{Connection, Identity};
 use self::history::History;
 use self::leases::Leases;
 use crate::Result;
 use crate::plan::access::Access;
 use crate::plan::machine_set::MachineId;
+use crate::plan::state::State;
+use crate::plan::tolerance::Tolerance;
 
 /// The certificate names of the administrator and of the confined client.
 pub(crate) const ADMIN: &str = "client";
@@ -38,24 +48,30 @@ pub(crate) struct Clients {
     pub(crate) admin: Identity,
     pub(crate) confined: Identity,
     pub(crate) history: RefCell<History>,
+    pub(crate) compactions: RefCell<Compactions>,
     pub(crate) leases: RefCell<Leases>,
     /// Each bound on the confined client's access so far. The last one applies now.
     pub(crate) access: RefCell<Vec<Access>>,
+    pub(crate) tolerance: Cell<Tolerance>,
+    temporary_keys: Cell<usize>,
     violations: mpsc::Sender<String>,
 }
 
 impl Clients {
     pub(crate) fn new(
         pki: &Path,
-        leases: usize,
+        state: &State,
         violations: mpsc::Sender<String>,
     ) -> Result<Rc<Clients>> {
         Ok(Rc::new(Clients {
             admin: Identity::load(pki, ADMIN)?,
             confined: Identity::load(pki, CONFINED)?,
             history: RefCell::new(History::new()),
-            leases: RefCell::new(Leases::new(leases)),
+            compactions: RefCell::new(Compactions::starting_at(1)),
+            leases: RefCell::new(Leases::new(state.setup.leases)),
             access: RefCell::new(vec![Access::default()]),
+            tolerance: Cell::new(Tolerance::new(state)),
+            temporary_keys: Cell::new(0),
             violations,
         }))
     }
@@ -64,8 +80,18 @@ impl Clients {
         self.history.borrow().latest()
     }
 
+    /// The prefixes that together cover all keys of the history.
+    pub(crate) fn prefixes(&self) -> BTreeSet<String> {
+        self.history.borrow().prefixes()
+    }
+
+    /// Checks a response against the history.
+    fn check(&self, source: impl Display, check: impl FnOnce(&mut History) -> Result) {
+        self.report(source, check(&mut self.history.borrow_mut()));
+    }
+
     /// Reports a violation if the model has rejected a response.
-    fn report(&self, source: impl Display, verdict: Result) {
+    pub(crate) fn report(&self, source: impl Display, verdict: Result) {
         if let Err(violation) = verdict {
             // Only the first violation matters.
             let _ = self.violations.try_send(format!("wrong response of {source}: {violation}"));

@@ -1,119 +1,151 @@
-//! A watch that its application never reopens.
+//! A stream with a busy watch and a quiet watch, and the reasons for which they may end.
 //!
-//! Like etcd's Go client, it resumes after its last event whenever the connection fails. It starts
+//! As in etcd's Go client, a watch resumes after its last event whenever its stream ends. It starts
 //! over only if the server cancels it, which the application would see as an error.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
 
 use super::Clients;
+use super::cursor::Cursor;
 use super::grpc::Connection;
-use super::history::{History, Revision};
-use super::keys::{HOT, range_end, revision};
-use super::messages::watch_request::RequestUnion;
-use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
+use super::history::Revision;
+use super::messages::*;
+use super::workload::{HOT, QUIET_KEY};
+use crate::known_faults::Check;
 use crate::plan::machine_set::MachineId;
 use crate::{Result, ensure};
 
-#[derive(Default)]
-pub(crate) struct Watch(RefCell<Option<Cursor>>);
+/// The watch ID of a progress notification for the whole stream, and of a rejection.
+const ALL_WATCHES: i64 = -1;
 
-struct Cursor {
-    /// The member that sent the latest response.
-    machine: MachineId,
-    epoch: usize,
-    created_at: Revision,
-    received: BTreeSet<Revision>,
+pub(crate) struct WatchStream {
+    /// The member that has responded on the current stream.
+    pub(crate) machine: Cell<Option<MachineId>>,
+    watches: RefCell<[Watch; 2]>,
+    last_id: Cell<i64>,
 }
 
-impl Watch {
-    /// Requests all events since the bootstrap, instead of starting at the current revision.
-    pub(crate) fn rewind(&self, clients: &Clients, machine: MachineId) {
-        let epoch = clients.history.borrow().epoch();
-        self.0.replace(Some(Cursor { machine, epoch, created_at: 1, received: BTreeSet::new() }));
+#[derive(Default)]
+struct Watch {
+    prefix: &'static str,
+    id: i64,
+    cursor: Option<Cursor>,
+    /// Whether the watch was resumed on this stream, and has made no progress since.
+    is_resuming: bool,
+}
+
+impl WatchStream {
+    pub(crate) fn new() -> WatchStream {
+        let watches = [QUIET_KEY, HOT].map(|prefix| Watch { prefix, ..Default::default() });
+        WatchStream { machine: Cell::new(None), watches: watches.into(), last_id: Cell::new(0) }
     }
 
     pub(crate) async fn follow(&self, clients: &Clients, connection: &Connection) -> Result {
         let (machine, epoch) = (connection.machine, clients.history.borrow().epoch());
-        let create = WatchCreateRequest {
-            key: HOT.into(),
-            range_end: range_end(HOT),
-            start_revision: self.0.borrow().as_ref().map_or(0, |cursor| cursor.position() + 1),
-            ..Default::default()
-        };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let mut responses = connection.stream("Watch/Watch", [request]).await?;
-        loop {
-            let response: WatchResponse = responses.next().await?;
-            if response.canceled {
-                self.check_gaps(clients);
-                self.0.take();
-                return Ok(());
+        let requests = self.watches.borrow_mut().each_mut().map(|watch| self.request(watch));
+        let mut stream = connection.stream("Watch/Watch", requests).await?;
+        let error = loop {
+            let response: WatchResponse = match stream.next().await {
+                Ok(response) => response,
+                Err(error) => break error,
+            };
+            self.machine.set(Some(machine));
+            let mut watches = self.watches.borrow_mut();
+            // A member that has lagged may have skipped revisions by installing a snapshot.
+            let may_lag = clients.tolerance.get().lagging.contains(machine);
+            let delivered = watches.iter().filter_map(Watch::progress).max().filter(|_| !may_lag);
+            let id = response.watch_id;
+            for watch in watches.iter_mut().filter(|it| id == it.id || id == ALL_WATCHES) {
+                if response.canceled {
+                    clients.report(machine, watch.on_cancel(clients, &response, delivered));
+                    stream.send(self.request(watch));
+                } else {
+                    clients.report(machine, watch.on_response(clients, epoch, response.clone()));
+                }
             }
-            let mut cursor = self.0.borrow_mut();
-            let created_at = revision(response.header);
-            let cursor = cursor.get_or_insert(Cursor {
-                machine,
-                epoch,
-                created_at,
-                received: BTreeSet::new(),
-            });
-            cursor.machine = machine;
-            let verdict = cursor.on_response(&mut clients.history.borrow_mut(), epoch, response);
+        };
+        if self.machine.take().is_some() && !clients.tolerance.get().unsteady.contains(machine) {
+            let violation = format!("a watch stream has ended without a reason: {error}");
+            let verdict = match &*error.to_string() {
+                "etcdserver: request timed out" => Check::WatchWithoutLeader.fail(violation),
+                _ => Err(violation.into()),
+            };
             clients.report(machine, verdict);
         }
-    }
-
-    /// Succeeds once the watch has reached a revision of the current epoch.
-    pub(crate) fn check_progress(&self, clients: &Clients, target: Revision) -> Result {
-        self.check_gaps(clients);
-        let cursor = self.0.borrow();
-        let cursor = cursor.as_ref().ok_or("no member accepts a watch")?;
-        let (machine, position) = (cursor.machine, cursor.position());
-        let is_current = cursor.epoch == clients.history.borrow().epoch();
-        ensure!(is_current, "the watch at {machine} got no error for the rollback of the data");
-        ensure!(position >= target, "the watch at {machine} is at revision {position} of {target}");
         Ok(())
     }
 
-    fn check_gaps(&self, clients: &Clients) {
-        if let Some(cursor) = &*self.0.borrow() {
-            clients.report(cursor.machine, cursor.check_gaps(&clients.history.borrow()));
+    /// The request that starts or resumes a watch.
+    fn request(&self, watch: &mut Watch) -> WatchRequest {
+        self.last_id.update(|id| id + 1);
+        (watch.id, watch.is_resuming) = (self.last_id.get(), watch.cursor.is_some());
+        let options = WatchCreateRequest {
+            watch_id: watch.id,
+            start_revision: watch.cursor.as_ref().map_or(0, |cursor| cursor.position + 1),
+            prev_kv: true,
+            ..Default::default()
+        };
+        watch_request(watch.prefix, options)
+    }
+
+    /// Succeeds once both watches have reached a revision of the current epoch.
+    pub(crate) fn check_progress(&self, clients: &Clients, target: Revision) -> Result {
+        let machine = self.machine.get().ok_or("no member accepts a watch")?;
+        for Watch { prefix, cursor, .. } in &*self.watches.borrow() {
+            let name = format!("the watch of {prefix} at {machine}");
+            let cursor = cursor.as_ref().ok_or(format!("{name} has not been created"))?;
+            clients.report(machine, cursor.check_gaps(clients));
+            let is_current = cursor.epoch == clients.history.borrow().epoch();
+            ensure!(is_current, "{name} got no error for the rollback of the data");
+            let position = cursor.position;
+            ensure!(position >= target, "{name} is at revision {position} of {target}");
         }
+        Ok(())
     }
 }
 
-impl Cursor {
-    fn position(&self) -> Revision {
-        self.received.last().copied().unwrap_or(self.created_at)
+impl Watch {
+    /// The revision that the watch has reached on the current stream.
+    fn progress(&self) -> Option<Revision> {
+        self.cursor.as_ref().filter(|_| !self.is_resuming).map(|cursor| cursor.position)
     }
 
-    fn on_response(
+    fn on_response(&mut self, clients: &Clients, epoch: usize, response: WatchResponse) -> Result {
+        let revision = revision(response.header);
+        if response.created {
+            self.cursor.get_or_insert_with(|| Cursor::new(self.prefix, epoch, revision));
+            return Ok(());
+        }
+        let Some(cursor) = &mut self.cursor else { return Ok(()) };
+        ensure!(epoch == cursor.epoch, "a watch got no error for the rollback of the data");
+        self.is_resuming = false;
+        if response.events.is_empty() {
+            cursor.position = cursor.position.max(revision);
+        }
+        cursor.on_events(clients, response.events)
+    }
+
+    /// As in etcd, a watch may be canceled only if it needs a compacted revision. It needs none if
+    /// it had nothing to receive while its stream `delivered` the compacted revisions.
+    fn on_cancel(
         &mut self,
-        history: &mut History,
-        epoch: usize,
-        response: WatchResponse,
+        clients: &Clients,
+        response: &WatchResponse,
+        delivered: Option<Revision>,
     ) -> Result {
-        for event in response.events {
-            let row = event.kv.ok_or("an event has no key")?;
-            let (revision, position) = (row.mod_revision, self.position());
-            ensure!(epoch == self.epoch, "a watch got no error for the rollback of the data");
-            ensure!(revision > position, "a watch got revision {revision} after {position}");
-            history.on_event(epoch, &row)?;
-            self.received.insert(revision);
+        let (prefix, oldest) = (self.prefix, response.compact_revision);
+        ensure!(oldest > 0, "the watch of {prefix} was canceled: {}", response.cancel_reason);
+        let cursor = self.cursor.take().ok_or("a watch was canceled before its creation")?;
+        cursor.check_gaps(clients)?;
+        if cursor.epoch < clients.history.borrow().epoch() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn check_gaps(&self, history: &History) -> Result {
-        let position = self.position();
-        for (revision, key) in history.changes_after(self.epoch, self.created_at) {
-            let is_due = *revision <= position && key.starts_with(HOT);
-            ensure!(
-                !is_due || self.received.contains(revision),
-                "a watch missed revision {revision}"
-            );
-        }
+        let next = cursor.position + 1;
+        let what =
+            format!("the watch of {prefix} from {next} was canceled as compacted at {oldest}");
+        ensure!(next < oldest && clients.may_be_compacted(oldest - 1), "{what}");
+        let was_idle = !self.is_resuming && !cursor.is_behind(clients);
+        ensure!(!was_idle || delivered < Some(oldest), "{what}, although it was up to date");
         Ok(())
     }
 }

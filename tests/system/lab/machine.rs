@@ -12,9 +12,9 @@ use harness::{Process, clear_env};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
-use super::file_faults;
 use super::namespaces::{DEVICE, NetworkNamespace};
 use super::router::{MTU, SMALL_MTU};
+use super::{file_faults, slow_fsync};
 use crate::plan::machine_set::MachineId;
 use crate::plan::script::{Condition, FileFault};
 
@@ -29,6 +29,7 @@ pub(crate) struct Machine {
     /// Declared before the disk, so that the process is killed before the disk is unmounted.
     process: Option<Process>,
     disk: Mount,
+    image: PathBuf,
     network: NetworkNamespace,
     is_frozen: bool,
     has_few_descriptors: bool,
@@ -51,6 +52,7 @@ impl Machine {
             dir,
             process: None,
             disk,
+            image,
             network,
             is_frozen: false,
             has_few_descriptors: false,
@@ -72,6 +74,7 @@ impl Machine {
             // SAFETY: the closure only makes a system call, which is async-signal-safe.
             unsafe { server.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
         }
+        server.env("LD_PRELOAD", self.dir.with_file_name(slow_fsync::LIBRARY));
         let log = self.dir.with_extension("log");
         self.process = Some(Process::spawn(server.stdout(Stdio::null()), &log));
     }
@@ -101,7 +104,7 @@ impl Machine {
         let Some(group) = self.process.take().map(|process| process.pid()) else { return };
         let started = Instant::now();
         while has_processes(group) {
-            assert!(started.elapsed() < crate::TIMEOUT, "etcd has outlived its supervisor");
+            assert!(started.elapsed() < crate::wait::timeout(), "etcd has outlived its supervisor");
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -116,6 +119,13 @@ impl Machine {
         self.disk.cut_power();
         self.disk.unmount();
         self.disk.mount();
+    }
+
+    /// Triples the original size of the disk.
+    pub(crate) fn enlarge_disk(&self) {
+        run(Command::new("truncate").arg("--size=1200M").arg(&self.image));
+        run(Command::new("losetup").args(["--set-capacity", self.disk.device()]));
+        run(Command::new("resize2fs").arg(self.disk.device()));
     }
 
     /// Kills the process, and deletes the data directory.
@@ -152,6 +162,7 @@ impl Machine {
                 self.freeze(was_frozen);
             }
             Condition::HungDisk => self.freeze(is_imposed),
+            Condition::SlowFsync => slow_fsync::set(&self.dir, is_imposed),
             Condition::FewDescriptors => self.has_few_descriptors = is_imposed,
             _ => {}
         }

@@ -6,6 +6,7 @@ mod file_faults;
 pub(crate) mod machine;
 mod namespaces;
 mod router;
+pub(crate) mod slow_fsync;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -41,6 +42,7 @@ impl Lab {
                 .arg(dir.join(name))
                 .arg(format!("/etc/{name}")));
         }
+        slow_fsync::build_library(dir);
         let scratch = dir.join(SCRATCH);
         fs::create_dir(&scratch)?;
         run(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(&scratch));

@@ -8,7 +8,7 @@ use harness::rng::Rng;
 use super::machine_set::{MachineId, MachineSet};
 use super::script::Condition::{self, *};
 use super::script::{
-    BackupTool, Cache, FileFault, Mode, Prefix, Procedure, Script, Setup, Shutdown, Step,
+    BackupTool, Cache, FileFault, Memory, Mode, Prefix, Procedure, Script, Setup, Shutdown, Step,
 };
 use super::state::State;
 
@@ -30,12 +30,13 @@ const COMMANDS: [Theme; 7] = [
     Generator::file_faults,
     Generator::maintenance,
 ];
-const CONDITIONS: [&[Condition]; 5] = [
+const CONDITIONS: [&[Condition]; 6] = [
     &[Isolated, NoDns],
     &[Undialable, NoDns, Delay],
     &[NoUdp, NoQuic, SmallMtu, Delay],
     &[FullDisk, HungDisk],
     &[FewDescriptors, IdleClients],
+    &[SlowFsync, StalledReader],
 ];
 
 pub(crate) fn generate(seed: u64) -> Script {
@@ -51,6 +52,7 @@ pub(crate) fn generate(seed: u64) -> Script {
         members: *rng.pick(&[1, 3, 3, 3, 3, 3, 3, 5]),
         cache: *rng.pick(Cache::ALL),
         leases: *rng.pick(&[10, MANY_LEASES]),
+        memory: *rng.pick(Memory::ALL),
     };
     let themes = [*rng.pick(&COMMANDS), *rng.pick(&COMMANDS), Generator::conditions];
     let mut generator = Generator {
@@ -105,6 +107,9 @@ impl Generator {
         if !self.plan.state.on_etcd.is_empty() && self.rng.permille(400) {
             return self.migration();
         }
+        if self.plan.state.fills > 0 && self.plan.state.epoch == 0 && self.rng.permille(250) {
+            return self.recovery_of_full_store();
+        }
         let themes = if self.rng.permille(150) { &COMMANDS } else { themes };
         self.rng.pick(themes)(self)
     }
@@ -146,6 +151,14 @@ impl Generator {
         }
     }
 
+    fn recovery_of_full_store(&mut self) -> Step {
+        match self.plan.state.backups.iter().position(|backup| backup.is_full) {
+            Some(index) => Step::Restore(index),
+            None if self.rng.permille(200) => Step::Force(self.one(self.plan.state.members)),
+            None => Step::BackUp(*self.rng.pick(BackupTool::ALL)),
+        }
+    }
+
     fn permissions(&mut self) -> Step {
         let prefix = *self.rng.pick(Prefix::ALL);
         let is_granted = self.plan.state.access.prefixes.contains(&prefix);
@@ -175,7 +188,6 @@ impl Generator {
 
     fn file_faults(&mut self) -> Step {
         match self.rng.below(6) {
-            _ if self.plan.state.loads == 0 => Step::Load,
             0 => Step::Load,
             1 | 2 => self.restarts(),
             _ => {
@@ -186,8 +198,9 @@ impl Generator {
 
     fn maintenance(&mut self) -> Step {
         match self.rng.below(5) {
-            0 if self.rng.below(4) == 0 => Step::Fill,
+            0 if self.rng.below(6) == 0 => Step::Fill,
             0 => Step::Load,
+            1 if self.rng.coin() => Step::StallWatchers(self.one(self.plan.state.members)),
             1 => Step::Compact,
             2 => Step::Quiet,
             3 => Step::Transfer(self.one(self.plan.state.members)),
@@ -199,6 +212,10 @@ impl Generator {
         let condition = *self.rng.pick(&self.conditions);
         match self.plan.state.under(condition) {
             MachineSet::NONE => Step::Impose(condition, self.subset(self.plan.state.members)),
+            // These conditions have the most effect during bulk writes.
+            _ if matches!(condition, SlowFsync | StalledReader) && self.rng.permille(300) => {
+                *self.rng.pick(&[Step::Load, Step::Fill])
+            }
             _ => Step::Heal(condition),
         }
     }

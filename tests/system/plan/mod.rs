@@ -6,3 +6,4 @@ pub(crate) mod generator;
 pub(crate) mod machine_set;
 pub(crate) mod script;
 pub(crate) mod state;
+pub(crate) mod tolerance;

@@ -52,6 +52,14 @@ keywords! {
 }
 
 keywords! {
+    /// The `memory_max` setting. A small budget stands for a large store and many clients.
+    Memory {
+        Default = "auto",
+        Small = "256MiB",
+    }
+}
+
+keywords! {
     Shutdown {
         Stop = "stop",
         Kill = "kill",
@@ -82,6 +90,9 @@ keywords! {
         FewDescriptors = "few-descriptors",
         /// Hundreds of clients connect and send nothing.
         IdleClients = "idle-clients",
+        SlowFsync = "slow-fsync",
+        /// A client lists all keys, and stops reading. It repeats the list when the disks are full.
+        StalledReader = "stalled-reader",
     }
 }
 
@@ -130,6 +141,7 @@ pub(crate) struct Setup {
     pub(crate) mode: Mode,
     pub(crate) members: usize,
     pub(crate) cache: Cache,
+    pub(crate) memory: Memory,
     /// The number of leases that a client renews on one stream.
     pub(crate) leases: usize,
 }
@@ -148,11 +160,14 @@ pub(crate) enum Step {
     Transfer(MachineId),
     Grant(Prefix),
     Deny(Prefix),
-    /// Writes enough data for dictionaries, snapshots and evicted values.
+    /// Writes enough data for dictionaries, snapshots and evicted values. Each run starts with one.
     Load,
     /// Fills the disks with keys, and deletes some of them. The disks stay nearly full.
     Fill,
+    /// Compacts the whole history. The continuous compaction keeps the last second.
     Compact,
+    /// Hundreds of watchers stop reading, while another client reads from their member.
+    StallWatchers(MachineId),
     BackUp(BackupTool),
     /// Replaces the cluster with the backup of this index.
     Restore(usize),
@@ -176,7 +191,7 @@ pub(crate) enum Step {
     Impose(Condition, MachineSet),
     Heal(Condition),
     Corrupt(FileFault, MachineSet),
-    /// Stops all clients but the watches until the end of the next check.
+    /// Stops all clients but the watches and the compaction until the end of the next check.
     Quiet,
     Pause {
         ms: u64,
@@ -201,6 +216,7 @@ impl fmt::Display for Step {
             Step::Load => write!(f, "load"),
             Step::Fill => write!(f, "fill"),
             Step::Compact => write!(f, "compact"),
+            Step::StallWatchers(id) => write!(f, "stall-watchers {id}"),
             Step::BackUp(tool) => write!(f, "back-up {tool}"),
             Step::Restore(index) => write!(f, "restore {index}"),
             Step::Force(id) => write!(f, "force {id}"),
@@ -237,6 +253,7 @@ impl FromStr for Step {
             ["load"] => Step::Load,
             ["fill"] => Step::Fill,
             ["compact"] => Step::Compact,
+            ["stall-watchers", id] => Step::StallWatchers(id.parse()?),
             ["back-up", tool] => Step::BackUp(tool.parse()?),
             ["restore", index] => Step::Restore(index.parse().map_err(drop)?),
             ["force", id] => Step::Force(id.parse()?),
@@ -270,8 +287,8 @@ pub(crate) struct Script {
 
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let Setup { mode, members, cache, leases } = self.setup;
-        writeln!(f, "mode={mode} members={members} cache={cache} leases={leases}")?;
+        let Setup { mode, members, cache, memory, leases } = self.setup;
+        writeln!(f, "mode={mode} members={members} cache={cache} leases={leases} memory={memory}")?;
         self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))
     }
 }
@@ -295,6 +312,7 @@ fn parse_setup(line: &str) -> Option<Setup> {
         mode: field("mode=")?.parse().ok()?,
         members: field("members=")?.parse().ok().filter(|it| (1..=MACHINES).contains(it))?,
         cache: field("cache=")?.parse().ok()?,
+        memory: field("memory=").unwrap_or("auto").parse().ok()?,
         leases: field("leases=")?.parse().ok()?,
     })
 }

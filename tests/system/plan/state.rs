@@ -11,7 +11,7 @@ use super::script::{BackupTool, FileFault, Mode, Procedure, Setup, Step};
 /// The conditions that may keep a member from serving. Clients must not notice the other ones.
 const DISRUPTIVE: [Condition; 5] = [Isolated, Undialable, NoDns, FullDisk, HungDisk];
 /// More would fill the disks.
-const LOADS_MAX: usize = 3;
+const LOADS_MAX: usize = 4;
 const FILLS_MAX: usize = 2;
 
 #[derive(Clone)]
@@ -44,12 +44,16 @@ pub(crate) struct State {
     pub(crate) loads: usize,
     pub(crate) fills: usize,
     had_bad_disk: bool,
+    /// Whether all members have served since their last check, without a `fill`.
+    is_caught_up: bool,
 }
 
 #[derive(Clone)]
 pub(crate) struct Backup {
     pub(crate) tool: BackupTool,
     pub(crate) access: Access,
+    /// Whether the store had filled its disks.
+    pub(crate) is_full: bool,
 }
 
 impl State {
@@ -72,8 +76,9 @@ impl State {
             access_at: Default::default(),
             backups: Vec::new(),
             epoch: 0,
-            loads: 0,
+            loads: 1,
             had_bad_disk: false,
+            is_caught_up: true,
             fills: 0,
         }
     }
@@ -112,6 +117,27 @@ impl State {
         self.running == self.members && self.is_undisrupted()
     }
 
+    /// Whether fsyncs are slow, and nothing else can make a write fail.
+    pub(crate) fn has_only_slow_fsyncs(&self) -> bool {
+        let mut imposed = Condition::ALL.iter().filter(|&&it| !self.under(it).is_empty());
+        !self.under(SlowFsync).is_empty()
+            && imposed.all(|it| [SlowFsync, StalledReader, Delay].contains(it))
+            && self.connected - self.corrupt - self.on_etcd == self.members
+    }
+
+    /// Whether a step may take minutes.
+    pub(crate) fn is_slow(&self, step: Step) -> bool {
+        match step {
+            // Supervisors wait 210 s in total after three failed takeovers.
+            Step::Interrupt { procedure, .. } => procedure == Procedure::Supervised,
+            // These rewrite or copy a store that fills its disk.
+            Step::Fill => true,
+            Step::Add(_) | Step::BackUp(_) | Step::Restore(_) | Step::Force(_) => self.fills > 0,
+            // A member may have to fetch a snapshot of such a store first.
+            _ => self.fills > 0 && !(self.is_caught_up && self.corrupt.is_empty()),
+        }
+    }
+
     /// The members that must serve reads and writes: a connected majority, or none.
     pub(crate) fn serving(&self) -> MachineSet {
         let voters = if self.is_taken_over() { self.members - self.on_etcd } else { self.on_etcd };
@@ -143,12 +169,8 @@ impl State {
         // A process cannot exit while it waits for its disk.
         let movable = MachineSet::ALL - self.under(HungDisk);
         match step {
-            // These need more space than a nearly full disk has.
-            Step::Load | Step::BackUp(_) | Step::Restore(_) | Step::Force(_) | Step::GoBack
-                if self.fills > 0 =>
-            {
-                false
-            }
+            // A nearly full disk has no space for more keys, or for a copy in etcd's format.
+            Step::Load | Step::GoBack if self.fills > 0 => false,
             Step::Fill => {
                 is_quicraft
                     && self.accepts_commands()
@@ -173,6 +195,10 @@ impl State {
             Step::Grant(_) | Step::BackUp(_) => self.accepts_commands(),
             Step::Load => !self.serving().is_empty() && self.loads < LOADS_MAX,
             Step::Compact => !self.serving().is_empty(),
+            Step::StallWatchers(id) => {
+                is_quicraft
+                    && (self.serving() - self.corrupt - self.under(FewDescriptors)).contains(id)
+            }
             Step::Restore(index) => {
                 is_quicraft && self.is_undisrupted() && index < self.backups.len()
             }
@@ -255,6 +281,9 @@ impl State {
             // Two undialable members would have no link.
             Undialable => self.on_etcd.is_empty() && set.len() == 1,
             NoUdp | NoQuic | SmallMtu | Delay => true,
+            StalledReader => {
+                self.on_etcd.is_empty() && (self.serving() - self.corrupt).contains(set)
+            }
             // The test does not examine etcd itself.
             _ => self.on_etcd.is_empty(),
         };
@@ -271,7 +300,7 @@ impl State {
             && self.corrupt.is_empty()
             && self.survivors().len() >= 3;
         let candidates = self.survivors() - self.with_bad_disk();
-        self.loads > 0 && candidates.contains(set) && (is_minority || is_repairable)
+        candidates.contains(set) && (is_minority || is_repairable)
     }
 
     /// The members that a step restarts in order to change their limit on open files.
@@ -288,6 +317,7 @@ impl State {
         let mut next = self.clone();
         next.apply(step);
         next.had_bad_disk |= !next.with_bad_disk().is_empty();
+        next.is_caught_up &= next.is_complete() && step != Step::Fill;
         next.connected = (next.connected & next.running) - self.restarted_by(step);
         next.access_at = next.access_at.map(|access| access.union(&next.access));
         next
@@ -312,9 +342,17 @@ impl State {
             Step::Load => self.loads += 1,
             Step::Fill => self.fills += 1,
             Step::BackUp(tool) => {
-                self.backups.push(Backup { tool, access: self.access.clone() });
+                let (access, is_full) = (self.access.clone(), self.fills > 0);
+                self.backups.push(Backup { tool, access, is_full });
             }
-            Step::Restore(index) => self.rewind(self.members, self.backups[index].access.clone()),
+            Step::Restore(index) => {
+                let Backup { access, is_full, .. } = self.backups[index].clone();
+                self.rewind(self.members, access);
+                // Without the check `restore-on-same-disks`, the disks become too large to fill.
+                if is_full {
+                    self.fills = FILLS_MAX;
+                }
+            }
             Step::Force(id) => self.rewind(id.into(), self.access_at[id.0].clone()),
             Step::TakeOver(set) => self.take_over(set),
             Step::Interrupt { .. } => self.take_over(self.on_etcd),
@@ -337,6 +375,7 @@ impl State {
             Step::Corrupt(_, set) => self.corrupt.insert(set),
             Step::Check | Step::Verify if self.is_complete() && self.serving() == self.members => {
                 self.connected = self.members;
+                self.is_caught_up = true;
                 self.access_at.fill(self.access.clone());
             }
             _ => {}

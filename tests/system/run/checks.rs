@@ -6,7 +6,10 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{Replicated, Run};
-use crate::clients::keys::{HOT, all_prefixes};
+use crate::clients::grpc::Connection;
+use crate::clients::leases::{abandon_lease, check_expiry};
+use crate::clients::workload::{HOT, QUIET_KEY};
+use crate::lab::slow_fsync::FSYNC_DELAY;
 use crate::plan::machine_set::{MachineId, MachineSet};
 use crate::plan::script::Condition;
 use crate::{Result, ensure, eventually};
@@ -46,7 +49,10 @@ impl Run {
             try_join_all(impaired.iter().map(|id| self.check_health_agrees_with_put(id))),
         )?;
         if let Some(id) = serving.iter().next() {
-            self.check_watches(id).await?;
+            self.at(id, "grants a lease", abandon_lease).await?;
+            self.at(id, "revokes a lease", async |it| self.clients.revoke_lease(it).await).await?;
+            self.check_fsync_precedes_response(id).await?;
+            self.check_watches(id, impaired - self.state.with_bad_disk()).await?;
             self.check_native_client().await?;
         }
         for id in serving.iter() {
@@ -105,11 +111,33 @@ impl Run {
         .await
     }
 
-    async fn check_watches(&self, via: MachineId) -> Result {
-        let target =
-            self.at(via, "commits a write", async |it| self.clients.probe(it).await).await?;
+    async fn check_fsync_precedes_response(&self, via: MachineId) -> Result {
+        if !(self.state.under(Condition::SlowFsync) - self.state.on_etcd)
+            .contains(self.state.members)
+        {
+            return Ok(());
+        }
+        let timed_put = async |connection: &Connection| {
+            let started = Instant::now();
+            self.clients.probe(connection).await.map(|_| started.elapsed())
+        };
+        let elapsed = self.at(via, "commits a write", timed_put).await?;
+        ensure!(elapsed >= FSYNC_DELAY, "a put took {elapsed:?}, which is less than an fsync");
+        Ok(())
+    }
+
+    /// As in etcd, the watches at `leaderless` members may wait for a leader.
+    async fn check_watches(&self, via: MachineId, leaderless: MachineSet) -> Result {
+        let write_both = async |connection: &Connection| {
+            let revision = self.clients.put(connection, QUIET_KEY, 0).await?;
+            self.clients.probe(connection).await.map(|_| revision)
+        };
+        let target = self.at(via, "commits a write", write_both).await?;
         eventually("every watch sees a change or an error", async || {
-            self.watches.iter().try_for_each(|watch| watch.check_progress(&self.clients, target))
+            self.watches.iter().try_for_each(|stream| match stream.machine.get() {
+                Some(id) if leaderless.contains(id) => Ok(()),
+                _ => stream.check_progress(&self.clients, target),
+            })
         })
         .await
     }
@@ -132,10 +160,14 @@ impl Run {
         let members = self.state.members;
         self.check(members).await?;
         for id in members.iter() {
-            for prefix in all_prefixes(self.state.loads) {
+            for prefix in self.clients.prefixes() {
                 let what = format!("reads {prefix}");
-                self.at(id, &what, async |it| self.clients.read(it, &prefix).await).await?;
+                self.at(id, &what, async |it| self.clients.read(&it.patient(), &prefix).await)
+                    .await?;
             }
+        }
+        for id in members.iter() {
+            self.at(id, "deletes the keys of expired leases", check_expiry).await?;
         }
         self.deployment.retry(members, "status --check").await.map(drop)
     }

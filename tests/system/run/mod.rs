@@ -1,7 +1,9 @@
 //! Runs a script against real processes.
 
+mod bulk;
 mod checks;
-mod fill;
+mod recovery;
+mod stalls;
 mod steps;
 
 use std::fs::File;
@@ -14,9 +16,10 @@ use quicraft::client::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::clients::grpc::{Connection, REQUEST_TIMEOUT};
+use crate::clients::compaction::Compactions;
+use crate::clients::grpc::{Connection, REQUEST_TIMEOUT, Responses};
 use crate::clients::history::{RecoveryPoint, Revision};
-use crate::clients::watch::Watch;
+use crate::clients::watch::WatchStream;
 use crate::clients::{ADMIN, Clients};
 use crate::deployment::{Deployment, native_address};
 use crate::lab::Lab;
@@ -34,15 +37,11 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
     write!(transcript, "{}", Script { setup: script.setup, steps: Vec::new() })?;
     let deployment = Deployment::create(lab, programs, script.setup).await?;
     let (sender, mut violations) = mpsc::channel(1);
-    let clients = Clients::new(&deployment.pki, script.setup.leases, sender)?;
     let state = State::new(script.setup);
+    let clients = Clients::new(&deployment.pki, &state, sender)?;
     let mut watch_tasks = JoinSet::new();
     let watches = MachineSet::first(script.setup.members).iter().map(|id| {
-        let watch = Rc::<Watch>::default();
-        if state.on_etcd.contains(id) {
-            // The revision in etcd's first response can be later than the start of the watch.
-            watch.rewind(&clients, id);
-        }
+        let watch = Rc::new(WatchStream::new());
         let follower = watch.clone();
         clients.spawn(&mut watch_tasks, &clients.admin, id, async move |clients, connection| {
             follower.follow(clients, connection).await
@@ -56,7 +55,9 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         clients: clients.clone(),
         native: None,
         workload: JoinSet::new(),
+        compactor: JoinSet::new(),
         idle_clients: JoinSet::new(),
+        unread_lists: Vec::new(),
         backups: Vec::new(),
         replicated: Default::default(),
         transcript,
@@ -77,12 +78,14 @@ struct Run {
     state: State,
     deployment: Deployment,
     clients: Rc<Clients>,
-    watches: Vec<Rc<Watch>>,
+    watches: Vec<Rc<WatchStream>>,
     /// A client of the native port, which only a cluster with join tokens has.
     native: Option<Client>,
     /// The writers, the lease client and the confined client.
     workload: JoinSet<()>,
+    compactor: JoinSet<()>,
     idle_clients: JoinSet<()>,
+    unread_lists: Vec<Responses>,
     /// The restore arguments and the contents of each backup.
     backups: Vec<(String, RecoveryPoint)>,
     replicated: [Replicated; MACHINES],
@@ -99,6 +102,8 @@ struct Replicated {
 
 impl Run {
     async fn perform_all(&mut self, steps: &[Step]) -> Result {
+        self.start_compactor(1);
+        self.load(0).await?;
         self.perform(Step::Check).await?;
         for &step in steps {
             let now = humantime::format_rfc3339_millis(SystemTime::now());
@@ -108,8 +113,16 @@ impl Run {
             self.state = self.state.after(step);
             result.and_then(|()| self.supervise())?;
             self.workload.try_join_next().transpose()?;
+            self.compactor.try_join_next().transpose()?;
         }
         Ok(())
+    }
+
+    /// Starts compacting the history of an epoch, whose first revision is `first`.
+    fn start_compactor(&mut self, first: Revision) {
+        let clients = &self.clients;
+        clients.compactions.replace(Compactions::starting_at(first));
+        clients.spawn(&mut self.compactor, &clients.admin, MachineId(0), Clients::keep_compacting);
     }
 
     /// Starts the clients, unless they are running.

@@ -8,19 +8,19 @@ use tokio::time::sleep;
 
 use super::Run;
 use crate::clients::CONFINED;
-use crate::clients::history::{RecoveryPoint, Revision};
-use crate::clients::keys::{HOT, all_prefixes, batches};
-use crate::clients::messages::{CompactionRequest, CompactionResponse};
+use crate::clients::workload::HOT;
 use crate::lab::machine::{DATA, FEW_DESCRIPTORS};
 use crate::plan::machine_set::{MachineId, MachineSet};
-use crate::plan::script::{BackupTool, Condition, Prefix, Procedure, Shutdown, Step};
+use crate::plan::script::{Condition, Prefix, Procedure, Shutdown, Step};
 use crate::plan::state::State;
-use crate::{Result, ensure, eventually};
+use crate::{Result, ensure, eventually, wait};
 
 impl Run {
     pub(super) async fn perform(&mut self, step: Step) -> Result {
         let (next, serving) = (self.state.after(step), self.state.serving());
         self.clients.access.borrow_mut().push(self.state.access.union(&next.access));
+        self.clients.tolerance.update(|it| it.during(step, &self.state));
+        wait::IS_SLOW_STEP.set(self.state.is_slow(step));
         match step {
             Step::Start(set) => self.start(set).await,
             Step::ShutDown(how, set) => self.shut_down(how, set).await?,
@@ -32,9 +32,10 @@ impl Run {
             }
             Step::Grant(prefix) => self.change_access(prefix, true).await?,
             Step::Deny(prefix) => self.change_access(prefix, false).await?,
-            Step::Load => self.load().await?,
-            Step::Fill => self.fill().await?,
+            Step::Load => self.load(self.state.loads).await?,
+            Step::Fill => self.fill(&next).await?,
             Step::Compact => self.compact().await?,
+            Step::StallWatchers(id) => self.stall_watchers(id).await?,
             Step::BackUp(tool) => self.back_up(tool).await?,
             Step::Restore(index) => self.restore(index).await?,
             Step::Force(id) => self.force(id).await?,
@@ -48,6 +49,8 @@ impl Run {
                 self.wait_for_takeover(&next).await?;
             }
             Step::GoBack => self.go_back().await?,
+            Step::Impose(Condition::StalledReader, _) => self.stall_readers(&next).await?,
+            Step::Heal(Condition::StalledReader) => self.unread_lists.clear(),
             Step::Impose(condition, set) => self.set(condition, set, true),
             Step::Heal(condition) => self.set(condition, self.state.under(condition), false),
             Step::Corrupt(fault, set) => {
@@ -60,6 +63,9 @@ impl Run {
             Step::Pause { ms } => sleep(Duration::from_millis(ms)).await,
             Step::Check => self.check(serving).await?,
             Step::Verify => self.verify().await?,
+        }
+        if matches!(step, Step::Check | Step::Verify) {
+            self.clients.tolerance.update(|it| it.after_check(&self.state));
         }
         self.state.restarted_by(step).iter().for_each(|id| self.deployment.start(id, ""));
         self.clients.access.borrow_mut().push(next.access);
@@ -139,101 +145,13 @@ impl Run {
         .await
     }
 
-    async fn load(&self) -> Result {
-        for prefix in batches(self.state.loads) {
-            let what = format!("writes {prefix}");
-            self.at(self.endpoint(), &what, async |it| self.clients.write_batch(it, &prefix).await)
-                .await?;
-        }
-        Ok(())
-    }
-
     pub(super) async fn compact(&self) -> Result {
         self.at(self.endpoint(), "compacts the history", async |connection| {
             // A put would fail on full disks.
             self.clients.read(connection, HOT).await?;
-            let request = CompactionRequest { revision: self.clients.latest(), physical: false };
-            match connection.call::<CompactionResponse>("KV/Compact", request).await {
-                Err(error) if error.to_string().contains("has been compacted") => Ok(()),
-                result => result.map(drop),
-            }
+            self.clients.compact(connection, self.clients.latest()).await
         })
         .await
-    }
-
-    async fn back_up(&mut self, tool: BackupTool) -> Result {
-        let (id, serving, deployment) = (self.endpoint(), self.state.serving(), &self.deployment);
-        let commit =
-            async || self.at(id, "commits a write", async |it| self.clients.probe(it).await).await;
-        let path = format!("{}/backup{}", crate::lab::SCRATCH, self.backups.len());
-        let (save, before) = (format!("snapshot save {path}"), commit().await?);
-        let (source, revisions) = match tool {
-            BackupTool::Quicraft => {
-                deployment.retry(serving, &save).await?;
-                (path, before..=commit().await?)
-            }
-            BackupTool::Etcdctl => {
-                let attempt = async || deployment.etcdctl(id.into(), &save).await;
-                eventually("etcdctl saves a snapshot", attempt).await?;
-                (path, before..=commit().await?)
-            }
-            BackupTool::Archive => {
-                let target = deployment.lab.dir.join(&path);
-                fs::create_dir(&target)?;
-                deployment.retry(serving, &format!("backup enable {}", target.display())).await?;
-                deployment.retry(serving, "backup now").await?;
-                let revision = commit().await?;
-                deployment.retry(serving, "backup disable").await?;
-                (format!("{path} --revision {revision}"), revision..=revision)
-            }
-        };
-        self.backups.push((source, RecoveryPoint { epoch: self.state.epoch, revisions }));
-        Ok(())
-    }
-
-    async fn restore(&mut self, index: usize) -> Result {
-        let ((source, point), members) = (self.backups[index].clone(), self.state.members);
-        self.abandon_cluster(MachineSet::NONE).await;
-        self.deployment.restore(members, &source).await?;
-        self.check_recovery(members, &point).await?;
-        if self.state.backups[index].tool == BackupTool::Archive {
-            self.deployment.retry(members, "backup disable").await?;
-        }
-        Ok(())
-    }
-
-    async fn force(&mut self, id: MachineId) -> Result {
-        let revisions = self.replicated[id.0].durable..=Revision::MAX;
-        self.abandon_cluster(id.into()).await;
-        self.deployment.start(id, "--force-new-cluster");
-        self.check_recovery(id.into(), &RecoveryPoint { epoch: self.state.epoch, revisions })
-            .await?;
-        // The flag takes effect again only after a start without it.
-        self.deployment.start(id, "");
-        self.at(id, "restarts", async |it| self.clients.read(it, HOT).await).await.map(drop)
-    }
-
-    /// Kills all members, and empties all machines but `kept`. Only the watches keep running.
-    async fn abandon_cluster(&mut self, kept: MachineSet) {
-        self.workload.shutdown().await;
-        if let Some(native) = self.native.take() {
-            native.close().await;
-        }
-        kept.iter().for_each(|id| self.deployment.lab[id].kill());
-        (MachineSet::ALL - kept).iter().for_each(|id| self.deployment.lab[id].reinstall());
-        self.clients.history.borrow_mut().start_epoch();
-        self.clients.leases.borrow_mut().clear();
-        self.replicated = Default::default();
-    }
-
-    async fn check_recovery(&self, members: MachineSet, point: &RecoveryPoint) -> Result {
-        // Each member reads some of the prefixes, and at least one.
-        let prefixes = all_prefixes(self.state.loads).chain(members.iter().map(|_| HOT.to_owned()));
-        for (prefix, id) in prefixes.zip(members.iter().collect::<Vec<_>>().into_iter().cycle()) {
-            let read = async |it: &_| self.clients.read_recovered(it, &prefix, point).await;
-            self.at(id, "serves the recovered data", read).await?;
-        }
-        Ok(())
     }
 
     async fn take_over(&mut self, machines: MachineSet, next: &State) -> Result {
@@ -269,7 +187,7 @@ impl Run {
         self.replace(on_etcd - (supervised & running), &next).await?;
         // The interval of `eventually` would soon be longer than a takeover.
         while stops(self) == before || self.deployment.lab[first].has_child() {
-            ensure!(started.elapsed() < crate::TIMEOUT, "{first} does not stop etcd");
+            ensure!(started.elapsed() < wait::timeout(), "{first} does not stop etcd");
             sleep(Duration::from_millis(25)).await;
         }
         Ok(())

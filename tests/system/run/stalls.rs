@@ -1,0 +1,37 @@
+//! The steps in which clients stop reading.
+
+use super::Run;
+use crate::clients::stalled::STALLED_WATCHERS;
+use crate::known_faults::Check;
+use crate::plan::machine_set::MachineId;
+use crate::plan::script::Condition;
+use crate::plan::state::State;
+use crate::{Result, eventually};
+
+impl Run {
+    /// Replaces the unread lists with lists of the current keys.
+    pub(super) async fn stall_readers(&mut self, next: &State) -> Result {
+        self.unread_lists.clear();
+        if next.fills > 0 && !Check::ReclaimBesideStalledReader.is_enabled() {
+            return Ok(());
+        }
+        for id in (next.under(Condition::StalledReader) & next.serving()).iter() {
+            let start = async || self.clients.start_list(id).await;
+            self.unread_lists.push(eventually(&format!("{id} starts a list"), start).await?);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn stall_watchers(&self, id: MachineId) -> Result {
+        let clients = &self.clients;
+        eventually(&format!("{id} serves a read beside stalled watchers"), async || {
+            let mut watchers = Vec::new();
+            for _ in 0..STALLED_WATCHERS {
+                let start = async || clients.start_watcher(id).await;
+                watchers.push(eventually("a watch is created", start).await?);
+            }
+            clients.read_beside(&clients.admin.connect(id).await?, &mut watchers).await
+        })
+        .await
+    }
+}
