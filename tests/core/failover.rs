@@ -10,8 +10,8 @@ use harness::workload::{self, Workload};
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 
 test_native_and_etcd! {
-    a_killed_leader_without_a_tcp_port_is_replaced_early: slow,
-    over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not: slow,
+    a_killed_leader_without_a_tcp_port_is_replaced_early,
+    over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not,
 }
 
 /// Long enough that no leader steps down on a busy machine while the timeouts differ.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
 
 test_native_and_etcd! {
-    a_leader_without_quorum_serves_no_read_and_acknowledges_no_write: slow,
-    a_leader_deposed_while_paused_serves_no_stale_read: slow,
+    a_leader_without_quorum_serves_no_read_and_acknowledges_no_write,
+    a_leader_deposed_while_paused_serves_no_stale_read,
 }
 
 const SHORT: Duration = Duration::from_secs(2);

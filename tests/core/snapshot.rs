@@ -4,7 +4,7 @@ use harness::values::seeded;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
 test_native_and_etcd! {
-    a_follower_that_missed_compacted_entries_catches_up_by_snapshot: slow,
+    a_follower_that_missed_compacted_entries_catches_up_by_snapshot,
     a_node_whose_directory_was_wiped_refuses_to_start,
 }
 

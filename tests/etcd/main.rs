@@ -11,7 +11,6 @@ mod authors;
 mod blocking;
 mod browsers;
 mod bursts;
-mod generator;
 mod ids;
 mod json;
 mod listeners;

@@ -16,6 +16,7 @@
 mod environment;
 pub mod etcd_dir;
 pub mod files;
+mod output;
 mod poll;
 pub mod ports;
 mod process;
@@ -34,6 +35,7 @@ pub mod web;
 use std::time::Duration;
 
 pub use environment::{binary, clear_env, etcd_binary, test_size};
+pub use output::{Printed, until_output};
 pub use poll::until;
 pub use ports::free_ports;
 pub use process::{Process, open_log};

@@ -1,6 +1,7 @@
 //! Builds and runs the Cargo examples.
 
 use std::env::{current_exe, var_os, vars_os};
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -32,15 +33,16 @@ pub fn first_line(child: &mut ChildGuard) -> String {
 }
 
 /// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
-/// The examples of earlier releases are test targets.
+/// The examples of earlier releases are binaries of the package in `tests/released`.
 pub fn example_command(example: &str, dir: &Path) -> Command {
     // The path of the test binary is TARGET/PROFILE/deps/NAME-HASH.
     let exe = current_exe().unwrap();
     let target = exe.ancestors().nth(3).unwrap();
     let is_current = Path::new(&format!("examples/{example}.rs")).exists();
-    let kind = if is_current { "--example" } else { "--test" };
+    let (package, kind) =
+        if is_current { ("quicraft", "--example") } else { ("quicraft-released", "--bin") };
     let mut cargo = Command::new(var_os("CARGO").unwrap_or("cargo".into()));
-    cargo.args(["build", "--quiet", kind, example, "--target-dir"]).arg(target);
+    cargo.args(["build", "--quiet", "-p", package, kind, example, "--target-dir"]).arg(target);
     cargo.arg("--message-format=json-render-diagnostics");
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
     // If Cargo inherited this test's package variables, it would rerun the build scripts of
@@ -61,4 +63,26 @@ pub fn example_command(example: &str, dir: &Path) -> Command {
     let mut command = Command::new(program["executable"].as_str().unwrap());
     command.current_dir(dir);
     command
+}
+
+/// The Cargo target that builds a program of a release: the current example if it differs only in
+/// comments, or else a binary in `tests/released/Cargo.toml` that has the same code.
+pub fn target_of(program: &Path) -> Option<String> {
+    let released = code(program);
+    if code(&Path::new("examples").join(program.file_name()?)) == released {
+        return Some(program.file_stem()?.display().to_string());
+    }
+    let package = Path::new("tests/released");
+    let manifest = fs::read_to_string(package.join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    let mut targets = manifest["bin"].as_array()?.iter();
+    let same = targets.find(|it| code(&package.join(it["path"].as_str().unwrap())) == released)?;
+    same["name"].as_str().map(str::to_owned)
+}
+
+/// The lines of a program without comments and crate attributes.
+pub fn code(program: &Path) -> Vec<String> {
+    let text = fs::read_to_string(program).unwrap_or_default();
+    let lines = text.lines().map(str::trim);
+    lines.filter(|it| !it.starts_with("//") && !it.starts_with("#![")).map(str::to_owned).collect()
 }

@@ -7,7 +7,7 @@ use harness::joiner::Joiner;
 use harness::mounts::run;
 use harness::values::incompressible;
 use harness::workload::{self, Workload};
-use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
+use harness::{Bootstrap, Cluster, Printed, WAIT_TIMEOUT, until};
 use libtest_mimic::{Completion, Trial};
 
 pub(crate) fn trials() -> [Trial; 2] {
@@ -45,14 +45,11 @@ fn set_rule(rule: &str) {
 
 /// Waits until `quicraft status` reports TCP links from this many members.
 async fn until_on_tcp(cluster: &Cluster, members: usize) {
-    until("the expected TCP links", async || {
-        let output = cluster.cli(&["status", "-o", "json"]);
-        let status: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
-        let find = |name: &str| status["findings"].as_array()?.iter().find(|it| it["name"] == name);
-        let links = find("tcp_fallback").and_then(|finding| finding["reasons"].as_array());
-        (find("healthy").is_some() && links.map_or(0, Vec::len) == members).then_some(())
-    })
-    .await;
+    let has_links = |status: &Printed| {
+        let links = status.finding("tcp_fallback").and_then(|it| it["reasons"].as_array().cloned());
+        status.finding("healthy").is_some() && links.unwrap_or_default().len() == members
+    };
+    cluster.until_status(&["-o", "json"], has_links).await;
 }
 
 async fn under_load() {

@@ -2,24 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use harness::states::expected::{HEALTHY, NO_TOLERANCE, State};
+use harness::states::sources::Finding;
 use harness::values::incompressible;
-use harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode};
+use harness::{Bootstrap, Cluster};
 use quicraft::client::{Client, Error};
 use tokio::time::sleep;
 
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::sources::Finding;
-
-test_each_mode! {
-    #[ignore = "privileged: needs root to mount a file system"]
-    disks_fill_up,
-}
-test_each_bootstrap! {
-    #[ignore = "privileged: needs root to mount a file system"]
-    a_follower_has_no_space_for_the_snapshot,
-}
-
-async fn disks_fill_up(bootstrap: Bootstrap) {
+pub(crate) async fn disks_fill_up(bootstrap: Bootstrap) {
     let mut deployment = Cluster::builder()
         .size(3)
         .mode(bootstrap)
@@ -93,7 +83,7 @@ async fn disks_fill_up(bootstrap: Bootstrap) {
     deployment.finish();
 }
 
-async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstrap) {
+pub(crate) async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstrap) {
     let mut deployment = Cluster::builder()
         .size(3)
         .mode(bootstrap)

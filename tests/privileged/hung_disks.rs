@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::mounts::{EXT4, Mount};
 use harness::rpc::{Connection, ResponseStream, text};
 use harness::web::{free_address, get};
-use harness::{Cluster, WAIT_TIMEOUT, until};
+use harness::{Cluster, Printed, WAIT_TIMEOUT, until, until_output};
 
 const STATUS: &[&str] = &["status", "--check"];
 
@@ -94,16 +94,8 @@ async fn wait_for_update(watch: &mut ResponseStream, expected: &str) {
 
 /// Repeats a command until it exits with `code` and prints `expected`.
 async fn wait_for_command(cluster: &Cluster, args: &[&str], code: i32, expected: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let output = cluster.cli(args);
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        if output.status.code() == Some(code) && printed.contains(expected) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "expected code {code} and {expected:?}: {printed}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    let accept = |it: &Printed| it.code == Some(code) && it.contains(expected);
+    until_output(cluster.command().args(args), accept).await;
 }
 
 /// Resets the peak memory usage of a process, which needs the same exclusive lock as `mmap`.

@@ -9,10 +9,14 @@
 mod backup_directory;
 mod blocked_udp;
 mod cgroup;
+mod disk_states;
 mod full_disk;
 mod hung_disks;
 mod large_store;
 mod memory;
+mod mount_namespaces;
+mod network_namespaces;
+mod ownership;
 mod power_cuts;
 mod small_followers;
 mod wal_modes;
@@ -30,7 +34,7 @@ use harness::mounts::{
 use harness::storage::SMALL_CACHE;
 use harness::values::incompressible;
 use harness::workload::{self, Workload};
-use harness::{Cluster, WAIT_TIMEOUT, until};
+use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Arguments, Completion, Trial};
 use quicraft::client::{Client, Error};
 use small_followers::filled_followers;
@@ -44,6 +48,7 @@ const LOG_IO: [(&str, &str); 2] =
 fn main() -> ExitCode {
     let mut trials = vec![memory::trial(), large_store::trial()];
     trials.extend(blocked_udp::trials());
+    trials.extend(root_trials());
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
             for (mode, setting) in LOG_IO {
@@ -78,6 +83,33 @@ fn main() -> ExitCode {
     let rejoined = || -> Test { Box::pin(small_followers::rejoined_follower()) };
     trials.push(trial("rejoined_full_follower".to_owned(), Some(&TMPFS), rejoined));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
+
+/// The tests that need root for other reasons than a loop device.
+fn root_trials() -> Vec<Trial> {
+    macro_rules! trials {
+        ($($module:ident::$test:ident($($mode:ident)?) $(.$wait:tt)?),+ $(,)?) => {
+            vec![$({
+                let name = stringify!($module::$test$(::$mode)?).replace(' ', "");
+                let test = || -> Test { Box::pin(async { $module::$test($($mode)?)$(.$wait)? }) };
+                trial(name, Some(&TMPFS), test)
+            }),+]
+        };
+    }
+    use Bootstrap::{Configuration, EtcdFlags, Tokens};
+    trials![
+        disk_states::disks_fill_up(Configuration).await,
+        disk_states::disks_fill_up(Tokens).await,
+        disk_states::disks_fill_up(EtcdFlags).await,
+        disk_states::a_follower_has_no_space_for_the_snapshot(Configuration).await,
+        disk_states::a_follower_has_no_space_for_the_snapshot(Tokens).await,
+        mount_namespaces::commands_need_no_device_files(),
+        mount_namespaces::a_packaged_node_issues_certificates_unless_there_is_a_local_ca(),
+        network_namespaces::machines_in_separate_namespaces_join_are_replaced_and_leave(),
+        network_namespaces::a_node_whose_machine_lost_its_address_says_so(),
+        ownership::files_of_root_are_reported_with_a_chown_command_that_works().await,
+        ownership::a_conversion_or_restore_by_root_keeps_the_owner_of_the_files().await,
+    ]
 }
 
 type Test = Pin<Box<dyn Future<Output = ()>>>;

@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use harness::documents::run;
+use harness::drop_in::DropIn;
+use harness::etcd_dir::EtcdDir;
 use harness::{Bootstrap, Cluster, Process, binary, clear_env};
 
 const USER: u32 = 65534;
 
-#[tokio::test]
-#[ignore = "privileged: needs root to run a node as another user"]
-async fn files_of_root_are_reported_with_a_chown_command_that_works() {
+pub(crate) async fn files_of_root_are_reported_with_a_chown_command_that_works() {
     for mode in [Bootstrap::Configuration, Bootstrap::EtcdFlags] {
         let mut cluster = Cluster::builder().mode(mode).start().await;
         let dir = cluster.path("");
@@ -41,6 +41,32 @@ async fn files_of_root_are_reported_with_a_chown_command_that_works() {
             assert!(run(&dir, chown).0, "{chown}");
             cluster.spawn_command(0, &mut as_user());
             cluster.leader().await;
+        }
+    }
+}
+
+pub(crate) async fn a_conversion_or_restore_by_root_keeps_the_owner_of_the_files() {
+    let mut member = DropIn::new("n1");
+    member.flags.push("--data-dir=data/n1".to_owned());
+    member.start(binary());
+    member.put("key", "value").await;
+    member.kill9();
+    let dir = member.path("");
+    let assert_keeps_owner = |line: &str| {
+        let (succeeded, output) = run(&dir, line);
+        assert!(succeeded, "{line}: {output}");
+        assert_eq!(run(&dir, &format!("find data ! -uid {USER}")).1, "", "{line}");
+    };
+    assert_keeps_owner(&format!("chown -R {USER}:{USER} data && quicraft migrate to-etcd data/n1"));
+
+    EtcdDir::stopped().write(&member.path("etcd"));
+    assert!(run(&dir, "quicraft cert init && quicraft cert node n1").0);
+    let etcd_flags = format!("--data-dir data/n1 --initial-cluster {}", member.initial_cluster);
+    for flags in [&etcd_flags, "--data data/n1"] {
+        for removed in ["data/n1/*", "data/n1"] {
+            let restore =
+                "quicraft snapshot restore etcd/member/snap/db --skip-hash-check --name n1";
+            assert_keeps_owner(&format!("rm -r {removed} && {restore} {flags}"));
         }
     }
 }

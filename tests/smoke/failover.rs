@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use harness::workload::{Workload, check};
-use harness::{Cluster, test_size};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, test_size};
+
+test_native_and_etcd! {
+    no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load,
+}
 
 const CLIENTS: u64 = 8;
 const KILLS: u64 = 3;
 
-#[tokio::test]
-async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
-    let mut cluster = Cluster::start(3).await;
+async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let keys = test_size(800, 20_000);
     let load = Workload::start(&cluster, CLIENTS, keys / CLIENTS, Duration::from_secs(60)).await;
     for kill in 1..=KILLS {

@@ -7,6 +7,5 @@ mod bad_input;
 mod commands;
 mod counts;
 mod failover;
-mod ownership;
 mod readme;
 mod restart;

@@ -125,7 +125,7 @@ async fn the_commands_and_runbooks_work_with_etcds_flags() {
     let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
     let dir = cluster.path("");
     run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
-    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/states` covers it.
+    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/long/states` covers it.
     let applies = |transcript: &&Vec<&str>| {
         !["$ quicraft cert", "$ quicraft ui"].iter().any(|it| transcript[0].starts_with(it))
     };

@@ -4,7 +4,12 @@ use std::time::Duration;
 
 use harness::values::incompressible;
 use harness::workload::{Workload, check};
-use harness::{Cluster, test_size, until};
+use harness::{Bootstrap, Cluster, test_native_and_etcd, test_size, until};
+
+test_native_and_etcd! {
+    no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once,
+    a_restart_from_snapshots_and_the_wal_gives_the_same_state,
+}
 
 const MANY_KEYS: u64 = 1_000_000;
 
@@ -22,9 +27,8 @@ async fn kill_all_under_load(cluster: &mut Cluster) {
     assert!(check(cluster, &records).await as u64 >= writes);
 }
 
-#[tokio::test]
-async fn no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once() {
-    kill_all_under_load(&mut Cluster::start(3).await).await;
+async fn no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once(mode: Bootstrap) {
+    kill_all_under_load(&mut Cluster::builder().mode(mode).size(3).start().await).await;
 }
 
 #[tokio::test]
@@ -37,10 +41,9 @@ async fn no_acknowledged_write_is_lost_without_the_memory_map() {
     kill_all_under_load(&mut Cluster::builder().settings("log_io = \"write\"").start().await).await;
 }
 
-#[tokio::test]
-async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state() {
+async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state(mode: Bootstrap) {
     let settings = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
-    let mut cluster = Cluster::builder().size(3).settings(settings).start().await;
+    let mut cluster = Cluster::builder().mode(mode).size(3).settings(settings).start().await;
     let client = cluster.client().await;
     let value = incompressible(200_000);
     client.put("large", &value).await.unwrap();

@@ -126,7 +126,10 @@ fn lines_have_at_most_100_columns() {
 #[test]
 fn a_process_test_runs_in_both_modes_or_states_its_modes() {
     let mut violations = Vec::new();
-    for path in files(Path::new("tests/processes"), "rs") {
+    // In these subjects, a test's port, source or state determines its mode.
+    let exempt = ["tests/long/etcd_api", "tests/long/migration", "tests/long/states"];
+    let paths = ["tests/core", "tests/long"].into_iter().flat_map(|it| files(Path::new(it), "rs"));
+    for path in paths.filter(|path| !exempt.iter().any(|dir| path.starts_with(dir))) {
         let text = fs::read_to_string(&path).unwrap();
         if text.contains("//! Modes: ") {
             continue;
@@ -143,6 +146,20 @@ fn a_process_test_runs_in_both_modes_or_states_its_modes() {
     assert_no_violations(
         "a process test is listed in `test_native_and_etcd!` or `test_each_mode!`, or has a \
          `Modes:` comment (docs/testing.md)",
+        violations,
+    );
+}
+
+#[test]
+fn only_its_program_decides_the_tier_of_a_test() {
+    let mut violations = Vec::new();
+    for path in ["src", "tests"].into_iter().flat_map(|dir| files(Path::new(dir), "rs")) {
+        let text = fs::read_to_string(&path).unwrap();
+        let ignored = (1..).zip(text.lines()).filter(|(_, it)| it.trim().starts_with("#[ignore"));
+        violations.extend(ignored.map(|(number, _)| format!("{}:{number}", path.display())));
+    }
+    assert_no_violations(
+        "move a slow test to tests/long, or give it a `test_size` (docs/testing.md)",
         violations,
     );
 }

@@ -71,16 +71,6 @@ impl Cluster {
         let status = self.until_backups("an uploader", |it| it["uploader"].is_string()).await;
         status["uploader"].as_str().unwrap()[1..].parse::<usize>().unwrap() - 1
     }
-
-    /// Waits until `quicraft status` reports a finding, and returns it.
-    pub async fn until_finding(&self, name: &str) -> Json {
-        until(name, async || {
-            let status: Json =
-                serde_json::from_slice(&self.cli(&["status", "-o", "json"]).stdout).ok()?;
-            status["findings"].as_array()?.iter().find(|it| it["name"] == name).cloned()
-        })
-        .await
-    }
 }
 
 /// Restores a target into a new single-node cluster, or returns the error message.

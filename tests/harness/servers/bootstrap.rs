@@ -38,25 +38,24 @@ impl Bootstrap {
 /// `async fn NAME(bootstrap: Bootstrap)`.
 #[macro_export]
 macro_rules! test_each_bootstrap {
-    ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
+    ($($name:ident),+ $(,)?) => {$(
         mod $name {
             use $crate::test_with;
-            test_with!($(#[$attribute])* configuration, $name, Configuration);
-            test_with!($(#[$attribute])* tokens, $name, Tokens);
+            test_with!(configuration, $name, Configuration);
+            test_with!(tokens, $name, Tokens);
         }
     )+};
 }
 
-/// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`. For an entry `NAME: slow`, that
-/// test is `NAME::slow_etcd_flags`, which `.ci/run` skips.
+/// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`.
 #[macro_export]
 macro_rules! test_each_mode {
-    ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
+    ($($name:ident),+ $(,)?) => {$(
         mod $name {
             use $crate::test_with;
-            test_with!($(#[$attribute])* configuration, $name, Configuration);
-            test_with!($(#[$attribute])* tokens, $name, Tokens);
-            test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
+            test_with!(configuration, $name, Configuration);
+            test_with!(tokens, $name, Tokens);
+            test_with!(etcd_flags, $name, EtcdFlags);
         }
     )+};
 }
@@ -65,23 +64,20 @@ macro_rules! test_each_mode {
 /// certificates makes no difference.
 #[macro_export]
 macro_rules! test_native_and_etcd {
-    ($($(#[$attribute:meta])* $name:ident $(: $slow:ident)?),+ $(,)?) => {$(
+    ($($name:ident),+ $(,)?) => {$(
         mod $name {
             use $crate::test_with;
-            test_with!($(#[$attribute])* configuration, $name, Configuration);
-            test_with!($(#[$attribute])* $($slow)? etcd_flags, $name, EtcdFlags);
+            test_with!(configuration, $name, Configuration);
+            test_with!(etcd_flags, $name, EtcdFlags);
         }
     )+};
 }
 
+#[doc(hidden)]
 #[macro_export]
 macro_rules! test_with {
-    ($(#[$attribute:meta])* slow etcd_flags, $name:ident, $bootstrap:ident) => {
-        test_with!($(#[$attribute])* slow_etcd_flags, $name, $bootstrap);
-    };
-    ($(#[$attribute:meta])* $test:ident, $name:ident, $bootstrap:ident) => {
+    ($test:ident, $name:ident, $bootstrap:ident) => {
         #[tokio::test]
-        $(#[$attribute])*
         async fn $test() {
             super::$name($crate::Bootstrap::$bootstrap).await;
         }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::bootstrap::native_flags;
 use crate::process::{print_log_on_failure, read_log};
 use crate::relay::Relay;
-use crate::{Bootstrap, Process, clear_env, etcd_flags, until};
+use crate::{Bootstrap, Printed, Process, clear_env, etcd_flags, until, until_output};
 
 /// A test cluster. Dropping it kills all its processes. Node indexes start at 0: node 0 is named
 /// `n1` and has member ID 1.
@@ -33,6 +33,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    #[expect(clippy::len_without_is_empty, reason = "a cluster is never empty")]
     pub fn len(&self) -> usize {
         self.children.len()
     }
@@ -166,6 +167,17 @@ impl Cluster {
     /// Runs a `quicraft` command in the cluster's directory, as a user would.
     pub fn cli(&self, args: &[&str]) -> Output {
         self.command().args(args).stdin(Stdio::null()).output().unwrap()
+    }
+
+    /// Repeats `quicraft status` with these flags until its result is accepted.
+    pub async fn until_status(&self, flags: &[&str], accept: impl Fn(&Printed) -> bool) -> Printed {
+        until_output(self.command().arg("status").args(flags), accept).await
+    }
+
+    /// Waits until `quicraft status` reports a finding, and returns it.
+    pub async fn until_finding(&self, name: &str) -> serde_json::Value {
+        let status = self.until_status(&["-o", "json"], |it| it.finding(name).is_some()).await;
+        status.finding(name).unwrap()
     }
 
     /// Builds the command that [`Cluster::cli`] runs, without arguments.

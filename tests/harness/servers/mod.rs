@@ -14,13 +14,18 @@ pub mod etcd_server;
 pub mod floods;
 pub mod isolated_init;
 pub mod joiner;
+pub mod machines;
 pub mod mapped_wal;
 pub mod mounts;
+mod namespaces;
 pub mod partition;
 pub mod peer_hello;
+pub mod random_requests;
 pub mod short_lived;
+pub mod states;
 pub mod storage;
 pub mod supervisor;
+pub mod to_etcd;
 pub mod workload;
 
 pub use bootstrap::Bootstrap;

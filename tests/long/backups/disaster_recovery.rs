@@ -14,14 +14,13 @@ use std::time::{Duration, SystemTime};
 use harness::WAIT_TIMEOUT;
 use harness::documents::{blocks, run, run_until, shell, until_durable};
 use harness::joiner::run_until_exit;
+use harness::machines::{Machines, Node, voters};
 use harness::s3::FakeS3;
 use harness::short_lived::reissue;
 use quicraft::pki::Credentials;
 use quicraft::tls::{ServerVerifier, client};
 
-use crate::join_tokens::{Machines, Node, voters};
-
-const PAGE: &str = include_str!("../../docs/restore.md");
+const PAGE: &str = include_str!("../../../docs/restore.md");
 const NEW: &str = "quicraft node --new --host 10.0.0.1 --name n1";
 
 /// Returns the line in the page's `sh` blocks that starts with `start`.
@@ -115,7 +114,7 @@ fn etcd_ok(dir: &Path, host: &str, path: &str, body: &str) -> String {
 
 #[test]
 fn three_destroyed_machines_are_restored_with_three_commands() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let [safe, backups] = [8, 9].map(|number| machines.machine(number));
     let [safe, backups] = [&safe, &backups].map(|dir| dir.to_str().unwrap());
     let localize = |line: &str| {
@@ -160,7 +159,7 @@ fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
     let s3 = FakeS3::start();
     let env: Vec<_> = s3.env().into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     let (env, url) = (format!("env {}", env.join(" ")), s3.url("prod"));
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let node = machines.start(1, &format!("{env} {NEW}"));
     let admin = machines.machine(1);
     let [eve, bob] = [(4, "eve"), (5, "bob")].map(|(number, name)| enroll(&machines, number, name));
@@ -194,7 +193,7 @@ fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
 
 #[test]
 fn a_restore_keeps_prefixes_withdrawn_and_a_ca_dropped() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let node = machines.start(1, NEW);
     let [admin, target] = [1, 9].map(|number| machines.machine(number));
     let clients = [(4, "app --prefix a --prefix b"), (5, "free"), (6, "old")];
@@ -231,7 +230,7 @@ fn a_restore_keeps_prefixes_withdrawn_and_a_ca_dropped() {
 
 #[test]
 fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let first = machines.start(1, NEW);
     let old = machines.machine(1);
     put(&old, "key");
@@ -271,7 +270,7 @@ fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
 
 #[test]
 fn an_old_node_that_renews_its_certificate_joins_only_with_a_new_token() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let first = machines.start(1, NEW);
     let second = second_node(&machines, &first);
     ok(&machines.machine(1), "quicraft snapshot save ../b.snap --overwrite");
@@ -295,7 +294,7 @@ fn an_old_node_that_renews_its_certificate_joins_only_with_a_new_token() {
 
 #[test]
 fn a_new_ca_ignores_old_revocations_and_a_repeated_restore_only_restarts() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let node = machines.start(1, NEW);
     let old = machines.machine(1);
     put(&old, "key");
@@ -336,7 +335,7 @@ fn a_new_ca_ignores_old_revocations_and_a_repeated_restore_only_restarts() {
 
 #[test]
 fn the_data_directory_of_a_stopped_node_is_restored() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let node = machines.start(1, NEW);
     let before = put(&machines.machine(1), "key");
     let restore = "quicraft node --new --host 10.0.0.2 --restore ../1/data/n1 --ca-from ../1/certs";
@@ -351,7 +350,7 @@ fn the_data_directory_of_a_stopped_node_is_restored() {
 
 #[test]
 fn a_restore_that_has_not_written_its_configuration_blocks_the_default_node() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     quicraft::datadir::reserve_for_restore(&machines.machine(1).join("data/host")).unwrap();
     for line in ["quicraft node", "quicraft node --init"] {
         let (_, error) = refused(&machines, 1, line);

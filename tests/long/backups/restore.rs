@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 
 test_native_and_etcd! {
     json_lines_carry_every_key_and_value_from_one_cluster_to_another,
-    a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster: slow,
+    a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster,
     an_etcd_snapshot_is_restored_and_converted_back,
-    concurrent_writes_of_large_values_all_succeed: slow,
+    concurrent_writes_of_large_values_all_succeed,
 }
 
 fn text(output: &Output) -> String {

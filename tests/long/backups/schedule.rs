@@ -14,14 +14,14 @@ use serde_json::Value as Json;
 
 test_native_and_etcd! {
     an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory,
-    a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing: slow,
+    a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing,
     backups_are_enabled_only_to_a_target_that_all_nodes_share,
-    an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes: slow,
+    an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes,
     backups_to_s3_survive_errors_and_credentials_appear_nowhere,
     an_idle_cluster_refills_an_emptied_bucket,
-    the_uploader_merges_old_segments: slow,
-    lost_segments_are_uploaded_again_or_replaced_by_a_backup: slow,
-    stopping_and_disabling_archive_the_last_writes: slow,
+    the_uploader_merges_old_segments,
+    lost_segments_are_uploaded_again_or_replaced_by_a_backup,
+    stopping_and_disabling_archive_the_last_writes,
     a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
     a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
 }
@@ -193,7 +193,7 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     .await;
     let finding = cluster.until_finding("archive_behind").await;
     assert!(finding["text"].as_str().unwrap().contains("has a gap"), "{finding}");
-    assert_eq!(cluster.cli(&["status", "--check"]).status.code(), Some(4));
+    cluster.until_status(&["--check"], |it| it.code == Some(4)).await;
     mount();
     cluster.until_archived().await;
     client.put("key", "after the gap").await.unwrap();

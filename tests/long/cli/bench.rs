@@ -9,11 +9,11 @@ use serde_json::Value as Json;
 
 test_native_and_etcd! {
     invalid_arguments_are_rejected,
-    every_workload_runs_without_errors: slow,
+    every_workload_runs_without_errors,
     a_run_removes_what_it_wrote_and_nothing_else,
     a_run_that_is_interrupted_removes_what_it_wrote,
-    a_run_with_only_errors_fails: slow,
-    an_open_loop_run_does_not_exceed_its_rate: slow,
+    a_run_with_only_errors_fails,
+    an_open_loop_run_does_not_exceed_its_rate,
 }
 
 /// Runs a benchmark that is too short to measure anything but completes some operations.

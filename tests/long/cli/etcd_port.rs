@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::drop_in::DropIn;
 use harness::programs::{ChildGuard, example_command, first_line};
-use harness::{Cluster, WAIT_TIMEOUT, binary, clear_env, until, web};
+use harness::{Cluster, Printed, WAIT_TIMEOUT, binary, clear_env, until, until_output, web};
 use quicraft::client::{Client, Error, EtcdCredentials, LogLevel, Manage};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -51,9 +51,9 @@ fn assert_fails(member: &DropIn, user: &str, line: &str, expected: &str) {
     assert!(error.contains(expected), "{user}: {line}: {error}");
 }
 
-async fn until_output(member: &DropIn, user: &str, line: &str, expected: &str) {
-    let found = || try_run(member, user, line).ok().filter(|text| text.contains(expected));
-    until(expected, async || found()).await;
+async fn until_prints(member: &DropIn, user: &str, line: &str, expected: &str) {
+    let accept = |it: &Printed| it.code == Some(0) && it.stdout.contains(expected);
+    until_output(&mut command(member, user, line), accept).await;
 }
 
 async fn connect(member: &DropIn, user: &str) -> Client {
@@ -93,18 +93,18 @@ async fn one_follower_is_enough_to_administer_all_members() {
         (output.status.success() && !is_unconfirmed).then_some(())
     })
     .await;
-    until_output(&n1, "root", "status -o json", "3 of 3 nodes up").await;
-    until_output(&n1, "root", "audit --client root", "log-level.set").await;
+    until_prints(&n1, "root", "status -o json", "3 of 3 nodes up").await;
+    until_prints(&n1, "root", "audit --client root", "log-level.set").await;
 
     let url = format!("http://{}", web::free_address());
     assert_fails(&n1, "root", "member add n4 --peer 127.0.0.1:1", "peer URLs");
     let line = format!("member add n4 --learner --peer {url}");
-    until_output(&n1, "root", &line, &format!("{},n4={url}", n1.initial_cluster)).await;
+    until_prints(&n1, "root", &line, &format!("{},n4={url}", n1.initial_cluster)).await;
     root(&format!("member remove {url}"));
 
     n2.stop(Signal::KILL).await;
     n3.stop(Signal::KILL).await;
-    until_output(&n1, "root", "status", "no quorum: 2 of 3 voters are down (n2, n3)").await;
+    until_prints(&n1, "root", "status", "no quorum: 2 of 3 voters are down (n2, n3)").await;
     // The password may have been changed in the meantime.
     assert_fails(&n1, "root", "get --local 1/ready --timeout 3s", "no quorum");
 }
@@ -168,13 +168,13 @@ async fn a_caller_gets_nothing_beyond_its_etcd_permissions() {
 async fn the_status_reports_only_what_is_known() {
     let [mut n1] = start().await;
     n1.enable_auth().await;
-    until_output(&n1, "root", "status --check -o json", r#""certificates":[]"#).await;
+    until_prints(&n1, "root", "status --check -o json", r#""certificates":[]"#).await;
     until("an inconclusive check", async || {
         try_run(&n1, "ann", "status --check").err().filter(|it| it.contains("may not check"))
     })
     .await;
-    until_output(&n1, "ann", "status -o json", r#""writes":null"#).await;
-    until_output(&n1, "ann", "health", "").await;
+    until_prints(&n1, "ann", "status -o json", r#""writes":null"#).await;
+    until_prints(&n1, "ann", "health", "").await;
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn a_member_is_removed_by_its_etcd_id() {
     let learner = json!({"peerURLs": n2.peer_urls(), "isLearner": true});
     let added = n1.call("cluster/member/add", learner).await;
     let id: u64 = added["member"]["ID"].as_str().unwrap().parse().unwrap();
-    until_output(&n1, "", "member list", &format!("{id:x}")).await;
+    until_prints(&n1, "", "member list", &format!("{id:x}")).await;
     assert_fails(&n1, "", "member remove abc", "unknown member");
     assert!(run(&n1, "", &format!("member remove {id:x}")).contains("was removed (id 2)"));
 }
@@ -194,7 +194,7 @@ async fn a_member_that_has_never_started_may_still_run_etcd() {
     let [mut n1, mut n2, _n3] = DropIn::cluster();
     n1.start(binary());
     n2.start(binary());
-    until_output(&n1, "", "status", "1 of 3 voters is down or still runs etcd (n3)").await;
+    until_prints(&n1, "", "status", "1 of 3 voters is down or still runs etcd (n3)").await;
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn an_alarm_rejects_the_writes_of_both_protocols() {
         assert_fails(&n1, "", "put k v", native);
         let put = "POST /v3/kv/put HTTP/1.0\r\ncontent-length: 14\r\n\r\n{\"key\":\"aw==\"}";
         assert!(web::send(n1.client, put).unwrap().body.contains(etcd));
-        until_output(&n1, "", "status -o json", "\"writes\":\"refused\"").await;
+        until_prints(&n1, "", "status -o json", "\"writes\":\"refused\"").await;
         n1.call("maintenance/alarm", request("DEACTIVATE")).await;
         run(&n1, "", "put k v");
     }
@@ -245,7 +245,7 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
         member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
         member.start(binary());
     }
-    until_output(&members[0], "", "backup status", " ago").await;
+    until_prints(&members[0], "", "backup status", " ago").await;
     members[0].put("kept", "1").await;
     let change: Json = run(&members[0], "", "history kept -o json").parse().unwrap();
     let lost = members[0].put("lost", "2").await;
@@ -273,7 +273,7 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
         assert!(member.has("kept").await && !member.has("lost").await);
     }
     assert!(members[2].put("new", "3").await > lost);
-    until_output(&members[1], "", "backup status", " ago").await;
+    until_prints(&members[1], "", "backup status", " ago").await;
     // The restore may have been a rehearsal.
     let all = timelines(&members[0]);
     assert!(original.iter().all(|it| all.contains(it)), "{original:?} {all:?}");
@@ -303,7 +303,7 @@ async fn the_backup_status_explains_an_unusable_configured_target() {
     let target = member.data().with_file_name("missing").display().to_string();
     member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
     member.start(binary());
-    until_output(&member, "", "backup status", &target).await;
+    until_prints(&member, "", "backup status", &target).await;
 }
 
 #[tokio::test]

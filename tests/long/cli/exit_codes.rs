@@ -22,7 +22,7 @@ fn run(cluster: &Cluster, line: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
-// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers.rs` covers.
+// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers` covers.
 #[test]
 fn invalid_input_gives_the_same_exit_code_in_every_command() {
     let cluster = Cluster::builder().prepare();
@@ -72,7 +72,7 @@ fn invalid_input_gives_the_same_exit_code_in_every_command() {
     assert!(code == 2 && error.contains("test.conf:4: node1 is missing"), "{error}");
 }
 
-// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers.rs` covers.
+// Modes: native only, because `quicraft etcd` has etcd's exit codes, which `launchers` covers.
 #[test]
 fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
     let cluster = Cluster::builder().prepare();
@@ -93,11 +93,7 @@ fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
 /// port depends on that node's report, whereas a native client probes the ports itself.
 async fn until_survivor_reports_peers_down(cluster: &Cluster) {
     if cluster.bootstrap == Bootstrap::EtcdFlags {
-        until("two voters that are down", async || {
-            let status = cluster.cli(&["status", "-o", "json"]).stdout;
-            String::from_utf8_lossy(&status).contains("2 of 3 voters are down").then_some(())
-        })
-        .await;
+        cluster.until_status(&[], |it| it.stdout.contains("2 of 3 voters are down")).await;
     }
 }
 
@@ -139,8 +135,7 @@ async fn status_check_waits_for_an_election(mode: Bootstrap) {
     // A member that relays the status can win the election before it finds the old port closed.
     let summary = format!("error: 1 of 3 voters is down (n{}): writes succeed\n", leader + 1);
     assert!(mode == Bootstrap::EtcdFlags || error == summary, "{error}");
-    let is_reported = || run(&cluster, "status --check") == (4, summary.clone());
-    until(&summary, async || is_reported().then_some(())).await;
+    cluster.until_status(&["--check"], |it| it.code == Some(4) && it.stderr == summary).await;
 
     // No election can restore the quorum, so the check fails without waiting for its timeout.
     let other = (0..3).find(|i| *i != leader).unwrap();

@@ -16,7 +16,7 @@ test_native_and_etcd! {
     an_existing_file_is_safe_until_the_new_one_is_complete,
     an_output_error_is_distinguished_from_a_failed_change,
     an_import_waits_for_stalled_input,
-    concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file: slow,
+    concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file,
     read_only_commands_follow_symlinks_and_need_no_write_permission,
     an_import_writes_all_lines_before_the_first_bad_one_and_counts_them,
     a_scan_with_a_stalled_reader_resumes_after_a_node_restart,

@@ -47,8 +47,8 @@ fn no_command_line_causes_a_panic_or_hang() {
 
     let sandbox = Sandbox::new();
     for number in 0..LINES_PER_COMMAND * commands.len() {
-        let line = rng.line(&commands[number % commands.len()]);
-        let descriptors = rng.descriptors();
+        let line = random_line(&mut rng, &commands[number % commands.len()]);
+        let descriptors = random_descriptors(&mut rng);
         let (status, text) = sandbox.run(&line, descriptors);
         // Death by SIGTERM is fine: a server may receive it before installing its signal handler.
         let fine = status.code().is_some_and(|code| CODES.contains(&code))
@@ -100,113 +100,111 @@ fn find_commands(path: &[String], found: &mut Vec<CommandSpec>) {
     }
 }
 
-impl Rng {
-    fn one_in(&mut self, times: usize) -> bool {
-        self.index(times) == 0
-    }
+fn one_in(rng: &mut Rng, times: usize) -> bool {
+    rng.index(times) == 0
+}
 
-    fn line(&mut self, command: &CommandSpec) -> Vec<OsString> {
-        let mut line: Vec<OsString> = command.path.iter().map(OsString::from).collect();
-        let mut add_timeout = command.flags.iter().any(|(name, _)| name == "--timeout");
-        for _ in 0..self.index(4) {
-            let Some((flag, has_value)) = command.flags.get(self.index(command.flags.len())) else {
-                break;
-            };
-            add_timeout &= flag != "--timeout";
-            line.push(flag.into());
-            if *has_value && !self.one_in(20) {
-                line.push(self.word());
-            }
+fn random_line(rng: &mut Rng, command: &CommandSpec) -> Vec<OsString> {
+    let mut line: Vec<OsString> = command.path.iter().map(OsString::from).collect();
+    let mut add_timeout = command.flags.iter().any(|(name, _)| name == "--timeout");
+    for _ in 0..rng.index(4) {
+        let Some((flag, has_value)) = command.flags.get(rng.index(command.flags.len())) else {
+            break;
+        };
+        add_timeout &= flag != "--timeout";
+        line.push(flag.into());
+        if *has_value && !one_in(rng, 20) {
+            line.push(random_word(rng));
         }
-        if add_timeout {
-            line.extend(["--timeout", "50ms"].map(OsString::from));
-        }
-        let more = usize::from(self.one_in(10));
-        let fewer = usize::from(self.one_in(10));
-        for _ in 0..(command.arguments + more).saturating_sub(fewer) {
-            line.push(self.word());
-        }
-        line
     }
+    if add_timeout {
+        line.extend(["--timeout", "50ms"].map(OsString::from));
+    }
+    let more = usize::from(one_in(rng, 10));
+    let fewer = usize::from(one_in(rng, 10));
+    for _ in 0..(command.arguments + more).saturating_sub(fewer) {
+        line.push(random_word(rng));
+    }
+    line
+}
 
-    fn word(&mut self) -> OsString {
-        const NUMBERS: [&str; 22] = [
-            "0",
-            "-1",
-            "-0",
-            "00",
-            "3",
-            "1.5",
-            "4294967296",
-            "9223372036854775807",
-            "18446744073709551615",
-            "18446744073709551616",
-            "1e-300",
-            "1e300",
-            "NaN",
-            "-inf",
-            "0s",
-            "1ns",
-            "10000000000000000000s",
-            "584942417355years",
-            "5",
-            "0B",
-            "16EiB",
-            "0x10",
-        ];
-        // Valid names get past argument parsing more often than numbers do.
-        const WORDS: [&str; 24] = [
-            "n1",
-            "client",
-            "certs",
-            "data",
-            "node.toml",
-            "file",
-            "@file",
-            "-",
-            "--",
-            "@",
-            "@full",
-            "full",
-            ".",
-            "bash",
-            "text",
-            "json",
-            "true",
-            "put",
-            "mixed",
-            "admin",
-            "127.0.0.1:1",
-            "a:1,,b:2",
-            "%s%n",
-            "'",
-        ];
-        const BYTES: [&[u8]; 8] = [
-            b"",
-            b"\xff\xfe",
-            b"\x1b[2J\x07",
-            b"\n",
-            b"\r\n\t",
-            b" ",
-            "ü\u{202e}".as_bytes(),
-            b"@\xff",
-        ];
-        match self.index(10) {
-            0..4 => self.choose(&NUMBERS).into(),
-            4..8 => self.choose(&WORDS).into(),
-            8 => OsString::from_vec(self.choose(&BYTES).to_vec()),
-            _ => OsString::from_vec(vec![b'a' + self.index(26) as u8; 1 + self.index(100_000)]),
-        }
+fn random_word(rng: &mut Rng) -> OsString {
+    const NUMBERS: [&str; 22] = [
+        "0",
+        "-1",
+        "-0",
+        "00",
+        "3",
+        "1.5",
+        "4294967296",
+        "9223372036854775807",
+        "18446744073709551615",
+        "18446744073709551616",
+        "1e-300",
+        "1e300",
+        "NaN",
+        "-inf",
+        "0s",
+        "1ns",
+        "10000000000000000000s",
+        "584942417355years",
+        "5",
+        "0B",
+        "16EiB",
+        "0x10",
+    ];
+    // Valid names get past argument parsing more often than numbers do.
+    const WORDS: [&str; 24] = [
+        "n1",
+        "client",
+        "certs",
+        "data",
+        "node.toml",
+        "file",
+        "@file",
+        "-",
+        "--",
+        "@",
+        "@full",
+        "full",
+        ".",
+        "bash",
+        "text",
+        "json",
+        "true",
+        "put",
+        "mixed",
+        "admin",
+        "127.0.0.1:1",
+        "a:1,,b:2",
+        "%s%n",
+        "'",
+    ];
+    const BYTES: [&[u8]; 8] = [
+        b"",
+        b"\xff\xfe",
+        b"\x1b[2J\x07",
+        b"\n",
+        b"\r\n\t",
+        b" ",
+        "ü\u{202e}".as_bytes(),
+        b"@\xff",
+    ];
+    match rng.index(10) {
+        0..4 => rng.choose(&NUMBERS).into(),
+        4..8 => rng.choose(&WORDS).into(),
+        8 => OsString::from_vec(rng.choose(&BYTES).to_vec()),
+        _ => OsString::from_vec(vec![b'a' + rng.index(26) as u8; 1 + rng.index(100_000)]),
     }
+}
 
-    /// Picks shell redirections for stdin, stdout and stderr. An empty string means no redirection.
-    fn descriptors(&mut self) -> [&'static str; 3] {
-        [
-            self.choose(&["", "", "<&-", "</dev/zero", "<."]),
-            self.choose(&["", "", ">&-", ">/dev/full", "| true"]),
-            self.choose(&["", "", "", "2>&-", "2>/dev/full"]),
-        ]
-    }
+/// Picks shell redirections for stdin, stdout and stderr. An empty string means no redirection.
+fn random_descriptors(rng: &mut Rng) -> [&'static str; 3] {
+    [
+        rng.choose(&["", "", "<&-", "</dev/zero", "<."]),
+        rng.choose(&["", "", ">&-", ">/dev/full", "| true"]),
+        rng.choose(&["", "", "", "2>&-", "2>/dev/full"]),
+    ]
 }
 
 /// A directory with a node's configuration and certificates, and an endpoint that never responds.

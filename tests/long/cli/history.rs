@@ -8,8 +8,8 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::proto::level;
 use serde_json::Value as Json;
 
-use crate::status_page::Page;
-use crate::watch::WatchProcess;
+use crate::clients::watch::WatchProcess;
+use crate::operations::status_page::Page;
 
 test_native_and_etcd! {
     history_lists_the_newest_changes_first_and_reports_what_it_omits,

@@ -17,81 +17,79 @@ fn start(dir: &TempDir, args: &[&str]) -> Supervisor {
     Supervisor::start_with(dir.path(), binary(), |command| command.args(args))
 }
 
-impl Supervisor {
-    /// Retries a command until it succeeds, and returns its standard output.
-    fn expect(&self, args: &[&str]) -> String {
-        // The timeout is generous because several clusters run concurrently.
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let output = self.run(args);
-            if output.status.success() {
-                return String::from_utf8(output.stdout).unwrap();
-            }
-            let message = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(Instant::now() < deadline, "{args:?}: {:?} {message}", output.status.code());
-            std::thread::sleep(Duration::from_millis(50));
+/// Retries a command until it succeeds, and returns its standard output.
+fn until_succeeds(cluster: &Supervisor, args: &[&str]) -> String {
+    // The timeout is generous because several clusters run concurrently.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let output = run(cluster, args);
+        if output.status.success() {
+            return String::from_utf8(output.stdout).unwrap();
         }
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(Instant::now() < deadline, "{args:?}: {:?} {message}", output.status.code());
+        std::thread::sleep(Duration::from_millis(50));
     }
+}
 
-    fn run(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(binary());
-        clear_env(&mut command);
-        command.args(args).current_dir(&self.dir).output().unwrap()
-    }
+fn run(cluster: &Supervisor, args: &[&str]) -> Output {
+    let mut command = Command::new(binary());
+    clear_env(&mut command);
+    command.args(args).current_dir(&cluster.dir).output().unwrap()
+}
 
-    fn statuses(&self) -> Vec<serde_json::Value> {
-        let text = self.expect(&["status", "-o", "json"]);
-        let status: serde_json::Value = serde_json::from_str(&text).unwrap();
-        status["nodes"].as_array().unwrap().clone()
-    }
+fn statuses(cluster: &Supervisor) -> Vec<serde_json::Value> {
+    let text = until_succeeds(cluster, &["status", "-o", "json"]);
+    let status: serde_json::Value = serde_json::from_str(&text).unwrap();
+    status["nodes"].as_array().unwrap().clone()
+}
 
-    fn leader(&self) -> String {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
-            let nodes = self.statuses();
-            if let Some(leader) = nodes.iter().find(|node| node["role"] == "leader") {
-                return leader["name"].as_str().unwrap().to_owned();
-            }
-            assert!(Instant::now() < deadline, "no leader was elected");
+fn leader_name(cluster: &Supervisor) -> String {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let nodes = statuses(cluster);
+        if let Some(leader) = nodes.iter().find(|node| node["role"] == "leader") {
+            return leader["name"].as_str().unwrap().to_owned();
         }
+        assert!(Instant::now() < deadline, "no leader was elected");
     }
+}
 
-    fn term(&mut self) {
-        assert_eq!(self.stop(Signal::TERM), Some(0));
-    }
+fn terminate(cluster: &mut Supervisor) {
+    assert_eq!(cluster.stop(Signal::TERM), Some(0));
 }
 
 #[test]
 fn acknowledged_writes_survive_killed_nodes_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = start(&dir, &["--base-port", &base_port().to_string()]);
-    cluster.expect(&["put", "greeting", "hello"]);
-    cluster.expect(&["append", "greeting", ", world"]);
-    assert_eq!(cluster.expect(&["get", "greeting"]), "hello, world");
+    until_succeeds(&cluster, &["put", "greeting", "hello"]);
+    until_succeeds(&cluster, &["append", "greeting", ", world"]);
+    assert_eq!(until_succeeds(&cluster, &["get", "greeting"]), "hello, world");
 
-    let leader = cluster.leader();
-    cluster.expect(&["cluster", "kill", &leader]);
-    cluster.expect(&["put", "after", "the leader"]);
-    assert_ne!(cluster.leader(), leader);
-    cluster.expect(&["cluster", "start", &leader]);
+    let leader = leader_name(&cluster);
+    until_succeeds(&cluster, &["cluster", "kill", &leader]);
+    until_succeeds(&cluster, &["put", "after", "the leader"]);
+    assert_ne!(leader_name(&cluster), leader);
+    until_succeeds(&cluster, &["cluster", "start", &leader]);
 
     for node in ["n1", "n2", "n3"] {
-        cluster.expect(&["cluster", "kill", node]);
+        until_succeeds(&cluster, &["cluster", "kill", node]);
     }
     for node in ["n1", "n2", "n3"] {
-        cluster.expect(&["cluster", "start", node]);
+        until_succeeds(&cluster, &["cluster", "start", node]);
     }
-    assert_eq!(cluster.expect(&["get", "after"]), "the leader");
+    assert_eq!(until_succeeds(&cluster, &["get", "after"]), "the leader");
 
-    cluster.term();
+    terminate(&mut cluster);
     cluster = Supervisor::restart(dir.path());
-    assert_eq!(cluster.expect(&["scan"]), "after\tthe leader\ngreeting\thello, world\n");
-    assert_eq!(cluster.expect(&["scan", "--count", "--prefix", "g"]), "1\n");
-    cluster.expect(&["del", "after"]);
-    assert_eq!(cluster.run(&["get", "after"]).status.code(), Some(1));
-    assert_eq!(cluster.run(&["put", "", "x"]).status.code(), Some(2));
-    cluster.term();
-    let unreachable = cluster.run(&["get", "greeting"]);
+    assert_eq!(until_succeeds(&cluster, &["scan"]), "after\tthe leader\ngreeting\thello, world\n");
+    assert_eq!(until_succeeds(&cluster, &["scan", "--count", "--prefix", "g"]), "1\n");
+    until_succeeds(&cluster, &["del", "after"]);
+    assert_eq!(run(&cluster, &["get", "after"]).status.code(), Some(1));
+    assert_eq!(run(&cluster, &["put", "", "x"]).status.code(), Some(2));
+    terminate(&mut cluster);
+    let unreachable = run(&cluster, &["get", "greeting"]);
     assert_eq!(unreachable.status.code(), Some(3));
     let message = String::from_utf8(unreachable.stderr).unwrap();
     assert!(message.contains("is the cluster running?"), "{message}");
@@ -106,15 +104,15 @@ fn nodes_start_from_the_running_binary_even_if_its_file_was_replaced() {
     let port = base_port().to_string();
     let cluster =
         Supervisor::start_with(dir.path(), &program, |it| it.args(["--base-port", &port]));
-    cluster.expect(&["put", "before", "the build"]);
+    until_succeeds(&cluster, &["put", "before", "the build"]);
     std::fs::remove_file(&program).unwrap();
     std::fs::write(&program, "half a build").unwrap();
     for node in ["n1", "n2", "n3"] {
-        cluster.expect(&["cluster", "kill", node]);
-        cluster.expect(&["cluster", "start", node]);
+        until_succeeds(&cluster, &["cluster", "kill", node]);
+        until_succeeds(&cluster, &["cluster", "start", node]);
     }
-    assert_eq!(cluster.expect(&["get", "before"]), "the build");
-    cluster.expect(&["status", "--check"]);
+    assert_eq!(until_succeeds(&cluster, &["get", "before"]), "the build");
+    until_succeeds(&cluster, &["status", "--check"]);
     let children = format!("/proc/{0}/task/{0}/children", cluster.pid());
     let children = std::fs::read_to_string(children).unwrap();
     assert_eq!(children.split_whitespace().count(), 3);
@@ -134,17 +132,17 @@ fn members_from_starts_the_nodes_listed_in_a_file() {
         std::fs::write(dir.path().join("test.conf"), lines.collect::<String>()).unwrap();
         let args = ["--members-from", "test.conf"];
         let mut cluster = start(&dir, &args);
-        cluster.expect(&["put", "greeting", "hello"]);
-        let text = cluster.expect(&["member", "list", "-o", "json"]);
+        until_succeeds(&cluster, &["put", "greeting", "hello"]);
+        let text = until_succeeds(&cluster, &["member", "list", "-o", "json"]);
         let list: serde_json::Value = serde_json::from_str(&text).unwrap();
         let members = list["members"].as_array().unwrap();
         let addresses: Vec<_> =
             members.iter().map(|member| member["client_address"].clone()).collect();
         let expected: Vec<_> = (0..n).map(|i| format!("127.0.0.1:{}", base + i)).collect();
         assert_eq!(addresses, expected);
-        cluster.term();
+        terminate(&mut cluster);
         cluster = start(&dir, &args);
-        assert_eq!(cluster.expect(&["get", "greeting"]), "hello");
+        assert_eq!(until_succeeds(&cluster, &["get", "greeting"]), "hello");
     }
 }
 
@@ -152,14 +150,14 @@ fn members_from_starts_the_nodes_listed_in_a_file() {
 fn a_cluster_keeps_its_data_when_its_base_port_changes() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = start(&dir, &["--base-port", &base_port().to_string()]);
-    cluster.expect(&["put", "greeting", "hello"]);
-    cluster.term();
+    until_succeeds(&cluster, &["put", "greeting", "hello"]);
+    terminate(&mut cluster);
     let port = base_port();
     let args = ["--base-port", &port.to_string()];
     cluster = start(&dir, &args);
-    cluster.expect(&["status", "--check"]);
-    assert_eq!(cluster.expect(&["get", "greeting"]), "hello");
-    let first = cluster.statuses()[0]["client_address"].clone();
+    until_succeeds(&cluster, &["status", "--check"]);
+    assert_eq!(until_succeeds(&cluster, &["get", "greeting"]), "hello");
+    let first = statuses(&cluster)[0]["client_address"].clone();
     assert_eq!(first, format!("127.0.0.1:{port}"));
 }
 
@@ -167,8 +165,8 @@ fn a_cluster_keeps_its_data_when_its_base_port_changes() {
 fn restore_bootstraps_a_new_cluster_from_a_backup() {
     let first_dir = tempfile::tempdir().unwrap();
     let first = start(&first_dir, &["--base-port", &base_port().to_string(), "-n", "1"]);
-    first.expect(&["put", "greeting", "hello"]);
-    first.expect(&["snapshot", "save", "cluster.snap"]);
+    until_succeeds(&first, &["put", "greeting", "hello"]);
+    until_succeeds(&first, &["snapshot", "save", "cluster.snap"]);
     let snapshot = first.dir.join("cluster.snap");
     let restore = ["--restore", snapshot.to_str().unwrap()];
 
@@ -184,17 +182,17 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     assert_eq!(advice[..2], ["quicraft", "cluster"]);
 
     let mut second = start(&dir, &advice[2..]);
-    assert_eq!(second.expect(&["get", "greeting"]), "hello");
-    second.expect(&["put", "greeting", "hello again"]);
-    assert_eq!(second.statuses().len(), 2);
-    second.term();
+    assert_eq!(until_succeeds(&second, &["get", "greeting"]), "hello");
+    until_succeeds(&second, &["put", "greeting", "hello again"]);
+    assert_eq!(statuses(&second).len(), 2);
+    terminate(&mut second);
     second = Supervisor::restart(dir.path());
-    assert_eq!(second.expect(&["get", "greeting"]), "hello again");
-    second.term();
+    assert_eq!(until_succeeds(&second, &["get", "greeting"]), "hello again");
+    terminate(&mut second);
 
     let port = base_port().to_string();
     let refused = |cluster: &Supervisor, more: &[&str], needle: &str| {
-        let output = cluster.run(&[&["cluster"], &restore[..], more].concat());
+        let output = run(cluster, &[&["cluster"], &restore[..], more].concat());
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(text.contains(needle), "{text}");
         output.status.code().unwrap()
@@ -202,14 +200,14 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     assert_eq!(refused(&second, &["--revision", "2"], "omit --restore"), 2);
     // The same command restarts the cluster, and does not restore it again.
     second = start(&dir, &restore);
-    assert_eq!(second.expect(&["get", "greeting"]), "hello again");
+    assert_eq!(until_succeeds(&second, &["get", "greeting"]), "hello again");
     // With the old cluster's certificate directory, its clients can use the restored cluster.
     let certs = first.dir.join("certs");
     let flags = ["-n", "1", "--base-port", &port, "--certs", certs.to_str().unwrap()];
     let dir = tempfile::tempdir().unwrap();
     let _third = start(&dir, &[&flags[..], &restore[..]].concat());
     let get = ["get", "greeting", "--endpoints", &format!("127.0.0.1:{port}")];
-    assert_eq!(first.expect(&get), "hello");
+    assert_eq!(until_succeeds(&first, &get), "hello");
     std::fs::write(&snapshot, "no snapshot").unwrap();
     let port = base_port().to_string();
     let newer = ["--base-port", &port, "--data", "newer", "--certs", "newer"];

@@ -10,7 +10,7 @@ use std::process::Command;
 use harness::programs::{ChildGuard, example_command, first_line};
 use harness::{Cluster, create_certs};
 
-const PROTOCOL: &str = include_str!("../../docs/protocol.md");
+const PROTOCOL: &str = include_str!("../../../docs/protocol.md");
 /// The provider address that `docs/protocol.md` uses.
 const ADDRESS: &str = "127.0.0.1:7788";
 

@@ -10,8 +10,8 @@ use quicraft::client::{Builder, Manage};
 
 test_native_and_etcd! {
     any_node_serves_any_request,
-    pinned_clients_write_exactly_once_across_leader_changes: slow,
-    pinned_clients_wait_for_a_partitioned_follower: slow,
+    pinned_clients_write_exactly_once_across_leader_changes,
+    pinned_clients_wait_for_a_partitioned_follower,
 }
 
 const NODES: usize = 3;

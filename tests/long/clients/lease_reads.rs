@@ -6,7 +6,7 @@ use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use quicraft::client::{Client, Manage};
 
 test_native_and_etcd! {
-    a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout: slow,
+    a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout,
 }
 
 /// Connects a client that is pinned to node `i`.

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 test_native_and_etcd! {
     a_command_runs_under_the_lock_and_its_exit_code_is_passed_on,
     invalid_input_gets_a_clear_error,
-    a_lease_survives_leader_changes_and_never_expires_early: slow,
-    a_lease_survives_a_full_restart_and_then_expires: slow,
-    concurrent_transfers_preserve_the_total_while_leaders_are_killed: slow,
-    a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed: slow,
+    a_lease_survives_leader_changes_and_never_expires_early,
+    a_lease_survives_a_full_restart_and_then_expires,
+    concurrent_transfers_preserve_the_total_while_leaders_are_killed,
+    a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed,
     a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock,
     undelete_restores_keys_in_batches_and_keeps_existing_ones,
 }

@@ -13,7 +13,7 @@ test_native_and_etcd! {
     losing_the_lock_kills_all_descendants_of_the_command,
     the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended,
     a_command_is_supervised_from_its_start,
-    a_command_stopped_for_missed_keep_alives_reports_a_lost_lock: slow,
+    a_command_stopped_for_missed_keep_alives_reports_a_lost_lock,
     a_command_under_a_lock_can_use_the_terminal,
     signals_are_forwarded_to_the_command_with_or_without_a_terminal,
     terminal_settings_are_restored_if_the_command_is_killed,

@@ -16,7 +16,7 @@ test_native_and_etcd! {
     a_waiter_whose_key_is_deleted_requeues,
     unrelated_keys_under_the_prefix_do_not_block_a_lock,
     overwriting_the_key_of_a_holder_breaks_its_lock,
-    waiters_survive_a_cluster_pause_without_duplicate_queue_entries: slow,
+    waiters_survive_a_cluster_pause_without_duplicate_queue_entries,
     waiting_and_rejected_clients_report_the_lock_holder,
     a_lock_call_that_is_dropped_at_any_step_leaves_no_key,
 }

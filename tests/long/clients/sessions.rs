@@ -16,8 +16,8 @@ use quinn::Connection;
 use tokio::time::timeout;
 
 test_native_and_etcd! {
-    a_guessed_session_can_be_neither_used_nor_closed: slow,
-    a_session_flood_does_not_evict_sessions_of_other_clients: slow,
+    a_guessed_session_can_be_neither_used_nor_closed,
+    a_session_flood_does_not_evict_sessions_of_other_clients,
 }
 
 /// Names of the client that owns the sessions and of the client that tries to hijack them.

@@ -19,9 +19,9 @@ test_native_and_etcd! {
     a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch,
     a_watch_warns_once_about_compaction_and_exits_when_its_reader_does,
     a_watch_resynchronizes_after_compaction,
-    watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot: slow,
+    watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot,
     a_watch_prints_a_line_for_each_change_through_a_restart,
-    a_slow_watcher_sees_deletions_from_compacted_revisions: slow,
+    a_slow_watcher_sees_deletions_from_compacted_revisions,
     a_change_waits_until_its_command_can_be_started,
 }
 

@@ -14,14 +14,14 @@ use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
 use tokio::time::timeout;
 
-use crate::malformed_frames::{exchange, frame};
+use crate::network::malformed_frames::{exchange, frame};
 
 test_native_and_etcd! {
-    a_watch_reports_all_changes_from_its_start_revision: slow,
+    a_watch_reports_all_changes_from_its_start_revision,
     an_invalid_watch_is_rejected_with_a_reason,
-    ten_thousand_watches_on_one_connection_each_report_their_own_key: slow,
-    an_unread_watch_blocks_neither_writes_nor_other_watches: slow,
-    a_node_without_a_leader_closes_its_watches: slow,
+    ten_thousand_watches_on_one_connection_each_report_their_own_key,
+    an_unread_watch_blocks_neither_writes_nor_other_watches,
+    a_node_without_a_leader_closes_its_watches,
 }
 
 /// The receiving side of a watch's QUIC stream.

@@ -1,10 +1,8 @@
 //! etcd clients are limited by the memory that they use, not by fixed counts.
 
-use std::process::Command;
-
+use harness::binary;
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, text};
-use harness::{binary, clear_env, until};
 use serde_json::json;
 
 #[tokio::test]
@@ -38,14 +36,7 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
     for stream in &mut streams {
         assert!(text(&stream.next().await.unwrap().unwrap()).contains("events"));
     }
-    until("the finding", async || {
-        let mut status = Command::new(binary());
-        clear_env(&mut status);
-        status.args(["status", "-o", "json", "--endpoints", &format!("http://{}", member.client)]);
-        let output = status.current_dir(member.path("")).output().unwrap().stdout;
-        String::from_utf8_lossy(&output).contains("client memory is full").then_some(())
-    })
-    .await;
+    member.until_status(&["-o", "json"], |it| it.stdout.contains("client memory is full")).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 
 mod advisories;
 mod commands;
-#[path = "../../src/proto/tests/every.rs"]
+#[path = "../../../src/proto/tests/every.rs"]
 mod every;
 mod matrix;
 mod peer_limits;

@@ -257,7 +257,7 @@ async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_repl
     // This certificate is valid until the year 4096.
     assert!(is_served(address, &ca.issue(NAME, |_| {}), &TLS13).await);
     until_printed(&["client", "list"], "4096-01-01").await;
-    assert!(!String::from_utf8_lossy(&cluster.cli(&["status"]).stdout).contains("expires"));
+    cluster.until_status(&[], |it| it.code == Some(0) && !it.contains("expires")).await;
 }
 
 #[tokio::test]
@@ -386,7 +386,7 @@ async fn names_and_tls_versions_can_be_restricted_on_the_etcd_and_metrics_ports(
 
 #[tokio::test]
 async fn certificates_with_the_defaults_of_openssl_are_accepted() {
-    let dir = Path::new("tests/etcd/openssl");
+    let dir = Path::new("tests/long/etcd_api/openssl");
     let read = |cert: &str, key: &str| Pem::read(&dir.join(cert), &dir.join(key));
     let mut cluster = Cluster::builder().settings(FILES).prepare();
     let self_signed = read("ca.crt", "ca.key");

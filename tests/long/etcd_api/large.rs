@@ -50,7 +50,7 @@ async fn summarize_stream(client: &mut Connection, request: &str) -> String {
 }
 
 /// `RangeStream` is new in etcd 3.7. To record the expected responses again, run
-/// `ETCD_3_7=/path/to/etcd cargo test --test etcd_long streams`.
+/// `ETCD_3_7=/path/to/etcd cargo test --test long large::`.
 #[tokio::test]
 async fn range_streams_match_etcd_3_7() {
     let etcd = std::env::var_os("ETCD_3_7");

@@ -7,7 +7,7 @@ use harness::web::free_address;
 use harness::{Cluster, WAIT_TIMEOUT, until};
 use tokio::task::JoinSet;
 
-use crate::restart::revision;
+use super::restart::revision;
 
 /// Requests whose responses have no revision of their own, and one that has.
 const CALLS: &[(&str, &str)] = &[

@@ -17,7 +17,7 @@ use std::process::Command;
 use harness::drop_in::DropIn;
 use harness::ports::{free_port, is_free};
 use harness::tcp_proxy::TcpProxy;
-use harness::{binary, until, web};
+use harness::{until, web};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
@@ -31,66 +31,6 @@ fn new_member(name: &str, scheme: &str) -> DropIn {
     let mut member = DropIn::new(name);
     member.peer_url = member.peer_url.replace("http", scheme);
     member
-}
-
-impl DropIn {
-    /// Starts or restarts the member with these additional flags, and no implied member list.
-    fn launch(&mut self, flags: &[&str]) {
-        self.kill9();
-        let mut command = self.minimal_command(binary());
-        command.args(["--name", &self.name, "--initial-advertise-peer-urls", &self.peer_url]);
-        command.args(["--log-format=console", "--heartbeat-interval=50", "--election-timeout=300"]);
-        // These tests are about the leader's own check, which needs no waiting.
-        command.arg("--strict-reconfig-check=false");
-        self.spawn(command.args(&self.flags).args(flags).envs(self.env.clone()));
-    }
-
-    /// Calls a membership method that must fail, and returns the error. Unlike `try_call`, it does
-    /// not retry a rejection by the quorum check.
-    async fn rejection(&self, method: &str, request: &Value) -> String {
-        let request = self.request(&format!("cluster/member/{method}"), request);
-        let is_final = |it: &web::Response| {
-            ![429, 503, 504].contains(&it.code) || it.body.contains("unhealthy cluster")
-        };
-        let response =
-            until(method, async || web::send(self.client, &request).filter(is_final)).await;
-        assert_ne!(response.code, 200, "{response:?}");
-        response.body
-    }
-
-    async fn members(&self) -> Vec<Value> {
-        let list = self.call("cluster/member/list", json!({"linearizable": true})).await;
-        list["members"].as_array().unwrap().clone()
-    }
-
-    /// The entry of `other` in this member's list.
-    async fn entry(&self, other: &DropIn) -> Option<Value> {
-        self.members().await.into_iter().find(|it| it["peerURLs"] == json!(other.peer_urls()))
-    }
-
-    /// Calls a membership method, tolerating the error that follows an attempt whose response was
-    /// lost.
-    async fn change(&self, method: &str, request: Value, if_repeated: &str) {
-        let path = format!("cluster/member/{method}");
-        if let Err(error) = self.try_call(&path, &request).await {
-            assert!(error.contains(if_repeated), "{error}");
-        }
-    }
-
-    async fn add(&self, new: &DropIn, is_learner: bool) -> Value {
-        let request = json!({"peerURLs": new.peer_urls(), "isLearner": is_learner});
-        self.change("add", request, "already exists").await;
-        self.entry(new).await.unwrap()
-    }
-
-    /// Waits until the node counts towards the quorum. The etcd API does not show this, because it
-    /// lists a member that was added as a voter as one from the start.
-    async fn becomes_voter(&self) {
-        until("the member's own entry", async || self.entry(self).await).await;
-        let address = self.client;
-        until("the promotion", async || web::get(address, "/readyz").filter(|it| it.code == 200))
-            .await;
-    }
 }
 
 fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> String {
@@ -238,7 +178,7 @@ async fn a_majority_bootstraps_and_the_other_initial_members_start_only_once() {
     members[4].put("key2", "").await;
     members[3].wipe();
     members[3].launch(&[&list]);
-    members[3].is_rejected().await;
+    assert_rejected(&mut members[3]).await;
     assert!(!members[3].path("data/member").exists());
 }
 
@@ -399,14 +339,6 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     assert!(first.has("key4").await);
 }
 
-impl DropIn {
-    /// Keeps the listen address, but advertises another one.
-    fn advertise(&mut self, url: String) {
-        self.flags.push(format!("--listen-peer-urls={}", self.peer_url));
-        self.peer_url = url;
-    }
-}
-
 #[tokio::test]
 async fn members_join_and_restart_behind_tcp_proxies() {
     let ca = Ca::new();
@@ -506,30 +438,23 @@ async fn grow(first: &mut DropIn, second: &mut DropIn) {
     second.put("kept", "").await;
 }
 
-impl DropIn {
-    fn wipe(&mut self) {
-        self.kill9();
-        fs::remove_dir_all(self.path("data")).unwrap();
-    }
+async fn assert_rejected(member: &mut DropIn) {
+    assert_eq!(member.exit().await.code(), Some(1));
+    member.logs("etcdctl member add").await;
+}
 
-    async fn is_rejected(&mut self) {
-        assert_eq!(self.exit().await.code(), Some(1));
-        self.logs("etcdctl member add").await;
-    }
+fn pending_writes(member: &DropIn) -> Option<u64> {
+    let page = web::get(member.client, "/metrics")?.body;
+    page.lines().find_map(|it| it.strip_prefix("etcd_server_proposals_pending ")?.parse().ok())
+}
 
-    fn pending_writes(&self) -> Option<u64> {
-        let page = web::get(self.client, "/metrics")?.body;
-        page.lines().find_map(|it| it.strip_prefix("etcd_server_proposals_pending ")?.parse().ok())
-    }
-
-    /// Starts a call while there is no quorum, and returns once its write is pending.
-    async fn start_call(&self, path: &str, request: Value) -> TcpStream {
-        let before = self.pending_writes();
-        let mut stream = TcpStream::connect(self.client).unwrap();
-        stream.write_all(self.request(path, &request).as_bytes()).unwrap();
-        until("the write", async || (self.pending_writes() > before).then_some(())).await;
-        stream
-    }
+/// Starts a call while there is no quorum, and returns once its write is pending.
+async fn start_call(member: &DropIn, path: &str, request: Value) -> TcpStream {
+    let before = pending_writes(member);
+    let mut stream = TcpStream::connect(member.client).unwrap();
+    stream.write_all(member.request(path, &request).as_bytes()).unwrap();
+    until("the write", async || (pending_writes(member) > before).then_some(())).await;
+    stream
 }
 
 #[tokio::test]
@@ -541,13 +466,13 @@ async fn a_wiped_first_member_stops_and_keeps_its_writes_until_it_is_forced() {
     first.launch(&[]);
     first.put("late", "").await;
     second.launch(&[]);
-    first.is_rejected().await;
+    assert_rejected(&mut first).await;
     second.kill9();
     first.launch(&[]);
-    first.is_rejected().await;
+    assert_rejected(&mut first).await;
 
     second.launch(&[]);
-    until("the second member", async || second.pending_writes()).await;
+    until("the second member", async || pending_writes(&second)).await;
     first.launch(&["--force-new-cluster"]);
     first.logs("is reachable").await;
     second.kill9();
@@ -569,7 +494,7 @@ async fn a_wiped_first_member_that_was_removed_stops_and_can_be_added_again() {
     second.launch(&[]);
     first.wipe();
     first.launch(&[]);
-    first.is_rejected().await;
+    assert_rejected(&mut first).await;
     first.wipe();
     second.add(&first, false).await;
     join(&mut first, &second);
@@ -609,17 +534,17 @@ async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_o
     leader.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
     let request = |name: &str| json!({"name": name, "lease": 7});
     let cancel = async |path: &str, name: &str| {
-        let mut stream = leader.start_call(path, request(name)).await;
+        let mut stream = start_call(&leader, path, request(name)).await;
         stream.shutdown(Shutdown::Write).unwrap();
         assert_eq!(stream.read(&mut [0]).unwrap(), 0, "the server should drop the call");
     };
     leader.call("lock/lock", request("held")).await;
-    until("an idle leader", async || leader.pending_writes().filter(|&it| it == 0)).await;
+    until("an idle leader", async || pending_writes(&leader).filter(|&it| it == 0)).await;
     follower.signal(Signal::STOP);
     waitpid(Pid::from_raw(follower.pid().cast_signed()), WaitOptions::UNTRACED).unwrap();
     cancel("lock/lock", "held").await;
     cancel("lock/lock", "redo").await;
-    let mut retry = leader.start_call("lock/lock", request("redo")).await;
+    let mut retry = start_call(&leader, "lock/lock", request("redo")).await;
     cancel("lock/lock", "lock").await;
     cancel("lock/lock", "lock").await;
     cancel("election/campaign", "vote").await;

@@ -66,7 +66,7 @@ async fn a_leftover_source_does_not_discard_later_writes_of_etcd() {
     data.write(&voter.data());
     voter.launch(&[]);
     voter.logs("members in standby").await;
-    until("the refusal", async || voter.status("").contains("an older log").then_some(())).await;
+    voter.until_status(&[], |it| it.contains("an older log")).await;
     cancel(&mut source);
     source.launch(&[]);
     assert_eq!(source.call("kv/range", json!({"key": "YQ=="})).await["kvs"][0]["version"], "3");
@@ -85,7 +85,7 @@ async fn a_converted_member_is_refused_while_the_other_members_have_a_quorum() {
     let output = converted.shell("$0 migrate to-etcd data 2>&1");
     assert!(output.contains("--quota-backend-bytes=16777216"), "{output}");
     converted.launch(&[]);
-    converted.is_rejected().await;
+    assert_rejected(converted).await;
 }
 
 #[tokio::test]

@@ -21,50 +21,34 @@ use tokio::task::JoinSet;
 
 use super::*;
 
-impl DropIn {
-    pub(super) fn shell(&self, line: &str) -> String {
-        let mut command = Command::new("sh");
-        let output =
-            command.args(["-c", line, binary()]).current_dir(self.path("")).output().unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
+/// The message of the `Unavailable` error with which a gRPC call that requires a leader fails.
+async fn unavailable(member: &DropIn, method: &str) -> String {
+    let tcp = tokio::net::TcpStream::connect(member.client).await;
+    let stream = TokioIo::new(tcp.unwrap());
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::post(format!("http://localhost/etcdserverpb.{method}"))
+        .header("content-type", "application/grpc")
+        .header("hasleader", "true")
+        .body(Full::new(Bytes::from_static(&[0; 5])));
+    let (head, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
+    let trailers = body.collect().await.ok().and_then(|body| body.trailers().cloned());
+    let status = trailers.unwrap_or(head.headers);
+    assert_eq!(status["grpc-status"], "14");
+    status["grpc-message"].to_str().unwrap().replace("%20", " ")
+}
 
-    /// The output of `quicraft status`, followed by its exit code.
-    pub(super) fn status(&self, flags: &str) -> String {
-        let url = format!("http://127.0.0.1:{}", self.client.port());
-        self.shell(&format!("$0 status --endpoints {url} --timeout 60s {flags} 2>&1; echo code $?"))
-    }
+async fn identities(member: &DropIn) -> Vec<String> {
+    let identity = |it: &Value| format!("{} {} {}", it["ID"], it["name"], it["isLearner"]);
+    let mut all: Vec<_> = member.members().await.iter().map(identity).collect();
+    all.sort();
+    all
+}
 
-    /// The message of the `Unavailable` error with which a gRPC call that requires a leader fails.
-    async fn unavailable(&self, method: &str) -> String {
-        let tcp = tokio::net::TcpStream::connect(self.client).await;
-        let stream = TokioIo::new(tcp.unwrap());
-        let (mut sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
-        tokio::spawn(connection);
-        let request = Request::post(format!("http://localhost/etcdserverpb.{method}"))
-            .header("content-type", "application/grpc")
-            .header("hasleader", "true")
-            .body(Full::new(Bytes::from_static(&[0; 5])));
-        let (head, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
-        let trailers = body.collect().await.ok().and_then(|body| body.trailers().cloned());
-        let status = trailers.unwrap_or(head.headers);
-        assert_eq!(status["grpc-status"], "14");
-        status["grpc-message"].to_str().unwrap().replace("%20", " ")
-    }
-
-    async fn identities(&self) -> Vec<String> {
-        let identity = |it: &Value| format!("{} {} {}", it["ID"], it["name"], it["isLearner"]);
-        let mut all: Vec<_> = self.members().await.iter().map(identity).collect();
-        all.sort();
-        all
-    }
-
-    async fn term(&self) -> u64 {
-        let response = self.call("kv/range", json!({"key": "term"})).await;
-        response["header"]["raft_term"].as_str().unwrap().parse().unwrap()
-    }
+async fn raft_term(member: &DropIn) -> u64 {
+    let response = member.call("kv/range", json!({"key": "term"})).await;
+    response["header"]["raft_term"].as_str().unwrap().parse().unwrap()
 }
 
 /// Waits until a path has this status, and returns the body.
@@ -97,7 +81,7 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     a.call("kv/put", json!({"key": "late", "lease": 7})).await;
     let stored =
         async |at: &DropIn| at.call("kv/range", json!({"key": "late"})).await["kvs"].take();
-    let (before, term) = ((stored(a).await, a.identities().await), a.term().await);
+    let (before, term) = ((stored(a).await, identities(a).await), raft_term(a).await);
     stop(a).await;
     stop(b).await;
 
@@ -105,14 +89,14 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     learner.launch(&[]);
     lagging.launch(&[]);
     lagging.logs("members in standby: d, c.").await;
-    let status = lagging.status("");
-    assert!(status.contains("\nd     standby") && status.contains("one failure fewer"), "{status}");
-    assert!(status.ends_with("code 0\n"), "{status}");
+    let parts = ["\nd     standby", "one failure fewer"];
+    let status = lagging.until_status(&[], |it| parts.iter().all(|part| it.contains(part))).await;
+    assert_eq!(status.code, Some(0), "{status:?}");
     lagging.shell("diff -r data etcd");
 
     a.launch(&[]);
-    assert_eq!((stored(lagging).await, lagging.identities().await), before);
-    assert!(lagging.term().await > term);
+    assert_eq!((stored(lagging).await, identities(lagging).await), before);
+    assert!(raft_term(lagging).await > term);
     assert_eq!(lagging.shell("cat data/member/quicraft/promise"), "0\n");
     assert!(!lagging.log().contains("certificates were reloaded"));
     lagging.put("next", "").await;
@@ -127,15 +111,15 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     b.kill9();
     b.shell("rm -r data && mv etcd data");
     b.launch(&[]);
-    b.is_rejected().await;
+    assert_rejected(b).await;
     b.wipe();
     let list = initial_cluster([&*a, b, lagging]);
     b.launch(&[&list]);
-    b.is_rejected().await;
+    assert_rejected(b).await;
     b.logs("has taken over from etcd").await;
     EtcdDir::restored(&listed([&*a, b, lagging]), 1).write(&b.path("data"));
     b.launch(&[]);
-    b.is_rejected().await;
+    assert_rejected(b).await;
 }
 
 pub(super) fn listed<'a>(members: impl IntoIterator<Item = &'a DropIn>) -> Vec<(String, String)> {
@@ -154,7 +138,7 @@ async fn an_empty_or_restored_member_does_not_bootstrap_next_to_etcd_or_a_standb
                 restored.write(&new.path("data"));
             }
             new.launch(&[&list]);
-            new.is_rejected().await;
+            assert_rejected(new).await;
             assert!(new.log().contains(why) && !new.path("data/member/quicraft").exists());
             new.wipe();
         }
@@ -258,17 +242,17 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     let bind = async || TcpListener::bind(etcd.client).await.ok();
     let foreign = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID + 1));
     a.logs("belongs to another cluster").await;
-    assert_eq!(a.unavailable("KV/Put").await, NOT_SENT);
+    assert_eq!(unavailable(a, "KV/Put").await, NOT_SENT);
     foreign.abort();
 
     let mock = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID));
     responds(metrics, "/readyz", 200).await;
-    assert!(a.unavailable("Watch/Watch").await.ends_with("etcd has no quorum"));
-    assert!(a.unavailable("Auth/Authenticate").await.ends_with("etcd has no quorum"));
-    assert!(a.unavailable("KV/Compact").await.contains("lost its connection"));
+    assert!(unavailable(a, "Watch/Watch").await.ends_with("etcd has no quorum"));
+    assert!(unavailable(a, "Auth/Authenticate").await.ends_with("etcd has no quorum"));
+    assert!(unavailable(a, "KV/Compact").await.contains("lost its connection"));
     responds(a.client.port(), "/v3/kv/txn", 503).await;
-    let status = a.status("--check -o json");
-    assert!(status.contains(r#""role":"standby""#) && status.ends_with("code 4\n"), "{status}");
+    let status = a.until_status(&["--check", "-o", "json"], |it| it.code == Some(4)).await;
+    assert!(status.contains(r#""role":"standby""#), "{status:?}");
     responds(b.client.port(), "/health", 200).await;
     assert!(responds(a.client.port(), "/v3/kv/range", 200).await.contains("quicraft-standby"));
     assert_eq!(b.call("maintenance/status", json!({})).await["header"]["member_id"], "2");
@@ -301,7 +285,7 @@ async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_
     fs::write(&obstacle, "").unwrap();
     source.launch(&[]);
     assert!(!voter.exit().await.success());
-    assert_eq!(source.unavailable("Watch/Watch").await, NOT_SENT);
+    assert_eq!(unavailable(source, "Watch/Watch").await, NOT_SENT);
     fs::remove_file(obstacle).unwrap();
     voter.launch(&[]);
     voter.put("next", "").await;
@@ -333,7 +317,7 @@ async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
     assert!(output.contains("even number of voters") && !output.contains("failed"), "{output}");
     member.launch(&[]);
     member.logs("etcd has no quorum").await;
-    assert!(member.status("--check").ends_with("code 3\n"));
+    member.until_status(&["--check"], |it| it.code == Some(3)).await;
 
     member.flags.truncate(2);
     member.launch(&[]);

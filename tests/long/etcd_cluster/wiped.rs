@@ -28,13 +28,13 @@ async fn a_survivor_that_cannot_be_dialed_stops_wiped_members_permanently() {
     wiped.iter_mut().for_each(DropIn::wipe);
     wiped.iter_mut().for_each(|member| member.launch(&[&list, NO_ELECTION]));
     for member in &mut *wiped {
-        member.is_rejected().await;
+        assert_rejected(member).await;
         member.logs("according to c, this member has already been bootstrapped").await;
     }
     survivor.kill9();
     for member in wiped {
         member.launch(&[&list]);
-        member.is_rejected().await;
+        assert_rejected(member).await;
     }
 }
 
@@ -46,12 +46,12 @@ async fn a_refused_bootstrap_stays_refused_while_the_survivor_is_down() {
     wiped.iter_mut().for_each(DropIn::wipe);
     for member in &mut *wiped {
         member.launch(&[&list]);
-        member.is_rejected().await;
+        assert_rejected(member).await;
     }
     survivor.kill9();
     for member in &mut *wiped {
         member.launch(&[&list]);
-        member.is_rejected().await;
+        assert_rejected(member).await;
         member.logs("data/member.refused").await;
         fs::remove_file(member.path("data/member.refused")).unwrap();
     }
@@ -76,9 +76,8 @@ async fn both_sides_report_a_split_and_the_survivor_recovers_the_data() {
     survivor.launch(&[&list]);
     for (member, finding) in [(&*a, "split brain: c belongs"), (survivor, "brain: a, b belong")] {
         member.logs("another cluster with the same initial members").await;
-        let status = async || Some(member.status("")).filter(|it| it.contains(finding));
-        let status = until(finding, status).await;
-        assert!(!status.contains("not started") && !status.contains("cannot reach"), "{status}");
+        let status = member.until_status(&[], |it| it.contains(finding)).await;
+        assert!(!status.contains("not started") && !status.contains("cannot reach"), "{status:?}");
     }
     assert!(b.has("anew").await);
 
@@ -88,5 +87,5 @@ async fn both_sides_report_a_split_and_the_survivor_recovers_the_data() {
     assert!(survivor.has("kept").await);
     // The forced cluster neither lists nor dials its former members.
     a.launch(&[&list]);
-    a.is_rejected().await;
+    assert_rejected(a).await;
 }

@@ -5,11 +5,10 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use harness::documents::{run, run_until};
+use harness::documents::run_until;
+use harness::machines::{Machines, Node, voters};
 use harness::web;
 use quicraft::pki::Credentials;
-
-use crate::join_tokens::{Machines, Node, voters};
 
 /// Starts the nodes `db1` to `db3` with the commands that they print.
 pub(crate) fn three_nodes(machines: &Machines, flags: &str) -> [Node; 3] {
@@ -27,19 +26,13 @@ fn memberships(dump: &str) -> usize {
     dump.matches("\"kind\":\"membership\"").count()
 }
 
-/// Shuts a node down gracefully.
-pub(crate) fn stop(node: &mut Node) {
-    node.process.signal(rustix::process::Signal::TERM);
-    node.process.wait();
-}
-
 fn start_again(node: &mut Node) {
     node.restart("exec quicraft node");
 }
 
 /// Restarts a node after replacing text in its `node.toml`.
 fn reconfigure(node: &mut Node, old: &str, new: &str) {
-    stop(node);
+    node.stop();
     let path = node.dir.join("node.toml");
     let text = fs::read_to_string(&path).unwrap();
     assert!(text.contains(old), "{text}");
@@ -49,7 +42,7 @@ fn reconfigure(node: &mut Node, old: &str, new: &str) {
 
 #[test]
 fn nodes_that_moved_one_after_the_other_find_each_other_after_a_restart() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let net = &machines.net;
     let mut nodes = three_nodes(&machines, "");
     let admin = machines.machine(1);
@@ -66,7 +59,7 @@ fn nodes_that_moved_one_after_the_other_find_each_other_after_a_restart() {
     // A node lists an address before the Raft log has it. The write commits that log entry.
     run_until(&nodes[1].dir, &format!("grep -aqF {net}.21:7101 data/db2/membership"), |_| true);
     run_until(&admin, "quicraft put recorded yes", |_| true);
-    nodes.iter_mut().for_each(stop);
+    nodes.iter_mut().for_each(Node::stop);
     // No configuration file has another node's current address.
     nodes[1..].iter_mut().for_each(start_again);
     run_until(&admin, "quicraft put greeting hello", |_| true);
@@ -75,7 +68,7 @@ fn nodes_that_moved_one_after_the_other_find_each_other_after_a_restart() {
 
 #[test]
 fn the_certificate_and_client_file_of_a_single_node_follow_its_addresses() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let net = &machines.net;
     let mut node = machines.start(1, "quicraft node --new --name db1 --etcd-listen 10.0.0.1:2379");
     // The first two entries bootstrap the cluster, and the third has the node's address.
@@ -95,7 +88,7 @@ fn the_certificate_and_client_file_of_a_single_node_follow_its_addresses() {
 
 #[test]
 fn an_unreachable_advertised_address_does_not_replace_the_committed_one() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let net = &machines.net;
     let [first, _second, mut third] = three_nodes(&machines, "");
     let typo = format!("{net}.33:7101");
@@ -112,7 +105,7 @@ fn an_unreachable_advertised_address_does_not_replace_the_committed_one() {
 
 #[test]
 fn joining_nodes_get_the_listeners_of_the_first_and_log_no_warning() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let nodes = three_nodes(&machines, "--etcd-listen 10.0.0.1:2379 --etcd-tls off");
     for (number, node) in (1..).zip(&nodes) {
         for (port, path) in [(7201, "/livez"), (7201, "/metrics"), (7201, "/"), (2379, "/version")]
@@ -123,19 +116,4 @@ fn joining_nodes_get_the_listeners_of_the_first_and_log_no_warning() {
         let log = fs::read_to_string(node.dir.join("log")).unwrap();
         assert!(!log.contains("WARN rejected"), "{log}");
     }
-}
-
-#[test]
-#[ignore = "privileged: needs root to create a network namespace"]
-fn a_node_whose_machine_lost_its_address_says_so() {
-    let machines = Machines::new();
-    let dir = machines.machine(1);
-    // Each command has a network namespace of its own, with only the loopback interface.
-    let isolated = |line: &str| format!("exec unshare -n sh -c 'ip link set lo up; {line}'");
-    let new = "exec quicraft node --new --host 10.0.0.1 --segment 4MiB";
-    let mut node = Node::spawn(&dir, &isolated(new));
-    run_until(&node.dir, "cat log", |log| log.contains("does not have the address 10.0.0.1:7101"));
-    stop(&mut node);
-    let (ok, output) = run(&node.dir, &isolated("quicraft node --peer-listen 10.0.0.1:7101"));
-    assert!(!ok && output.contains("this machine does not have that IP address"), "{output}");
 }

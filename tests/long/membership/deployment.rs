@@ -10,9 +10,9 @@ use std::process::Stdio;
 use harness::documents::{blocks, run, run_transcript, run_until, shell, until_durable};
 use harness::{Process, free_ports};
 
-const OPERATE: &str = include_str!("../../docs/operate.md");
-const MEMBERSHIP: &str = include_str!("../../docs/membership.md");
-const RECOVER: &str = include_str!("../../docs/recover.md");
+const OPERATE: &str = include_str!("../../../docs/operate.md");
+const MEMBERSHIP: &str = include_str!("../../../docs/membership.md");
+const RECOVER: &str = include_str!("../../../docs/recover.md");
 
 /// Returns the first line in the page's `sh` blocks that starts with `start`.
 fn line(page: &'static str, start: &str) -> &'static str {

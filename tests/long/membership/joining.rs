@@ -2,7 +2,7 @@
 //! address does not get a node admitted. Clients detect a second cluster that uses the same CA.
 //!
 //! Modes: native only, because `--join`, `--rejoin` and `--init` are flags of `quicraft node`.
-//! `etcd_cluster.rs` covers joins with etcd's flags.
+//! `etcd_cluster` covers joins with etcd's flags.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -133,10 +133,7 @@ async fn clients_detect_a_second_cluster_whose_node_can_then_join_the_first() {
     // The node is now a member, so restarting it with the same flags does not add another one.
     n4.kill9();
     n4.spawn(&["--join", &via, "--rejoin"]);
-    until("a healthy cluster", async || {
-        (cluster.cli(&["status", "--check"]).status.code() == Some(0)).then_some(())
-    })
-    .await;
+    cluster.until_status(&["--check"], |it| it.code == Some(0)).await;
     assert_eq!(members(&cluster).await.len(), 4);
 }
 
@@ -170,8 +167,8 @@ async fn a_client_stays_with_its_cluster() {
         assert_eq!(client.get(format!("new{key}")).await.unwrap().unwrap().version, 1);
     }
     assert_eq!(lone.get("old0").await.unwrap(), None);
-    let (code, text) = outcome(&cluster.cli(&["status", "--check"]));
-    assert!(code == Some(4) && text.contains("belongs to another cluster"), "{code:?}: {text}");
+    let reason = "belongs to another cluster";
+    cluster.until_status(&["--check"], |it| it.code == Some(4) && it.contains(reason)).await;
 }
 
 #[tokio::test]

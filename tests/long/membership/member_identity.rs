@@ -2,7 +2,7 @@
 //! lists, certificates of non-members, removed members, and members that change address.
 //!
 //! Modes: native only, because members are identified by their certificates, and use `--init` and
-//! `--rejoin`. `etcd_cluster.rs` covers members that are identified by their peer URLs.
+//! `--rejoin`. `etcd_cluster` covers members that are identified by their peer URLs.
 
 use std::fs;
 use std::time::Duration;
@@ -189,11 +189,8 @@ async fn bootstrap_waits_for_all_initial_members() {
     assert!(cluster.statuses().await.iter().all(|status| status.leader.is_none()));
     let read = cluster.cli(&["get", "key", "--local", "--timeout=500ms"]);
     assert_eq!(read.status.code(), Some(3), "the node may have lost its data: {read:?}");
-    until("the reason in the status", async || {
-        let problem = String::from_utf8(cluster.cli(&["status", "-o", "json"]).stdout).unwrap();
-        problem.contains("needs all of its initial members").then_some(())
-    })
-    .await;
+    let reason = "needs all of its initial members";
+    cluster.until_status(&["-o", "json"], |it| it.stdout.contains(reason)).await;
     cluster.spawn(2);
     cluster.leader().await;
 }

@@ -48,7 +48,7 @@ async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) {
     until("replication", async || client.get_local(key, Some(id)).await.ok().flatten()).await;
 }
 
-// Modes: native only, because it uses `--join`. `etcd_cluster.rs` covers joins by peer URLs.
+// Modes: native only, because it uses `--join`. `etcd_cluster` covers joins by peer URLs.
 #[tokio::test]
 async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     let cluster = Cluster::start(3).await;

@@ -7,8 +7,8 @@ use harness::workload::{Workload, check};
 use harness::{Bootstrap, Cluster, test_each_mode, until};
 
 test_each_mode! {
-    a_new_cluster_gets_every_acknowledged_write_from_the_last_node: slow,
-    a_cleanly_stopped_node_knows_its_commit_index_without_quorum: slow,
+    a_new_cluster_gets_every_acknowledged_write_from_the_last_node,
+    a_cleanly_stopped_node_knows_its_commit_index_without_quorum,
 }
 
 const SHORT: Duration = Duration::from_secs(2);

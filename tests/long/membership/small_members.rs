@@ -7,11 +7,11 @@ use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Error};
 
-use crate::members::wait_for;
+use super::members::wait_for;
 
 test_native_and_etcd! {
-    the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter: slow,
-    a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits: slow,
+    the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter,
+    a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits,
 }
 
 const VALUE_BYTES: usize = 100_000;
@@ -76,11 +76,7 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits(mode:
     until("the explanation in the logs", is_told).await;
     let message = rejection(&cluster, &["member", "promote", "n2"]);
     assert!(message.contains("n2 is too small to be a voter"), "{message}");
-    until("the finding", async || {
-        let status = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
-        status.contains("n2 is too small for the data").then_some(())
-    })
-    .await;
+    cluster.until_status(&[], |it| it.stdout.contains("n2 is too small for the data")).await;
     assert_eq!(client.status(2).await.unwrap().keys, 0);
     client
         .put("more", incompressible(VALUE_BYTES))

@@ -6,9 +6,9 @@ use std::fs;
 use std::path::Path;
 
 use harness::documents::{run, run_until};
+use harness::machines::{Machines, voters};
 
-use crate::addresses::{stop, three_nodes};
-use crate::join_tokens::{Machines, voters};
+use super::addresses::three_nodes;
 
 const NEW: &str = "quicraft node --new --name db1";
 
@@ -33,7 +33,7 @@ fn quoted(message: &str) -> &str {
 
 #[test]
 fn a_token_is_rejected_in_a_directory_of_another_cluster() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let old_first = machines.start(1, NEW);
     let old_second = machines.start(2, &format!("{} --name db2", old_first.next));
     let dir = old_second.dir.clone();
@@ -48,17 +48,17 @@ fn a_token_is_rejected_in_a_directory_of_another_cluster() {
     refused(&data_only, &line, "data/db2 belongs to another cluster");
     // The token is still unused.
     let _joined = machines.start(5, &new.next);
-    stop(&mut new);
+    new.stop();
     refused(&dir, &line, "certs belongs to another cluster");
 }
 
 #[test]
 fn a_restart_with_the_join_command_needs_no_new_key_and_no_running_peer() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let mut first = machines.start(1, NEW);
     let mut second = machines.start(2, &first.next);
-    stop(&mut second);
-    stop(&mut first);
+    second.stop();
+    first.stop();
     // No key file can be created or read at this path.
     fs::create_dir(second.dir.join("certs/new.ca.key")).unwrap();
     second.clear_log();
@@ -68,7 +68,7 @@ fn a_restart_with_the_join_command_needs_no_new_key_and_no_running_peer() {
 
 #[test]
 fn a_wrong_name_or_address_does_not_use_up_the_token() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let net = &machines.net;
     let first = machines.start(1, NEW);
     let dir = machines.machine(2);
@@ -95,7 +95,7 @@ fn a_wrong_name_or_address_does_not_use_up_the_token() {
 
 #[test]
 fn a_node_that_cannot_reach_a_member_is_not_admitted() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let net = &machines.net;
     // The member can dial the joining node, but advertises an address where nothing listens.
     let listen = format!("--peer-listen {net}.9:7101");
@@ -115,7 +115,7 @@ fn a_node_that_cannot_reach_a_member_is_not_admitted() {
 
 #[test]
 fn the_printed_command_replaces_a_lost_node_and_readmits_a_removed_one() {
-    let machines = Machines::new();
+    let machines = Machines::on_loopback();
     let [first, _second, third] = three_nodes(&machines, "");
     let admin = &first.dir;
     let has_voter_at = |number: usize| {

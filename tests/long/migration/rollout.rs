@@ -1,25 +1,21 @@
-//! The rollout with `QUICRAFT_ETCD_BINARY`. The ignored tests need etcd in the variable `ETCD`.
+//! The rollout with `QUICRAFT_ETCD_BINARY`, from a real etcd.
 
 use std::fs::File;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use harness::drop_in::DropIn;
-use harness::{WAIT_TIMEOUT, binary, until};
+use harness::{WAIT_TIMEOUT, binary, etcd_binary, until};
 use quicraft::datadir::EtcdDir;
 use rustix::process::Signal;
 
 const BINARY: &str = "QUICRAFT_ETCD_BINARY";
 
-fn etcd() -> String {
-    std::env::var("ETCD").expect("set ETCD to the path of the etcd binary")
-}
-
 async fn start_etcd() -> [DropIn; 3] {
     let mut members = DropIn::cluster();
     for member in &mut members {
-        member.env.push((BINARY, etcd()));
-        member.start(etcd());
+        member.env.push((BINARY, etcd_binary()));
+        member.start(etcd_binary());
     }
     for member in &members {
         put(member, "before").await;
@@ -57,7 +53,6 @@ async fn assert_taken_over(members: &[DropIn]) {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
 async fn etcd_serves_until_all_members_have_a_supervisor() {
     let mut members = start_etcd().await;
     members[..2].iter_mut().for_each(restart);
@@ -81,7 +76,6 @@ async fn etcd_serves_until_all_members_have_a_supervisor() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
 async fn a_failed_attempt_returns_to_etcd_and_a_fenced_member_completes_it_with_a_majority() {
     let mut members = start_etcd().await;
     members.iter_mut().for_each(DropIn::kill9);
@@ -90,7 +84,7 @@ async fn a_failed_attempt_returns_to_etcd_and_a_fenced_member_completes_it_with_
     members[0].env.push(("QUICRAFT_SUPERVISOR_STAGE", stage.to_owned()));
     members[0].start(binary());
     members[0].logs("starting etcd again").await;
-    members[1].start(etcd());
+    members[1].start(etcd_binary());
     put(&members[0], "during").await;
 
     members[1].stop(Signal::KILL).await;
@@ -99,13 +93,4 @@ async fn a_failed_attempt_returns_to_etcd_and_a_fenced_member_completes_it_with_
     assert_taken_over(&members[..2]).await;
     members[2].start(binary());
     assert_taken_over(&members[2..]).await;
-}
-
-#[tokio::test]
-async fn etcd_is_not_started_on_an_empty_directory() {
-    let mut member = DropIn::new("n1");
-    member.env.push((BINARY, "/no/such/etcd".to_owned()));
-    member.start(binary());
-    member.put("key", "value").await;
-    assert!(!member.log().contains(BINARY), "{}", member.log());
 }

@@ -19,40 +19,38 @@ fn member_with(data: &EtcdDir) -> DropIn {
     member
 }
 
-impl DropIn {
-    fn file(&self, name: &str) -> PathBuf {
-        self.data().join(name)
-    }
+fn data_file(member: &DropIn, name: &str) -> PathBuf {
+    member.data().join(name)
+}
 
-    /// A command line without `--name` and `--initial-cluster`, as is usual after a restore.
-    fn takeover_command(&self) -> Command {
-        let mut command = self.minimal_command(binary());
-        command.arg("--data-dir").arg(self.data()).args(&self.flags);
-        command
-    }
+/// A command line without `--name` and `--initial-cluster`, as is usual after a restore.
+fn takeover_command(member: &DropIn) -> Command {
+    let mut command = member.minimal_command(binary());
+    command.arg("--data-dir").arg(member.data()).args(&member.flags);
+    command
+}
 
-    fn take_over(&mut self) {
-        self.spawn(&mut self.takeover_command());
-    }
+fn take_over(member: &mut DropIn) {
+    member.spawn(&mut takeover_command(member));
+}
 
-    /// Returns the error of a start that must fail without changing the directory.
-    fn refusal(&self) -> String {
-        let count = || fs::read_dir(self.data()).unwrap().count();
-        let before = count();
-        let output = run_until_exit(&mut self.takeover_command());
-        assert_eq!((output.status.code(), count()), (Some(1), before), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    }
+/// Returns the error of a start that must fail without changing the directory.
+fn refusal(member: &DropIn) -> String {
+    let count = || fs::read_dir(member.data()).unwrap().count();
+    let before = count();
+    let output = run_until_exit(&mut takeover_command(member));
+    assert_eq!((output.status.code(), count()), (Some(1), before), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
 
-    async fn expect(&self, method: &str, request: &str, part: &str) {
-        let response = call_when_available(self.client, method, request).await;
-        assert!(response.contains(part), "{method} {request}: {response}");
-    }
+async fn assert_responds(member: &DropIn, method: &str, request: &str, part: &str) {
+    let response = call_when_available(member.client, method, request).await;
+    assert!(response.contains(part), "{method} {request}: {response}");
+}
 
-    fn etcd_files(&self, dir: &str) -> [Vec<u8>; 2] {
-        let files = ["snap/db", "wal/0000000000000000-0000000000000000.wal"];
-        files.map(|file| fs::read(self.file(dir).join(file)).unwrap())
-    }
+fn etcd_files(member: &DropIn, dir: &str) -> [Vec<u8>; 2] {
+    let files = ["snap/db", "wal/0000000000000000-0000000000000000.wal"];
+    files.map(|file| fs::read(data_file(member, dir).join(file)).unwrap())
 }
 
 /// Creates `d` at the revision after etcd's last one, however often it is sent.
@@ -64,35 +62,35 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     // etcd 3.4 does not count these entries as applied.
     data.requests.extend([Vec::new(), publish_request()]);
     let mut member = member_with(&data);
-    let files = member.etcd_files("member");
-    member.take_over();
-    member.expect("KV/Range", r#"key: "a""#, "header{revision:5}").await;
-    member.expect("KV/Range", r#"key: "a" revision: 3"#, r#"value:"old""#).await;
-    member.expect("KV/Range", r#"key: "a" revision: 2"#, "has been compacted").await;
-    member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
-    member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
-    member.expect("KV/Txn", CREATE, "header{revision:6}").await;
+    let files = etcd_files(&member, "member");
+    take_over(&mut member);
+    assert_responds(&member, "KV/Range", r#"key: "a""#, "header{revision:5}").await;
+    assert_responds(&member, "KV/Range", r#"key: "a" revision: 3"#, r#"value:"old""#).await;
+    assert_responds(&member, "KV/Range", r#"key: "a" revision: 2"#, "has been compacted").await;
+    assert_responds(&member, "Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
+    assert_responds(&member, "Auth/UserList", "", r#"users:["ann"]"#).await;
+    assert_responds(&member, "KV/Txn", CREATE, "header{revision:6}").await;
     member.kill9();
-    member.take_over();
-    member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
+    take_over(&mut member);
+    assert_responds(&member, "KV/Range", r#"key: "d""#, "mod_revision:6").await;
     member.kill9();
-    assert!(member.etcd_files("member/etcd.outdated") == files);
+    assert!(etcd_files(&member, "member/etcd.outdated") == files);
     assert!(
-        member.etcd_files("member").iter().all(|it| it.starts_with(b"# This is not etcd data"))
+        etcd_files(&member, "member").iter().all(|it| it.starts_with(b"# This is not etcd data"))
     );
 
     // The node's own data is lost, so etcd's would bring back an old state.
-    fs::rename(member.file("member/quicraft"), member.file("lost")).unwrap();
-    assert!(member.refusal().contains("has lost its WAL"));
-    fs::rename(member.file("lost"), member.file("member/quicraft")).unwrap();
+    fs::rename(data_file(&member, "member/quicraft"), data_file(&member, "lost")).unwrap();
+    assert!(refusal(&member).contains("has lost its WAL"));
+    fs::rename(data_file(&member, "lost"), data_file(&member, "member/quicraft")).unwrap();
 
     // etcd's files are copied over the placeholders.
     EtcdDir { applied: 5, ..data }.write(&member.data());
-    let error = member.refusal();
+    let error = refusal(&member);
     let command = error.split('`').find(|part| part.starts_with("mv ")).expect(&error);
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
-    member.take_over();
-    member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
+    take_over(&mut member);
+    assert_responds(&member, "KV/Range", r#"key: "d""#, "mod_revision:6").await;
 }
 
 #[test]
@@ -105,7 +103,7 @@ fn a_running_etcd_is_checked_with_its_flags() {
         (false, "--auth-token=jwt,sign-method=ES256,priv-key=missing", "cannot read missing"),
     ] {
         let member = member_with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
-        let database = File::open(member.file("member/snap/db")).unwrap();
+        let database = File::open(data_file(&member, "member/snap/db")).unwrap();
         database.lock().unwrap();
         let mut command = Command::new(binary());
         clear_env(&mut command);
@@ -121,8 +119,8 @@ async fn a_killed_etcd_is_taken_over_with_the_writes_in_its_wal() {
     let mut data = EtcdDir::stopped();
     data.requests.extend([put_request(), put_request()]);
     let mut member = member_with(&data);
-    member.take_over();
-    member.expect("KV/Range", r#"key: "a""#, "mod_revision:7").await;
+    take_over(&mut member);
+    assert_responds(&member, "KV/Range", r#"key: "a""#, "mod_revision:7").await;
 }
 
 #[tokio::test]
@@ -133,12 +131,12 @@ async fn the_members_that_restored_one_snapshot_form_a_cluster() {
     for (own, member) in all.iter().enumerate() {
         EtcdDir::restored(&listed, own).write(&member.data());
     }
-    all.iter_mut().for_each(DropIn::take_over);
-    all[0].expect("KV/Txn", CREATE, "header{revision:6}").await;
+    all.iter_mut().for_each(take_over);
+    assert_responds(&all[0], "KV/Txn", CREATE, "header{revision:6}").await;
     for member in &all {
-        member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
+        assert_responds(member, "KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
     }
-    all[1].expect("Cluster/MemberList", "", &all[2].peer_url).await;
+    assert_responds(&all[1], "Cluster/MemberList", "", &all[2].peer_url).await;
 }
 
 #[tokio::test]
@@ -148,45 +146,45 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
     data.members.push(("other".to_owned(), format!("http://{address}")));
     let mut member = member_with(&data);
     member.flags.push("--force-new-cluster".to_owned());
-    let files = member.etcd_files("member");
+    let files = etcd_files(&member, "member");
     let other = TcpListener::bind(address).unwrap();
-    assert!(member.refusal().contains("another member is reachable"));
+    assert!(refusal(&member).contains("another member is reachable"));
     drop(other);
     // A child that another test is spawning holds a copy of the socket until its `exec`.
     until("the closed listener", async || TcpStream::connect(address).await.err()).await;
-    member.take_over();
-    member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
-    member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
-    member.expect("KV/Txn", CREATE, "TxnResponse").await;
+    take_over(&mut member);
+    assert_responds(&member, "Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
+    assert_responds(&member, "Auth/UserList", "", r#"users:["ann"]"#).await;
+    assert_responds(&member, "KV/Txn", CREATE, "TxnResponse").await;
     for flags in [member.flags.clone(), Vec::new()] {
         member.kill9();
         member.flags = flags;
-        member.take_over();
-        member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
+        take_over(&mut member);
+        assert_responds(&member, "KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
     }
     member.kill9();
-    assert!(member.etcd_files("member/etcd.outdated") == files);
+    assert!(etcd_files(&member, "member/etcd.outdated") == files);
 }
 
 #[test]
 fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     let stopped = EtcdDir::stopped();
     let removed = EtcdDir { own: 1, ..stopped.clone() };
-    assert!(member_with(&removed).refusal().contains("a cluster with other members"));
+    assert!(refusal(&member_with(&removed)).contains("a cluster with other members"));
 
     let fenced = EtcdDir { has_corrupt_alarm: true, ..stopped.clone() };
-    assert!(member_with(&fenced).refusal().contains("a CORRUPT alarm"));
+    assert!(refusal(&member_with(&fenced)).contains("a CORRUPT alarm"));
 
     let member = member_with(&stopped);
-    let database = File::open(member.file("member/snap/db")).unwrap();
+    let database = File::open(data_file(&member, "member/snap/db")).unwrap();
     database.lock().unwrap();
-    assert!(member.refusal().contains("etcd is still running"));
+    assert!(refusal(&member).contains("etcd is still running"));
     database.unlock().unwrap();
 
-    let wal = member.file("member/wal/0000000000000000-0000000000000000.wal");
-    let [_, bytes] = member.etcd_files("member");
+    let wal = data_file(&member, "member/wal/0000000000000000-0000000000000000.wal");
+    let [_, bytes] = etcd_files(&member, "member");
     fs::write(&wal, [&bytes[..99], &[!bytes[99]], &bytes[100..]].concat()).unwrap();
-    assert!(member.refusal().contains("a record is corrupt"));
+    assert!(refusal(&member).contains("a record is corrupt"));
     fs::remove_file(&wal).unwrap();
-    assert!(member.refusal().contains("contains no WAL"));
+    assert!(refusal(&member).contains("contains no WAL"));
 }

@@ -17,11 +17,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 test_native_and_etcd! {
-    unread_responses_use_bounded_memory: slow,
-    unread_responses_on_many_connections_use_bounded_memory: slow,
-    unread_scans_use_bounded_memory: slow,
-    incomplete_requests_use_bounded_memory: slow,
-    a_client_that_reads_late_gets_every_response: slow,
+    unread_responses_use_bounded_memory,
+    unread_responses_on_many_connections_use_bounded_memory,
+    unread_scans_use_bounded_memory,
+    incomplete_requests_use_bounded_memory,
+    a_client_that_reads_late_gets_every_response,
 }
 
 /// Maximum memory that a flood may use in addition to the node's data.

@@ -8,7 +8,7 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {
-    bulk_replication_over_a_slow_link_causes_no_election: slow,
+    bulk_replication_over_a_slow_link_causes_no_election,
     a_single_node_stops_gracefully_and_keeps_its_data,
 }
 

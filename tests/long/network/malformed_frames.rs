@@ -17,7 +17,7 @@ test_native_and_etcd! {
     a_malformed_frame_closes_the_connection,
     resetting_a_stream_mid_request_does_not_affect_other_requests,
     an_invalid_request_is_rejected_with_a_reason,
-    garbage_from_a_peer_does_not_affect_the_cluster: slow,
+    garbage_from_a_peer_does_not_affect_the_cluster,
     a_large_value_does_not_block_small_ones,
 }
 

@@ -18,7 +18,7 @@ use quicraft::raft::{DataId, MembershipAt, NodeId};
 use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
-use crate::malformed_frames::{assert_serving, exchange, frame};
+use super::malformed_frames::{assert_serving, exchange, frame};
 
 test_native_and_etcd! {
     a_newer_hello_is_accepted_if_the_version_ranges_overlap,

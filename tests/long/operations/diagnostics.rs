@@ -11,7 +11,7 @@ use harness::backups::printed;
 use harness::web::free_address;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 
-use crate::revocation::succeeds;
+use crate::security::revocation::succeeds;
 
 test_native_and_etcd! {
     an_administrator_can_change_the_log_level_temporarily,

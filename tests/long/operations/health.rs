@@ -11,16 +11,15 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Error;
 use rustix::process::Signal;
 
-use crate::status_page::Page;
+use super::status_page::Page;
 
 test_native_and_etcd! {
     a_node_without_quorum_is_live_but_not_ready,
     a_node_with_a_full_store_is_ready_for_reads,
     a_node_that_cannot_join_yet_is_live,
     a_learner_is_not_ready,
-    a_node_that_repairs_its_wal_is_live: slow,
+    a_node_that_repairs_its_wal_is_live,
     a_stopping_node_reports_not_ready_before_it_exits,
-    #[ignore = "privileged: needs ptrace"]
     probes_and_the_status_page_respond_while_the_event_loop_hangs,
     idle_connections_do_not_block_probes,
 }
@@ -60,7 +59,7 @@ async fn the_manual_shows_the_checks_of_a_healthy_node() {
     let (cluster, addresses) = start(Bootstrap::Configuration, 1, "").await;
     wait_for(addresses[0], [200; 4]).await;
     let checks = get(addresses[0], "/readyz?verbose").unwrap().body;
-    assert!(include_str!("../../docs/monitor.md").contains(&checks), "{checks}");
+    assert!(include_str!("../../../docs/monitor.md").contains(&checks), "{checks}");
     let output = cluster.cli(&["health"]);
     let line = format!("{} is ready\n", cluster.endpoint(0));
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), line.as_bytes()));

@@ -14,11 +14,10 @@ use quicraft::quic::FrameReader;
 use tokio::time::{sleep, timeout};
 
 test_native_and_etcd! {
-    network_latency_is_reported_as_the_cause: slow,
-    a_lossy_network_is_not_blamed_on_a_disk: slow,
-    #[ignore = "privileged: needs ptrace"]
-    the_leader_reports_a_slow_follower_disk: slow,
-    a_slow_client_is_reported_as_the_cause: slow,
+    network_latency_is_reported_as_the_cause,
+    a_lossy_network_is_not_blamed_on_a_disk,
+    the_leader_reports_a_slow_follower_disk,
+    a_slow_client_is_reported_as_the_cause,
     a_slow_etcd_client_is_reported_as_the_cause,
 }
 

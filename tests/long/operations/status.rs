@@ -3,12 +3,12 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {
     status_watch_exits_with_the_code_of_the_last_state,
-    the_exit_code_and_summary_report_which_nodes_are_down: slow,
+    the_exit_code_and_summary_report_which_nodes_are_down,
 }
 
 /// Runs `status` with `flags`. Returns its exit code, standard output and standard error.
@@ -22,14 +22,13 @@ fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
 /// down only after they have noticed. A native client detects the closed port itself.
 async fn until_noticed(cluster: &Cluster, summary: &str) {
     if cluster.bootstrap == Bootstrap::EtcdFlags {
-        until(summary, async || status(cluster, &[]).1.contains(summary).then_some(())).await;
+        cluster.until_status(&[], |it| it.stdout.contains(summary)).await;
     }
 }
 
 async fn the_exit_code_and_summary_report_which_nodes_are_down(mode: Bootstrap) {
     let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
-    let (code, text, error) = status(&cluster, &["--check"]);
-    assert_eq!((code, &*error), (0, ""), "{text}");
+    cluster.until_status(&["--check"], |it| it.code == Some(0) && it.stderr.is_empty()).await;
 
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();

@@ -9,7 +9,7 @@ use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
 use serde_json::Value as Json;
 
 test_native_and_etcd! {
-    any_node_reports_the_health_of_the_whole_cluster: slow,
+    any_node_reports_the_health_of_the_whole_cluster,
     keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes,
 }
 

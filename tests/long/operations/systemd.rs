@@ -14,9 +14,8 @@ use rustix::process::Signal;
 test_native_and_etcd! {
     a_node_is_ready_after_recovery_even_without_quorum,
     a_slow_start_extends_the_startup_timeout,
-    #[ignore = "privileged: needs ptrace"]
     watchdog_pings_stop_while_the_event_loop_hangs,
-    a_node_keeps_running_if_its_stderr_is_not_read: slow,
+    a_node_keeps_running_if_its_stderr_is_not_read,
 }
 
 /// A node running under a simulated service manager. It is killed on drop.

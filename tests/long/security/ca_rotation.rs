@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use harness::WAIT_TIMEOUT;
 use harness::documents::{run, run_until};
+use harness::machines::{Machines, Node, voters};
 use quicraft::client::{Client, Options};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
@@ -20,8 +21,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
-
-use crate::join_tokens::{Machines, Node, voters};
 
 /// A three-node cluster and one client machine.
 struct Deployment {
@@ -33,7 +32,7 @@ struct Deployment {
 
 impl Deployment {
     fn new(flags: &str) -> Deployment {
-        let machines = Machines::new();
+        let machines = Machines::on_loopback();
         let line = |line: &str, number: usize| {
             format!("{line} {flags} --etcd-listen {}.{number}:2379", machines.net)
         };

@@ -9,7 +9,7 @@ use harness::short_lived::reissue;
 use harness::{Bootstrap, Cluster};
 use quicraft::pki::Credentials;
 
-use crate::revocation::{fails, succeeds};
+use super::revocation::{fails, succeeds};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

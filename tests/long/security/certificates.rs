@@ -1,7 +1,7 @@
 //! Certificates in a running cluster: expiry warnings, renewal without a restart, and closing of
 //! connections whose certificate has expired.
 //!
-//! Modes: native only, because these certificates come from Quicraft's CA. `etcd_cluster.rs` and
+//! Modes: native only, because these certificates come from Quicraft's CA. `etcd_cluster` and
 //! `launchers/settings.rs` cover external certificates.
 
 use std::fs::{self};
@@ -43,8 +43,8 @@ async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
     client.put("before", "1").await.unwrap();
     wait_for_log(&cluster, 1, "n2's certificate expires today").await;
     assert!(!cluster.log(0).contains("expires"), "{}", cluster.log(0));
-    let text = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
-    assert!(text.contains("n2's certificate expires today"), "{text}");
+    let finding = "n2's certificate expires today";
+    let text = cluster.until_status(&[], |it| it.stdout.contains(finding)).await.stdout;
     assert!(!text.contains("n1's certificate"), "{text}");
     let json = cluster.cli(&["status", "-o", "json"]).stdout;
     let json: Value = serde_json::from_slice(&json).unwrap();
@@ -66,13 +66,8 @@ async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
         (one == two).then_some(())
     };
     until("n1 and n2 have applied the write", n1_and_n2).await;
-    until("n3 is rejected for its expired certificate", async || {
-        let text = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
-        // On a busy machine, the status request may time out instead.
-        let mut lines = text.lines().filter(|line| line.starts_with("n3: "));
-        lines.any(|line| line.contains("expired")).then_some(())
-    })
-    .await;
+    let is_expired = |line: &str| line.starts_with("n3: ") && line.contains("expired");
+    cluster.until_status(&[], |it| it.stdout.lines().any(is_expired)).await;
     assert!(cluster.log(1).contains("has expired") || cluster.log(0).contains("has expired"));
 
     // Without SIGHUP, n3 still detects its renewed certificate and reconnects.

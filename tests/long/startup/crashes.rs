@@ -236,22 +236,6 @@ async fn an_interrupted_cancellation_of_a_takeover_keeps_etcds_data() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
-async fn a_conversion_or_restore_by_root_keeps_the_owner_of_the_files() {
-    let machine = Machine::new();
-    machine.write(ETCD).await;
-    machine.shell("chown -R 1234:1234 data && quicraft migrate to-etcd data/n1");
-    assert_eq!(machine.shell("find data ! -uid 1234"), "");
-    machine.shell(CERTIFICATES);
-    for restore in [ETCD_RESTORE, SNAPSHOT_RESTORE] {
-        for removed in ["data/n1/*", "data/n1"] {
-            machine.shell(&format!("rm -r {removed} && {restore}"));
-            assert_eq!(machine.shell("find data ! -uid 1234"), "");
-        }
-    }
-}
-
-#[tokio::test]
 async fn an_interrupted_join_is_resumed() {
     let seed = Some("quicraft node $SEED_NODE --init-or-join");
     let certificates = format!("{CERTIFICATES} && quicraft cert node seed");

@@ -4,9 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use harness::short_lived::shorten;
+use harness::states::expected::{HEALTHY, State};
 use harness::{Bootstrap, Cluster, test_each_bootstrap};
-
-use crate::expected::{HEALTHY, State};
 
 test_each_bootstrap! {
     a_clock_is_wrong,

@@ -7,15 +7,16 @@ use std::process::Command;
 
 use harness::binary;
 use harness::files::files;
+use harness::states::suggestions::{WITHOUT_COMMAND, commands_in, form};
 use quicraft::health::Name;
-
-use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
 
 /// A state that expects a finding also runs its command, so it is enough to find such a state.
 #[test]
 fn every_finding_with_a_command_is_expected_in_some_state() {
-    let literals: Vec<String> =
-        files(Path::new("tests/states"), "rs").iter().flat_map(|path| literals(path)).collect();
+    let mut tests = files(Path::new("tests/long/states"), "rs");
+    tests.extend(files(Path::new("tests/harness/servers/states"), "rs"));
+    tests.push("tests/privileged/disk_states.rs".into());
+    let literals: Vec<String> = tests.iter().flat_map(|path| literals(path)).collect();
     let is_expected =
         |name: &&str| literals.iter().any(|literal| literal.starts_with(&format!("{name}: ")));
     let names = Name::all().map(Name::as_str).filter(|name| !WITHOUT_COMMAND.contains(name));
@@ -25,8 +26,8 @@ fn every_finding_with_a_command_is_expected_in_some_state() {
 
 #[test]
 fn every_command_in_an_error_is_run_by_a_test() {
-    let mut tests = files(Path::new("tests/states/errors"), "rs");
-    tests.push("tests/states/errors.rs".into());
+    let mut tests = files(Path::new("tests/long/states/errors"), "rs");
+    tests.push("tests/long/states/errors.rs".into());
     let tested: Vec<String> = tests.iter().flat_map(|path| literals(path)).collect();
     let mut found = 0;
     let mut untested = BTreeSet::new();

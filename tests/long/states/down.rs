@@ -1,8 +1,7 @@
 //! Health findings for nodes that are down or paused, and after a leader change.
 
+use harness::states::expected::{HEALTHY, NO_TOLERANCE, State};
 use harness::{Bootstrap, Cluster, test_each_mode, until};
-
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 test_each_mode! {
     a_node_is_frozen_or_down,

@@ -9,14 +9,12 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use harness::joiner::run_until_exit;
+use harness::states::deployment::Deployment;
+use harness::states::sources::Finding;
+use harness::states::suggestions::{commands_in, form};
 use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::disk::ReadDisk;
 use quicraft::wal::{self, Item, RecordContent};
-
-use crate::deployment::Deployment;
-use crate::sources::Finding;
-use crate::suggestions::{commands_in, form};
 
 test_each_mode! {
     a_node_that_lost_its_data_rejoins,
@@ -35,28 +33,11 @@ fn suggested(message: &str, wanted: &str) -> String {
     found.unwrap_or_else(|| panic!("no `quicraft {wanted}` in: {message}")).to_owned()
 }
 
-impl Deployment {
-    /// Runs a command that must fail on the machine of node `i`, and returns its standard error.
-    fn error_of(&self, i: usize, line: &str) -> String {
-        let output = run_until_exit(&mut self.command(&self.node_dir(i), line));
-        assert!(output.status.code().is_some_and(|code| code != 0), "{line}: {output:?}");
-        let error = String::from_utf8(output.stderr).unwrap();
-        self.check_advice(&error);
-        error
-    }
-
-    /// Runs a command that must succeed on the machine of node `i`.
-    fn run_on(&self, i: usize, line: &str) {
-        let output = self.exec(&self.node_dir(i), line);
-        assert!(output.status.success(), "{line}: {output:?}");
-    }
-
-    /// Waits until node `i` has the key that [`with_a_key`] wrote.
-    async fn until_key_on(&self, i: usize) {
-        let get = format!("quicraft get key --local --endpoints {}", self.cluster.endpoint(i));
-        let has_key = || self.exec(&self.cluster.path(""), &get).status.success();
-        until(&get, async || has_key().then_some(())).await;
-    }
+/// Waits until node `i` has the key that [`with_a_key`] wrote.
+async fn until_key_on(deployment: &Deployment, i: usize) {
+    let get = format!("quicraft get key --local --endpoints {}", deployment.cluster.endpoint(i));
+    let has_key = || deployment.exec(&deployment.cluster.path(""), &get).status.success();
+    until(&get, async || has_key().then_some(())).await;
 }
 
 async fn with_a_key(bootstrap: Bootstrap, members: usize) -> Deployment {
@@ -81,7 +62,7 @@ async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
             suggested(&deployment.error_of(i, start), "node --rejoin")
         };
         deployment.start_node_with(i, &rejoin);
-        deployment.until_key_on(i).await;
+        until_key_on(&deployment, i).await;
         deployment.until_settled(3).await;
     }
 }
@@ -97,7 +78,7 @@ async fn a_removed_node_is_added_again(bootstrap: Bootstrap) {
         let error = deployment.error_of(2, &join);
         assert!(error.contains("member add"), "{error}");
         deployment.start_node_with(2, &deployment.add_member(2, ADD));
-        return deployment.until_key_on(2).await;
+        return until_key_on(&deployment, 2).await;
     }
     fs::remove_dir_all(deployment.node_dir(2).join("data")).unwrap();
     let join = suggested(&deployment.error_of(2, "quicraft node"), "node --join");
@@ -106,7 +87,7 @@ async fn a_removed_node_is_added_again(bootstrap: Bootstrap) {
     let add = add.replace("HOST:PORT", &deployment.cluster.peer_endpoint(2));
     deployment.run_on(0, &add);
     deployment.start_node_with(2, &join);
-    deployment.until_key_on(2).await;
+    until_key_on(&deployment, 2).await;
 }
 
 async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
@@ -120,7 +101,7 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
     // The flag answers the confirmation prompt.
     deployment.run_on(0, &format!("{salvage} --yes"));
     deployment.start_node(0);
-    deployment.until_key_on(0).await;
+    until_key_on(&deployment, 0).await;
 }
 
 async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(bootstrap: Bootstrap) {
@@ -150,7 +131,7 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     let get = format!("quicraft get forced --local --endpoints {}", deployment.cluster.endpoint(1));
     let has_key = || deployment.exec(&deployment.node_dir(0), &get).status.success();
     until(&get, async || has_key().then_some(())).await;
-    deployment.until_key_on(1).await;
+    until_key_on(&deployment, 1).await;
 
     // After a power failure, the flag that was left in place must not split the cluster.
     deployment.cluster.kill9(1);
@@ -210,7 +191,7 @@ async fn a_node_that_cannot_be_truncated_exports_its_keys() {
     deployment.cluster.kill9(1);
     assert!(refusal.contains("start it with --force-new-cluster"), "{refusal}");
     deployment.start_node_with(0, "quicraft node --force-new-cluster");
-    deployment.until_key_on(0).await;
+    until_key_on(&deployment, 0).await;
     assert!(deployment.cluster.log(0).contains("are lost: "));
 }
 
@@ -254,7 +235,7 @@ async fn a_node_that_lost_acknowledged_entries_rejoins(bootstrap: Bootstrap) {
     } else {
         deployment.start_as_suggested(&[finding]);
     }
-    deployment.until_key_on(i).await;
+    until_key_on(&deployment, i).await;
     deployment.finish();
 }
 
@@ -367,7 +348,7 @@ async fn a_node_that_bootstrapped_by_mistake_saves_its_keys_and_joins() {
     until(&export, async || is_saved().then_some(())).await;
     deployment.cluster.kill9(1);
     deployment.start_node_with(1, &suggested(&error, "node --join --rejoin"));
-    deployment.until_key_on(1).await;
+    until_key_on(&deployment, 1).await;
 }
 
 #[tokio::test]

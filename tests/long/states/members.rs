@@ -3,10 +3,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use harness::states::expected::{HEALTHY, NO_TOLERANCE, State};
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_each_mode, test_native_and_etcd};
-
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 test_each_mode! {
     members_are_added_and_removed,

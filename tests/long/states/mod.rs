@@ -5,23 +5,15 @@
 //! same text, and keep reporting them. A real put verifies what they report about writes, and the
 //! commands that findings suggest are run exactly as printed.
 //!
-//! `cargo test --test states -- --nocapture` prints, for each state, how long the sources took to
-//! agree, and each repair that a test needed.
-
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+//! With `--nocapture`, the tests print how long the sources took to agree on each state,
+//! and each repair that a test needed.
 
 mod certificates;
 mod coverage;
-mod deployment;
-mod disks;
 mod down;
 mod errors;
-mod expected;
 mod members;
 mod network;
-mod repairs;
 mod simulated;
 mod single_node;
-mod sources;
-mod suggestions;
 mod systemd;

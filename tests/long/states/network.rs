@@ -1,8 +1,7 @@
 //! Health findings for partitions between the nodes. Clients can still reach every node.
 
+use harness::states::expected::{HEALTHY, NO_TOLERANCE, State};
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
-
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 test_native_and_etcd! {
     the_network_is_partitioned,

@@ -1,13 +1,12 @@
 //! Runs the commands of findings whose cause is slow or hard to produce. Each finding is evaluated
 //! from the reports of a real cluster, after a change to one report.
 
+use harness::states::expected::matches_pattern;
 use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::health::{ClusterState, MemberView, Unreachable, evaluate};
 use quicraft::proto::backup::BackupReport;
 use quicraft::proto::certificate_use::{CertificateIssuer, ExpiringClient};
 use quicraft::proto::report::{Failure, Report};
-
-use crate::expected::matches_pattern;
 
 test_each_mode! {
     the_commands_of_rare_findings_work,

@@ -2,11 +2,10 @@
 
 use std::fs;
 
+use harness::states::expected::{HEALTHY, State};
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::client::{Client, Error};
-
-use crate::expected::{HEALTHY, State};
 
 test_each_mode! {
     one_node_fills_up,

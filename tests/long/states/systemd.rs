@@ -3,9 +3,8 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
+use harness::states::expected::{HEALTHY, NO_TOLERANCE, State};
 use harness::{Bootstrap, Cluster, test_each_bootstrap};
-
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 test_each_bootstrap! {
     a_systemd_service_is_restarted_with_systemctl,

@@ -12,7 +12,7 @@ use quicraft::client::{Client, Error, ScanRequest, Txn, key, prefix};
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {
-    no_deleted_password_is_in_a_backup_after_a_compaction: slow,
+    no_deleted_password_is_in_a_backup_after_a_compaction,
 }
 
 test_each_mode! {

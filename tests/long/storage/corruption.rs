@@ -13,11 +13,11 @@ use harness::{
 use quicraft::client::{Client, RoleName};
 use tokio::task::JoinSet;
 
-use crate::members::wait_for;
+use crate::membership::members::wait_for;
 
 test_native_and_etcd! {
-    three_nodes_without_memory_mapped_wals_repair_each_other: slow,
-    offline_tools_dump_verify_and_salvage_a_wal: slow,
+    three_nodes_without_memory_mapped_wals_repair_each_other,
+    offline_tools_dump_verify_and_salvage_a_wal,
     truncating_a_mapped_segment_stops_the_node_with_an_error,
 }
 
@@ -27,14 +27,14 @@ test_each_bootstrap! {
 }
 
 test_each_mode! {
-    three_nodes_with_different_corrupt_entries_repair_each_other: slow,
-    a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member: slow,
-    a_node_recovers_from_files_corrupted_while_it_runs: slow,
-    a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command: slow,
-    a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer: slow,
-    a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot: slow,
-    two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted: slow,
-    two_nodes_without_any_snapshot_fetch_one_that_the_third_has_rewritten: slow,
+    three_nodes_with_different_corrupt_entries_repair_each_other,
+    a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member,
+    a_node_recovers_from_files_corrupted_while_it_runs,
+    a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command,
+    a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer,
+    a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot,
+    two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted,
+    two_nodes_without_any_snapshot_fetch_one_that_the_third_has_rewritten,
 }
 
 const KEYS: usize = 300;
@@ -215,8 +215,7 @@ async fn a_repairing_node_reports_its_state_and_serves_no_reads(mode: Bootstrap)
     .await;
     let get = cluster.cli(&["get", "k001", "--local", "--timeout", "1s"]);
     assert_eq!(get.status.code(), Some(3), "{get:?}");
-    let status = cluster.cli(&["status", "--timeout", "1s"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("repairing"), "{status:?}");
+    cluster.until_status(&["--timeout", "1s"], |it| it.stdout.contains("repairing")).await;
     // The other two nodes form a quorum, and n2 then repairs itself automatically.
     cluster.spawn(0);
     cluster.spawn(2);

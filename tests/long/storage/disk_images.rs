@@ -1,7 +1,7 @@
 //! Corrupt, cloned and rolled-back disks in clusters that were built with join tokens, whose first
 //! node's configuration lists no other member.
 //!
-//! Modes: native only, because the tests use join tokens and `--rejoin`. `etcd_cluster.rs` covers
+//! Modes: native only, because the tests use join tokens and `--rejoin`. `etcd_cluster` covers
 //! lost data with etcd's flags.
 
 use std::fs;
@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 
 use harness::documents::{run, run_until, shell};
 use harness::joiner::run_until_exit;
+use harness::machines::{Machines, Node, voters};
 use rustix::process::Signal;
-
-use crate::join_tokens::{Machines, Node, voters};
 
 /// The machines, and the nodes that run on them.
 struct Site {
@@ -22,7 +21,7 @@ struct Site {
 
 impl Site {
     fn single() -> Site {
-        let machines = Machines::new();
+        let machines = Machines::on_loopback();
         let first = machines.start(1, &format!("quicraft node --new {}", flags(&machines, 1)));
         let site = Site { nodes: vec![first], machines };
         site.admin("put early v");

@@ -10,7 +10,7 @@ use quicraft::store::snapshot::Dir;
 use quicraft::store::{Options, Pace, Store};
 
 test_each_mode! {
-    a_diverged_node_exits_and_the_cluster_stays_available: slow,
+    a_diverged_node_exits_and_the_cluster_stays_available,
 }
 
 /// Replaces each of the node's snapshots with a valid snapshot of a different state.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd};
 
 test_native_and_etcd! {
-    writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow: slow,
+    writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow,
 }
 
 /// C source of an `LD_PRELOAD` library that delays each durable write by 0.4 to 0.6 seconds while

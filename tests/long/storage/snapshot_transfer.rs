@@ -8,8 +8,8 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Client;
 
 test_native_and_etcd! {
-    a_transfer_resumes_after_a_broken_connection: slow,
-    a_kill_of_either_side_during_a_transfer_loses_nothing: slow,
+    a_transfer_resumes_after_a_broken_connection,
+    a_kill_of_either_side_during_a_transfer_loses_nothing,
 }
 
 /// Settings under which transferring a 2 MB snapshot takes about four seconds.

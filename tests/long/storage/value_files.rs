@@ -9,12 +9,12 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, ScanRequest, prefix};
 
 test_native_and_etcd! {
-    a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes: slow,
-    a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones: slow,
-    a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted: slow,
-    nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks: slow,
-    a_node_supplies_values_from_the_data_that_it_moved_aside: slow,
-    a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_its_peers: slow,
+    a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes,
+    a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncated_ones,
+    a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_have_compacted,
+    nodes_without_main_files_supply_the_values_that_the_last_snapshot_lacks,
+    a_node_supplies_values_from_the_data_that_it_moved_aside,
+    a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_its_peers,
 }
 
 const KEYS: usize = 200;
@@ -195,8 +195,7 @@ async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncat
     until_readable(&cluster.client().await, 0).await;
 
     fs::write(&path, "").unwrap();
-    let status = || String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
-    until("the finding", async || status().contains("n1 cannot read").then_some(())).await;
+    cluster.until_status(&[], |it| it.stdout.contains("n1 cannot read")).await;
     let (client, lost) = (cluster.client().await, || quicraft::client::key(key(0)));
     for query in [client.txn().then(lost().get()), client.txn().when(lost().has_value(value(0)))] {
         let error = query.commit().await.unwrap_err().to_string();

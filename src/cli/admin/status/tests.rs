@@ -1,5 +1,5 @@
 //! Tests of the output of `quicraft status`. The findings are tested in `src/health`, and
-//! `tests/processes/status.rs` runs the command against real nodes.
+//! `tests/long/operations/status.rs` runs the command against real nodes.
 
 use super::*;
 use crate::client::{MemberInfo, Status};

@@ -7,7 +7,7 @@
 //! - Compactions before the first write, which etcd rejects only when they are repeated.
 //! - Watches from exactly the compacted revision, whose deletions etcd before 3.5.18 loses.
 
-use harness::rng::Rng;
+use crate::rng::Rng;
 
 /// A seeded generator of random requests.
 pub(crate) struct Generator {

@@ -11,20 +11,21 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use harness::relay::Relay;
-use harness::values::incompressible;
-use harness::web::free_address;
-use harness::{Bootstrap, Cluster, ClusterBuilder, clear_env, etcd_flags, until};
 use quicraft::client::Client;
 use quicraft::proto::level::Levels;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
+use crate::relay::Relay;
+use crate::values::incompressible;
+use crate::web::free_address;
+use crate::{Bootstrap, Cluster, ClusterBuilder, clear_env, etcd_flags, until};
+
 /// A cluster with one directory per node. Node 0 is `n1`.
-pub(crate) struct Deployment {
-    pub(crate) cluster: Cluster,
+pub struct Deployment {
+    pub cluster: Cluster,
     /// The HTTP address of each node.
-    pub(crate) http: Vec<SocketAddr>,
+    pub http: Vec<SocketAddr>,
     /// The test's own settings, which all nodes share.
     extra: String,
     /// The number of initial members.
@@ -32,19 +33,19 @@ pub(crate) struct Deployment {
     /// Nodes that are running but cannot be queried.
     excluded: Vec<usize>,
     /// For each node, the offset in its log file at which the output of its current process starts.
-    pub(crate) log_offsets: Vec<usize>,
+    pub log_offsets: Vec<usize>,
     mounts: Vec<PathBuf>,
     /// Environment variables that are set for every command.
-    pub(crate) env: Vec<(String, String)>,
+    pub env: Vec<(String, String)>,
     /// The mismatches found so far, which fail the test when it finishes.
-    pub(crate) mismatches: Vec<String>,
+    pub mismatches: Vec<String>,
     /// The reason for each retry and each corrective leadership transfer so far.
-    pub(crate) repairs: Vec<String>,
+    pub repairs: Vec<String>,
 }
 
 impl ClusterBuilder {
     /// Starts a deployment, and waits until n1 is the leader.
-    pub(crate) async fn deploy(self) -> Deployment {
+    pub async fn deploy(self) -> Deployment {
         let mut deployment = self.create_deployment(0).await;
         for i in 0..deployment.initial {
             if !deployment.cluster.is_running(i) {
@@ -59,14 +60,14 @@ impl ClusterBuilder {
     /// Creates the files of the initial members and of `joiners` nodes that may join later. With
     /// join tokens, the initial members form a cluster and are then stopped, and the directories of
     /// the other nodes are empty.
-    pub(crate) async fn prepare_deployment(self, joiners: usize) -> Deployment {
+    pub async fn prepare_deployment(self, joiners: usize) -> Deployment {
         let mut deployment = self.create_deployment(joiners).await;
         deployment.kill_all();
         deployment
     }
 
     /// Creates a deployment whose nodes have only empty directories.
-    pub(crate) fn allocate_deployment(self) -> Deployment {
+    pub fn allocate_deployment(self) -> Deployment {
         Deployment::new(self.allocate(), self.size, self.settings)
     }
 
@@ -85,7 +86,7 @@ impl ClusterBuilder {
 }
 
 impl Deployment {
-    pub(crate) fn has_etcd_flags(&self) -> bool {
+    pub fn has_etcd_flags(&self) -> bool {
         self.cluster.bootstrap == Bootstrap::EtcdFlags
     }
 
@@ -171,23 +172,23 @@ impl Deployment {
     }
 
     /// The directory of node `i`, which stands in for its machine.
-    pub(crate) fn node_dir(&self, i: usize) -> PathBuf {
+    pub fn node_dir(&self, i: usize) -> PathBuf {
         self.cluster.path(&format!("n{}", i + 1))
     }
 
     /// The path of `wal` or `snapshots` in the data directory of node `i`.
-    pub(crate) fn data_path(&self, i: usize, name: &str) -> PathBuf {
+    pub fn data_path(&self, i: usize, name: &str) -> PathBuf {
         let data = if self.has_etcd_flags() { "data/member/quicraft" } else { "data" };
         self.node_dir(i).join(data).join(name)
     }
 
     /// The directory that comes first on the `PATH` of every command.
-    pub(crate) fn bin_dir(&self) -> PathBuf {
+    pub fn bin_dir(&self) -> PathBuf {
         self.cluster.path("bin")
     }
 
     /// Builds a shell command that runs `line` in `dir`.
-    pub(crate) fn command(&self, dir: &Path, line: &str) -> Command {
+    pub fn command(&self, dir: &Path, line: &str) -> Command {
         let mut command = Command::new("/bin/sh");
         clear_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
@@ -201,20 +202,20 @@ impl Deployment {
     }
 
     /// The command line with which an operator normally starts node `i`.
-    pub(crate) fn start_line(&self, i: usize) -> String {
+    pub fn start_line(&self, i: usize) -> String {
         if !self.has_etcd_flags() {
             return "quicraft node".to_owned();
         }
         format!("env {}", self.cluster.etcd_arguments(i, self.initial, &self.settings(i)).join(" "))
     }
 
-    pub(crate) fn start_node(&mut self, i: usize) {
+    pub fn start_node(&mut self, i: usize) {
         self.start_node_with(i, &self.start_line(i));
     }
 
     /// Starts node `i` with the given command line. On a machine without a `node.toml`, adds the
     /// flags that let several nodes share one host.
-    pub(crate) fn start_node_with(&mut self, i: usize, line: &str) {
+    pub fn start_node_with(&mut self, i: usize, line: &str) {
         let mut line = line.to_owned();
         if !self.has_etcd_flags() && !self.node_dir(i).join("node.toml").exists() {
             line = [line, self.cluster.first_start_flags(i, &self.settings(i)).join(" ")].join(" ");
@@ -227,7 +228,7 @@ impl Deployment {
     /// Waits until the cluster consists of this number of voters, all at the highest feature level
     /// and with the leader's entire log applied and durable. `until_voters` already returns during
     /// joint consensus, when the loss of one node can still cost the quorum.
-    pub(crate) async fn until_settled(&self, voters: usize) {
+    pub async fn until_settled(&self, voters: usize) {
         until("a settled cluster", async || {
             let status = self.cluster.cli(&["status", "-o", "json"]);
             let status: Json = serde_json::from_slice(&status.stdout).ok()?;
@@ -246,12 +247,12 @@ impl Deployment {
     }
 
     /// Runs a command line to completion.
-    pub(crate) fn exec(&self, dir: &Path, line: &str) -> Output {
+    pub fn exec(&self, dir: &Path, line: &str) -> Output {
         self.command(dir, line).output().unwrap()
     }
 
     /// Runs a command line on a pseudo-terminal wide enough to avoid wrapping. Returns its output.
-    pub(crate) fn exec_on_terminal(&self, line: &str) -> String {
+    pub fn exec_on_terminal(&self, line: &str) -> String {
         let line = format!("script -qec 'stty cols 400; exec {line}' /dev/null");
         let mut command = self.command(&self.cluster.path(""), &line);
         command.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -264,7 +265,7 @@ impl Deployment {
     }
 
     /// Runs a command line until it prints something, then interrupts it with SIGINT.
-    pub(crate) fn exec_and_interrupt(&self, dir: &Path, line: &str) -> Output {
+    pub fn exec_and_interrupt(&self, dir: &Path, line: &str) -> Output {
         use std::io::Read;
         let mut command = self.command(dir, line);
         let mut child: Child =
@@ -275,41 +276,41 @@ impl Deployment {
         child.wait_with_output().unwrap()
     }
 
-    pub(crate) async fn pause(&mut self, i: usize) {
+    pub async fn pause(&mut self, i: usize) {
         self.cluster.pause(i).await;
         self.exclude(i);
     }
 
-    pub(crate) fn resume(&mut self, i: usize) {
+    pub fn resume(&mut self, i: usize) {
         self.cluster.resume(i);
         self.include(i);
     }
 
     /// Stops querying node `i` for its findings.
-    pub(crate) fn exclude(&mut self, i: usize) {
+    pub fn exclude(&mut self, i: usize) {
         self.excluded.push(i);
     }
 
-    pub(crate) fn include(&mut self, i: usize) {
+    pub fn include(&mut self, i: usize) {
         self.excluded.retain(|other| *other != i);
     }
 
     /// Returns the nodes that are running and not excluded.
-    pub(crate) fn reachable(&mut self) -> Vec<usize> {
+    pub fn reachable(&mut self) -> Vec<usize> {
         let running: Vec<usize> =
             (0..self.cluster.len()).filter(|i| self.cluster.is_running(*i)).collect();
         running.into_iter().filter(|i| !self.excluded.contains(i)).collect()
     }
 
     /// Connects a client to all nodes, with the given request timeout.
-    pub(crate) async fn client_with_timeout(&self, timeout: Duration) -> Client {
+    pub async fn client_with_timeout(&self, timeout: Duration) -> Client {
         let endpoints = (0..self.cluster.len()).map(|i| self.cluster.endpoint(i)).collect();
         self.cluster.client_for(endpoints, timeout).await
     }
 
     /// Kills n3, and writes `keys` values of 100 kB so that n3 needs a snapshot from the leader n1.
     /// The last 25% of the values must exceed the longest snapshot interval, 4 × `snapshot_after`.
-    pub(crate) async fn leave_n3_behind(&mut self, client: &Client, keys: usize) {
+    pub async fn leave_n3_behind(&mut self, client: &Client, keys: usize) {
         self.cluster.kill9(2);
         self.cluster.until_inactive(2).await;
         // The leader purges its log only up to the older of two snapshots.
@@ -325,12 +326,12 @@ impl Deployment {
         }
     }
 
-    pub(crate) fn relay(&self) -> &Relay {
+    pub fn relay(&self) -> &Relay {
         self.cluster.relay.as_ref().unwrap()
     }
 
     /// Moves a node's data directory onto a small, dedicated tmpfs. Requires root.
-    pub(crate) fn mount_tmpfs(&mut self, i: usize, mebibytes: u64) {
+    pub fn mount_tmpfs(&mut self, i: usize, mebibytes: u64) {
         let data = self.node_dir(i).join("data");
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
@@ -345,7 +346,7 @@ impl Deployment {
     }
 
     /// Fills the disk of node `i`, leaving `spare` bytes free.
-    pub(crate) fn fill(&self, i: usize, spare: u64) {
+    pub fn fill(&self, i: usize, spare: u64) {
         let mut file = self.filler_file(i);
         fill(&mut file);
         let bytes = file.metadata().unwrap().len();
@@ -353,7 +354,7 @@ impl Deployment {
     }
 
     /// Keeps the disks of these nodes full until the returned guard is dropped.
-    pub(crate) fn keep_full(&self, nodes: &[usize]) -> DiskFiller {
+    pub fn keep_full(&self, nodes: &[usize]) -> DiskFiller {
         let mut files: Vec<_> = nodes.iter().map(|&i| self.filler_file(i)).collect();
         files.iter_mut().for_each(fill);
         let (stop, stopped) = mpsc::channel();
@@ -370,7 +371,7 @@ impl Deployment {
         File::options().create(true).append(true).open(path).unwrap()
     }
 
-    pub(crate) fn free(&self, i: usize) {
+    pub fn free(&self, i: usize) {
         let path = self.node_dir(i).join("data/filler");
         // Truncation frees the space even if a starting child process has inherited a descriptor.
         let _ = File::options().write(true).truncate(true).open(&path);
@@ -383,7 +384,7 @@ fn fill(file: &mut File) {
 }
 
 /// A thread that repeatedly takes all free space on the disks of all nodes.
-pub(crate) struct DiskFiller {
+pub struct DiskFiller {
     stop: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }

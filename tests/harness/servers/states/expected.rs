@@ -4,48 +4,43 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::documents::without_numbers;
-
-use crate::deployment::Deployment;
-use crate::sources::{self, Finding, Report};
+use super::deployment::Deployment;
+use super::sources::{self, Finding, Report};
+use crate::documents::without_numbers;
 
 /// The expected health of a cluster in one state.
 #[derive(Clone, Copy)]
-pub(crate) struct State<'a> {
-    pub(crate) name: &'a str,
+pub struct State<'a> {
+    pub name: &'a str,
     /// The expected outcome of a real put: `succeed`, `refused` or `wait`.
-    pub(crate) put: &'a str,
+    pub put: &'a str,
     /// The expected findings, as `name: text`. `…` matches any text, and a leading `?` marks a
     /// finding that is optional because it depends on timing.
-    pub(crate) findings: &'a [&'a str],
+    pub findings: &'a [&'a str],
     /// Overrides for nodes with a partial view: the node index, write outcome and findings.
-    pub(crate) overrides: &'a [(usize, &'a str, &'a [&'a str])],
+    pub overrides: &'a [(usize, &'a str, &'a [&'a str])],
 }
 
 /// A healthy three-node cluster.
-pub(crate) const HEALTHY: State = State {
+pub const HEALTHY: State = State {
     name: "healthy",
     put: "succeed",
     findings: &["healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates 1 failure"],
     overrides: &[],
 };
-pub(crate) const NO_TOLERANCE: &str =
+pub const NO_TOLERANCE: &str =
     "no_reserve: no fault tolerance: one more voter failure blocks writes";
 
 impl Deployment {
     /// Waits until all sources consistently report `state`, then tries a put. Returns the findings
     /// of `quicraft status`.
-    pub(crate) async fn expect_state(&mut self, state: State<'_>) -> Vec<Finding> {
+    pub async fn expect_state(&mut self, state: State<'_>) -> Vec<Finding> {
         let all: Vec<usize> = (0..self.cluster.len()).collect();
         self.expect_state_via(&all, state).await
     }
 
     /// Like `expect_state`, but the client is given only the addresses of the `known` nodes.
-    pub(crate) async fn expect_state_via(
-        &mut self,
-        known: &[usize],
-        state: State<'_>,
-    ) -> Vec<Finding> {
+    pub async fn expect_state_via(&mut self, known: &[usize], state: State<'_>) -> Vec<Finding> {
         let known: Vec<String> = known.iter().map(|i| self.cluster.endpoint(*i)).collect();
         let endpoints = known.join(",");
         let start = Instant::now();
@@ -216,7 +211,7 @@ impl Deployment {
     }
 
     /// Fails the test if any state had a mismatch.
-    pub(crate) fn finish(self) {
+    pub fn finish(self) {
         for i in 0..self.cluster.len() {
             self.cluster.log(i).lines().for_each(|line| self.check_advice(line));
         }
@@ -271,7 +266,7 @@ fn all_expected(actual: &[String], expected: &[&str], matches: fn(&str, &str) ->
 }
 
 /// Whether a line matches the expected pattern, in which `…` matches any text.
-pub(crate) fn matches_pattern(line: &str, expected: &str) -> bool {
+pub fn matches_pattern(line: &str, expected: &str) -> bool {
     match expected.split_once('…') {
         None => line == expected,
         Some((prefix, suffix)) => {

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use harness::backups::printed;
-use harness::until;
 use serde_json::Value as Json;
 
-use crate::deployment::Deployment;
+use super::deployment::Deployment;
+use crate::backups::printed;
+use crate::until;
 
 /// The most repairs in one test.
 const REPAIRS_MAX: usize = 5;
@@ -17,14 +17,14 @@ const REPAIRS_MAX: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Deployment {
-    pub(crate) fn count_repair(&mut self, reason: String) {
+    pub fn count_repair(&mut self, reason: String) {
         println!("repair: {reason}");
         self.repairs.push(reason);
         assert!(self.repairs.len() <= REPAIRS_MAX, "too many repairs: {:#?}", self.repairs);
     }
 
     /// Runs a command as the administrator until it succeeds. Each failure counts as a repair.
-    pub(crate) async fn run_with_retries(&mut self, line: &str) {
+    pub async fn run_with_retries(&mut self, line: &str) {
         loop {
             let output = self.exec(&self.cluster.path(""), line);
             if output.status.success() {
@@ -35,12 +35,12 @@ impl Deployment {
         }
     }
 
-    pub(crate) async fn make_n1_leader(&mut self) {
+    pub async fn make_n1_leader(&mut self) {
         self.make_leader("n1").await;
     }
 
     /// Waits until a node has caught up with a leader, and transfers leadership to that node.
-    pub(crate) async fn make_leader(&mut self, name: &str) {
+    pub async fn make_leader(&mut self, name: &str) {
         until(&format!("{name} has caught up"), async || {
             let status = self.cluster.cli(&["status", "-o", "json"]);
             let status: Json = serde_json::from_slice(&status.stdout).ok()?;

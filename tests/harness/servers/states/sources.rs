@@ -5,31 +5,31 @@ use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::Output;
 
-use harness::programs::ChildGuard;
-use harness::web::{get, send_head};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use crate::deployment::Deployment;
+use super::deployment::Deployment;
+use crate::programs::ChildGuard;
+use crate::web::{get, send_head};
 
 /// A health finding, as it appears in JSON output.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) name: String,
-    pub(crate) severity: String,
-    pub(crate) text: String,
-    pub(crate) command: Option<String>,
-    pub(crate) place: Option<String>,
+pub struct Finding {
+    pub name: String,
+    pub severity: String,
+    pub text: String,
+    pub command: Option<String>,
+    pub place: Option<String>,
     #[serde(default)]
-    pub(crate) reasons: Vec<String>,
+    pub reasons: Vec<String>,
 }
 
 /// The health report of one source. Some sources omit some of the information.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
+pub struct Report {
     /// The predicted outcome of a write, if the source reports one.
-    pub(crate) writes: Option<String>,
-    pub(crate) findings: Vec<Finding>,
+    pub writes: Option<String>,
+    pub findings: Vec<Finding>,
 }
 
 impl Report {
@@ -39,20 +39,20 @@ impl Report {
     }
 
     /// Formats each finding as `name: text`, in order.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         self.findings.iter().map(|it| format!("{}: {}", it.name, it.text)).collect()
     }
 }
 
 /// Runs `quicraft status -o json` against the given endpoints.
-pub(crate) fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json) {
+pub fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json) {
     let line = format!("quicraft status -o json --endpoints {endpoints}");
     let json = parse(&deployment.exec(&deployment.cluster.path(""), &line));
     (Report::from_json(&json), json)
 }
 
 /// Fetches the report behind a node's status page, with a new UI token in case the node restarted.
-pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
+pub fn status_page(deployment: &Deployment, i: usize) -> Report {
     let line = format!("quicraft ui -o json --endpoints {}", deployment.cluster.endpoint(i));
     // Through the etcd port, the command itself serves the page.
     let mut ui = ChildGuard::start(&mut deployment.command(&deployment.cluster.path(""), &line));
@@ -70,18 +70,18 @@ pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
 }
 
 /// Runs `quicraft health` against node `i`.
-pub(crate) fn health(deployment: &Deployment, i: usize) -> Report {
+pub fn health(deployment: &Deployment, i: usize) -> Report {
     let line = format!("quicraft health -o json --endpoints {}", deployment.cluster.endpoint(i));
     Report::from_json(&parse(&deployment.exec(&deployment.cluster.path(""), &line)))
 }
 
 /// Whether `/readyz` succeeds. The learner check is excluded, because a learner is never ready.
-pub(crate) fn is_ready(address: SocketAddr) -> bool {
+pub fn is_ready(address: SocketAddr) -> bool {
     get(address, "/readyz?exclude=non_learner").is_some_and(|response| response.code == 200)
 }
 
 /// Returns the names of the findings that are active in a node's metrics.
-pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
+pub fn metrics(address: SocketAddr) -> BTreeSet<String> {
     let text = get(address, "/metrics/quicraft").map(|response| response.body).unwrap_or_default();
     let name = |line: &str| {
         let rest = line.strip_prefix("quicraft_finding{name=\"")?;
@@ -92,7 +92,7 @@ pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
 
 /// Returns the names of the findings that a process has logged as raised but not as resolved.
 /// Findings about different members may share a name.
-pub(crate) fn logs(text: &str) -> BTreeSet<String> {
+pub fn logs(text: &str) -> BTreeSet<String> {
     let mut open = BTreeMap::new();
     for line in text.lines() {
         // With etcd's flags, the lines are JSON.
@@ -110,7 +110,7 @@ pub(crate) fn logs(text: &str) -> BTreeSet<String> {
 }
 
 /// Whether any finding has the severity `bad` or `warning`.
-pub(crate) fn is_broken(findings: &[Finding]) -> bool {
+pub fn is_broken(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| ["bad", "warning"].contains(&&*finding.severity))
 }
 

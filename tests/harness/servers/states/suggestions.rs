@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 
-use harness::documents::run_until;
-
-use crate::deployment::Deployment;
-use crate::sources::Finding;
+use super::deployment::Deployment;
+use super::sources::Finding;
+use crate::documents::run_until;
 
 /// The findings that never suggest a command, and so need no test of one.
-pub(crate) const WITHOUT_COMMAND: &[&str] =
+pub const WITHOUT_COMMAND: &[&str] =
     &["no_reserve", "not_started", "split_brain", "address_lost", "tcp_fallback", "backups"];
 /// The findings for which a test calls [`Deployment::start_as_suggested`].
 const STARTING_A_NODE: &[&str] = &["healthy", "voter_down", "majority_down", "learner_down"];
@@ -17,7 +16,7 @@ const NATIVE_ADVICE: &str = "quicraft node,quicraft token,quicraft cert,--join,-
 
 impl Deployment {
     /// Runs the command of an expected finding, unless it starts a node and so would end the state.
-    pub(crate) fn check_suggestion(&mut self, finding: &Finding) {
+    pub fn check_suggestion(&mut self, finding: &Finding) {
         self.check_advice(&format!("{finding:?}"));
         let (Some(command), name) = (&finding.command, &*finding.name) else { return };
         if WITHOUT_COMMAND.contains(&name) {
@@ -30,13 +29,13 @@ impl Deployment {
     }
 
     /// Checks that a cluster with etcd's flags gets no advice that needs `quicraft node`.
-    pub(crate) fn check_advice(&self, message: &str) {
+    pub fn check_advice(&self, message: &str) {
         let found = NATIVE_ADVICE.split(',').find(|advice| message.contains(advice));
         assert!(!self.has_etcd_flags() || found.is_none(), "{found:?} in {message}");
     }
 
     /// Runs `quicraft member add NAME --peer URL` for node `i`, and returns its start command.
-    pub(crate) fn add_member(&self, i: usize, command: &str) -> String {
+    pub fn add_member(&self, i: usize, command: &str) -> String {
         let (name, url) = (format!("n{}", i + 1), self.cluster.peer_url(i));
         let command = command.replace("NAME", &name).replace("URL", &url);
         let printed = run_until(&self.cluster.path(""), &command, |_| true);
@@ -46,7 +45,7 @@ impl Deployment {
 
     /// Starts a node with the first suggested command in the findings, on the machine that the
     /// finding specifies.
-    pub(crate) fn start_as_suggested(&mut self, findings: &[Finding]) {
+    pub fn start_as_suggested(&mut self, findings: &[Finding]) {
         // For `on a third machine`, use the first node that is not running.
         let stopped = (0..self.cluster.len()).find(|&i| !self.cluster.is_running(i));
         let suggestion =
@@ -77,7 +76,7 @@ impl Deployment {
     }
 
     /// Runs the command that a finding suggests, and records a mismatch if the command fails.
-    pub(crate) fn run_suggestion(&mut self, finding: &Finding) {
+    pub fn run_suggestion(&mut self, finding: &Finding) {
         let (Some(command), Some(location)) = (&finding.command, &finding.place) else { return };
         let output = match command.contains("--watch") {
             true => self.exec_and_interrupt(&self.working_dir(location), command),
@@ -90,7 +89,7 @@ impl Deployment {
     }
 
     /// Runs a command as the administrator, and returns the line that it prints.
-    pub(crate) fn printed_by(&self, command: &str) -> String {
+    pub fn printed_by(&self, command: &str) -> String {
         let output = self.exec(&self.cluster.path(""), command);
         assert!(output.status.success(), "{command}: {output:?}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -117,13 +116,13 @@ fn starts_node(command: &str) -> bool {
 }
 
 /// The commands that a message quotes in backticks.
-pub(crate) fn commands_in(message: &str) -> impl Iterator<Item = &str> {
+pub fn commands_in(message: &str) -> impl Iterator<Item = &str> {
     message.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("quicraft "))
 }
 
 /// Reduces a command to its subcommands and flags: `quicraft node --join HOST:PORT` has the form
 /// `node --join`.
-pub(crate) fn form(command: &str) -> String {
+pub fn form(command: &str) -> String {
     let groups = [
         "backup", "ca", "cert", "client", "cluster", "lease", "log", "member", "snapshot", "token",
     ];

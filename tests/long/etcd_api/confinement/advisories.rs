@@ -7,9 +7,9 @@
 //! | CVE-2018-16886, the gateway's identity | `matrix` sends every method through the gateway |
 //! | CVE-2023-32082, the keys of a lease | `matrix` |
 //! | CVE-2026-33413, calls without authorization | `matrix`, and `permissions` without a user |
-//! | DNS rebinding | `browsers`, and `http_auth` in `tests/processes` |
-//! | CVE-2020-15136, CVE-2020-15114, the gateway's peers | There is no proxy. `member_identity` in `tests/processes` covers peers |
-//! | GHSA-6vch-q96h-7gc3 on the native port | `floods` in `tests/processes` |
+//! | DNS rebinding | `browsers`, and `http_auth` in `tests/long` |
+//! | CVE-2020-15136, CVE-2020-15114, the gateway's peers | There is no proxy. `member_identity` in `tests/long` covers peers |
+//! | GHSA-6vch-q96h-7gc3 on the native port | `floods` in `tests/long` |
 //! | GHSA-3wh4-j44w-pg92 with a revocation list | `external` |
 //! | etcd's PR 22147, the size of a peer's messages | `peer_limits` |
 //! | etcd's issue 8256, authentication after a restart | `permissions` |

@@ -8,25 +8,23 @@ use harness::etcd_dir::put_request;
 
 use super::*;
 
-impl DropIn {
-    /// Waits until the output of `migrate check`, followed by its exit code, has all `parts`.
-    async fn check_reports(&self, parts: &[&str]) {
-        let flags = format!("--name={} {}", self.name, self.flags.join(" "));
-        let line = format!(
-            "$0 migrate check -- --data-dir=data --listen-peer-urls={} {flags} 2>&1; echo code $?",
-            self.peer_url
-        );
-        let has_all = |output: &String| parts.iter().all(|part| output.contains(part));
-        until(parts[0], async || Some(self.shell(&line)).filter(has_all)).await;
-    }
+/// Waits until the output of `migrate check`, followed by its exit code, has all `parts`.
+async fn check_reports(member: &DropIn, parts: &[&str]) {
+    let flags = format!("--name={} {}", member.name, member.flags.join(" "));
+    let line = format!(
+        "$0 migrate check -- --data-dir=data --listen-peer-urls={} {flags} 2>&1; echo code $?",
+        member.peer_url
+    );
+    let has_all = |output: &String| parts.iter().all(|part| output.contains(part));
+    until(parts[0], async || Some(member.shell(&line)).filter(has_all)).await;
+}
 
-    fn is_fenced(&self) -> bool {
-        self.path("data/member/etcd.outdated").exists()
-    }
+fn is_fenced(member: &DropIn) -> bool {
+    member.path("data/member/etcd.outdated").exists()
+}
 
-    fn corrupt(&self, from: &str, to: &str) {
-        self.shell(&format!("LC_ALL=C sed -i s/{from}/{to}/g data/member/snap/db"));
-    }
+fn corrupt_database(member: &DropIn, from: &str, to: &str) {
+    member.shell(&format!("LC_ALL=C sed -i s/{from}/{to}/g data/member/snap/db"));
 }
 
 /// The bodies that a mock serves for each path. The last entry for a path applies.
@@ -71,10 +69,10 @@ async fn members_with_different_data_wait_for_a_majority_with_equal_data() {
     for (data, from, to) in [(&data, "ann", "eve"), (&longer, "new", "bad")] {
         corrupt.kill9();
         data.write(&corrupt.data());
-        corrupt.corrupt(from, to);
+        corrupt_database(corrupt, from, to);
         corrupt.launch(&[]);
         corrupt.logs("the data of c differs from that of a").await;
-        assert!(!a.is_fenced() && !corrupt.is_fenced());
+        assert!(!is_fenced(a) && !is_fenced(corrupt));
     }
     b.launch(&[]);
     let response = corrupt.call("kv/range", json!({"key": "YQ=="})).await;
@@ -98,7 +96,7 @@ async fn nothing_is_fenced_while_a_member_cannot_be_dialed_or_has_lost_a_key_fil
     b.peer_url = registered;
     b.launch(&[]);
     b.logs("a: cannot take over").await;
-    assert!(!a.is_fenced() && !b.is_fenced());
+    assert!(!is_fenced(a) && !is_fenced(b));
     a.shell("mv moved secret");
     b.put("next", "").await;
 }
@@ -125,9 +123,9 @@ async fn peer_client_certificates_are_verified_as_in_etcd_before_the_takeover() 
         member.flags.extend(["cert", "key"].map(|it| format!("--peer-client-{it}-file=out.pem")));
     }
     let [a, b, c] = &mut all;
-    c.check_reports(&["is valid neither for", "code 4"]).await;
+    check_reports(c, &["is valid neither for", "code 4"]).await;
     ca.issue(a, "127.0.0.9", "peer");
-    a.check_reports(&["would reject a as a peer", "code 4"]).await;
+    check_reports(a, &["would reject a as a peer", "code 4"]).await;
     ca.issue(a, "127.0.0.1", "peer");
     a.launch(&[]);
     b.launch(&[]);
@@ -144,17 +142,17 @@ async fn the_check_and_the_standby_query_the_members_that_run_etcd() {
     let pages = Pages::default();
     let set = |path, body: &str| pages.lock().unwrap().push((path, body.to_owned()));
     tokio::spawn(serve_pages(etcd.client.port(), pages.clone()));
-    a.check_reports(&["its peers cannot reach b", "code 4"]).await;
+    check_reports(a, &["its peers cannot reach b", "code 4"]).await;
 
     tokio::spawn(serve_pages(etcd.peer_port(), pages.clone()));
     set("/metrics", "etcd_debugging_mvcc_watcher_total 4e+09\nprocess_open_fds 1e+09\n");
-    a.check_reports(&["4000000000 watches", "code 4"]).await;
+    check_reports(a, &["4000000000 watches", "code 4"]).await;
     set("/metrics", "");
     set("/members/hashkv", r#"{"header":{"revision":5},"hash":2754138151,"compact_revision":3}"#);
-    a.corrupt("leased", "LEASED");
-    a.check_reports(&["the data of a differs from that of b", "code 4"]).await;
+    corrupt_database(a, "leased", "LEASED");
+    check_reports(a, &["the data of a differs from that of b", "code 4"]).await;
     data.write(&a.data());
-    a.check_reports(&["c is unreachable", "code 0"]).await;
+    check_reports(a, &["c is unreachable", "code 0"]).await;
 
     a.launch(&[]);
     responds(a.client.port(), "/readyz", 200).await;
@@ -169,8 +167,8 @@ async fn v2_keys_prevent_a_takeover_while_the_v2_api_is_enabled() {
     let mut data = EtcdDir { members: listed([&member]), ..EtcdDir::stopped() };
     data.requests.push(b"\x08\x09\x12\x03PUT\x1a\x04/1/k\x22\x01v\x50\x00".to_vec());
     data.write(&member.data());
-    member.check_reports(&["v2 API are not taken over", "code 0"]).await;
+    check_reports(&member, &["v2 API are not taken over", "code 0"]).await;
     member.launch(&["--enable-v2"]);
     assert!(!member.exit().await.success());
-    assert!(member.log().contains("remove --enable-v2") && !member.is_fenced());
+    assert!(member.log().contains("remove --enable-v2") && !is_fenced(&member));
 }

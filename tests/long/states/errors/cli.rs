@@ -3,34 +3,22 @@
 use std::fs;
 
 use harness::ports::base_port;
+use harness::states::deployment::Deployment;
+use harness::states::suggestions::form;
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, open_log, until, web};
 
 use super::{empty_machine, suggested};
-use crate::deployment::Deployment;
-use crate::suggestions::form;
 
-impl Deployment {
-    /// Repeats a command on the machine of node `i` until it succeeds, and returns its standard
-    /// error.
-    async fn until_succeeds(&self, i: usize, line: &str) -> String {
-        let run = || Some(self.exec(&self.node_dir(i), line)).filter(|it| it.status.success());
-        String::from_utf8(until(line, async || run()).await.stderr).unwrap()
-    }
-
-    /// Repeats a command until its standard error suggests a command of this form.
-    async fn until_suggested(&self, i: usize, line: &str, wanted: &str) -> String {
-        let message = until(line, async || {
-            let message = String::from_utf8(self.exec(&self.node_dir(i), line).stderr).unwrap();
-            let is_suggested = super::commands_in(&message).any(|command| form(command) == wanted);
-            is_suggested.then_some(message)
-        });
-        suggested(&message.await, wanted)
-    }
-
-    async fn until_logged(&self, i: usize, text: &str) {
-        until(text, async || self.cluster.log(i).contains(text).then_some(())).await;
-    }
+/// Repeats a command until its standard error suggests a command of this form.
+async fn until_suggested(deployment: &Deployment, i: usize, line: &str, wanted: &str) -> String {
+    let message = until(line, async || {
+        let message =
+            String::from_utf8(deployment.exec(&deployment.node_dir(i), line).stderr).unwrap();
+        let is_suggested = super::commands_in(&message).any(|command| form(command) == wanted);
+        is_suggested.then_some(message)
+    });
+    suggested(&message.await, wanted)
 }
 
 #[tokio::test]
@@ -39,7 +27,7 @@ async fn the_status_page_of_a_remote_node_is_served_locally() {
     // The command takes this spelling of the loopback address for another machine.
     let endpoint = deployment.cluster.endpoint(0).replace("127.0.0.1", "LOCALHOST");
     let line = format!("quicraft ui --endpoints {endpoint}");
-    let serve = deployment.until_suggested(0, &line, "ui --serve").await;
+    let serve = until_suggested(&deployment, 0, &line, "ui --serve").await;
     let output = deployment.exec_and_interrupt(&deployment.node_dir(0), &serve);
     assert!(String::from_utf8_lossy(&output.stdout).contains("#token="), "{output:?}");
 }
@@ -48,9 +36,9 @@ async fn the_status_page_of_a_remote_node_is_served_locally() {
 async fn the_advice_of_client_commands_works() {
     let deployment = Cluster::builder().mode(Bootstrap::Tokens).deploy().await;
     // `--now` skips the wait for the clients' renewals.
-    let add = deployment.until_suggested(0, "quicraft ca use", "ca add").await;
+    let add = until_suggested(&deployment, 0, "quicraft ca use", "ca add").await;
     let next = suggested(&deployment.until_succeeds(0, &add).await, "ca use");
-    assert_eq!(deployment.until_suggested(0, "quicraft ca drop", "ca use").await, next);
+    assert_eq!(until_suggested(&deployment, 0, "quicraft ca drop", "ca use").await, next);
     let next = suggested(&deployment.until_succeeds(0, &format!("{next} --now")).await, "ca drop");
     deployment.until_succeeds(0, &format!("{next} --now")).await;
 
@@ -65,7 +53,7 @@ async fn the_advice_of_client_commands_works() {
         ("quicraft put key value --name reader", "cert client --role"),
         ("env QUICRAFT_XYZZY=1 quicraft node --check", "node --help"),
     ] {
-        let command = deployment.until_suggested(0, line, wanted).await;
+        let command = until_suggested(&deployment, 0, line, wanted).await;
         deployment
             .until_succeeds(0, &command.replace("NAME", "writer").replace("TIME", "1h"))
             .await;
@@ -73,7 +61,7 @@ async fn the_advice_of_client_commands_works() {
     let put = "quicraft put key value --name writer";
     deployment.until_succeeds(0, put).await;
     deployment.until_succeeds(0, "quicraft client grant writer --prefix other/").await;
-    let grant = deployment.until_suggested(0, put, "client grant --prefix").await;
+    let grant = until_suggested(&deployment, 0, put, "client grant --prefix").await;
     deployment.until_succeeds(0, &grant.replace("NAME", "writer").replace("PREFIX", "k")).await;
     deployment.until_succeeds(0, put).await;
 
@@ -95,15 +83,15 @@ async fn the_advice_about_a_second_node_works() {
     let join = suggested(&error, "node --join --token");
     deployment.start_node_with(1, &join.replace("HOST:PORT", &address).replace("TOKEN", &token));
     deployment.cluster.until_voters(2).await;
-    let remove = deployment.until_suggested(0, "quicraft cert revoke n2", "member remove").await;
+    let remove = until_suggested(&deployment, 0, "quicraft cert revoke n2", "member remove").await;
 
     deployment.cluster.kill9(1);
     let put = "quicraft put key value --timeout 2s";
-    let status = deployment.until_suggested(0, put, "status").await;
+    let status = until_suggested(&deployment, 0, put, "status").await;
     let status = deployment.exec(&deployment.node_dir(0), &status);
     assert!(String::from_utf8_lossy(&status.stdout).contains("no quorum"), "{status:?}");
     let debug = "quicraft debug n2 --timeout 1s";
-    deployment.run_on(1, &deployment.until_suggested(0, debug, "node --report").await);
+    deployment.run_on(1, &until_suggested(&deployment, 0, debug, "node --report").await);
 
     deployment.start_node(1);
     deployment.until_succeeds(0, put).await;
@@ -178,7 +166,7 @@ async fn an_undelete_without_space_writes_nothing_and_saves_the_values() {
     }
     let revision = client.delete_keys(quicraft::client::prefix("big/")).await.unwrap().revision;
     let line = format!("env TMPDIR=. quicraft undelete --prefix big/ --at {} --yes", revision - 1);
-    let import = deployment.until_suggested(0, &line, "import").await;
+    let import = until_suggested(&deployment, 0, &line, "import").await;
     assert!(client.get("big/0").await.unwrap().is_none());
     client.compact(revision).await.unwrap();
     deployment.until_succeeds(0, &import).await;

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use harness::etcd_dir::EtcdDir;
 use harness::{Bootstrap, until, web};
 
-use super::{empty_machine, suggested, with_a_key};
+use super::{empty_machine, suggested, until_key_on, with_a_key};
 
 #[tokio::test]
 async fn the_errors_of_commands_refer_to_etcds_flags() {
@@ -17,7 +17,7 @@ async fn the_errors_of_commands_refer_to_etcds_flags() {
     }
     let line = format!("env QUICRAFT_ETCD_ROLE=readonly {}", deployment.start_line(0));
     deployment.start_node_with(0, &line);
-    deployment.until_key_on(0).await;
+    until_key_on(&deployment, 0).await;
     let error = deployment.error_of(0, "quicraft put key other --timeout 20s");
     assert!(error.contains("QUICRAFT_ETCD_ROLE"), "{error}");
 }

@@ -1,7 +1,9 @@
 //! A server that is started with etcd's flags, and accessed through the JSON gateway: the current
 //! build, an earlier release, or etcd itself.
 
-use std::fs::{self};
+mod membership;
+
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -13,7 +15,7 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use crate::web::{self, free_address};
-use crate::{Process, clear_env, until};
+use crate::{Printed, Process, binary, clear_env, until, until_output};
 
 /// One member, with its own directory and ports. Dropping it kills its process.
 pub struct DropIn {
@@ -147,6 +149,24 @@ impl DropIn {
     /// Waits until the log contains `text`.
     pub async fn logs(&self, text: &str) {
         until(text, async || self.log().contains(text).then_some(())).await;
+    }
+
+    /// Runs a command line that must succeed, and returns its output. `$0` is the binary.
+    pub fn shell(&self, line: &str) -> String {
+        let mut command = Command::new("sh");
+        let output =
+            command.args(["-c", line, binary()]).current_dir(self.path("")).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Repeats `quicraft status` with these flags until its result is accepted.
+    pub async fn until_status(&self, flags: &[&str], accept: impl Fn(&Printed) -> bool) -> Printed {
+        let mut command = Command::new(binary());
+        clear_env(&mut command);
+        let url = format!("http://{}", self.client);
+        command.args(["status", "--timeout=60s", "--endpoints", &url]).args(flags);
+        until_output(command.current_dir(self.root.path()), accept).await
     }
 
     /// The text of an HTTP request to the JSON gateway.

@@ -1,0 +1,13 @@
+//! Native clients: sessions, leases, locks and watches.
+
+mod address_reuse;
+mod examples;
+mod forwarding;
+mod implicit_leases;
+mod lease_reads;
+mod leases;
+mod lock_commands;
+mod lock_queues;
+mod sessions;
+pub(crate) mod watch;
+mod watch_streams;

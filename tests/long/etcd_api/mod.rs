@@ -1,0 +1,16 @@
+//! The etcd API: access control, misbehaving clients and restarts.
+
+mod audit;
+mod client_memory;
+mod confinement;
+mod connections;
+mod descriptors;
+mod external;
+mod faults;
+mod large;
+mod memory;
+mod metrics;
+mod permissions;
+mod restart;
+mod stale;
+mod usage;

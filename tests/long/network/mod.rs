@@ -1,0 +1,8 @@
+//! The transport: slow links, floods, malformed frames and protocol versions.
+
+mod floods;
+mod high_latency;
+pub(crate) mod malformed_frames;
+mod protocol_versions;
+mod relayed_modes;
+mod tcp_fallback;

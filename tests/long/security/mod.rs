@@ -1,0 +1,8 @@
+//! Certificates, their revocation, and access to the HTTP port.
+
+mod ca_rotation;
+mod certificate_repair;
+mod certificates;
+mod client_certificates;
+mod http_auth;
+pub(crate) mod revocation;

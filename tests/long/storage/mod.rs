@@ -1,0 +1,10 @@
+//! A node's files: corruption, compression, slow disks and snapshot transfers.
+
+mod compression;
+mod corruption;
+mod disk_images;
+mod divergence;
+mod feature_levels;
+mod slow_disks;
+mod snapshot_transfer;
+mod value_files;

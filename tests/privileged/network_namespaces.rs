@@ -1,0 +1,76 @@
+//! Nodes on machines that have a network namespace of their own.
+
+use std::fs;
+
+use harness::documents::{blocks, run, run_until};
+use harness::machines::{Machines, Node, voters};
+
+const PAGE: &str = include_str!("../../docs/machines.md");
+
+/// Follows `docs/machines.md` on machines that are isolated in separate network namespaces.
+pub(crate) fn machines_in_separate_namespaces_join_are_replaced_and_leave() {
+    let machines = Machines::isolated(5).unwrap();
+    let first = machines.start(1, blocks(PAGE, "sh")[0][0]);
+    let second = machines.start(2, &first.next);
+    let _third = machines.start(3, &second.next);
+    let admin = machines.machine(1);
+    let on_first = |line: &str| format!("{}{line}", machines.exec_prefix(1));
+    let member_at = |number: usize| {
+        let list = run_until(&admin, &on_first("quicraft member list -o json"), |_| true);
+        let list: serde_json::Value = serde_json::from_str(&list).unwrap();
+        let address = format!("10.0.0.{number}:7001");
+        let mut members = list["members"].as_array().unwrap().iter();
+        let found = members.find(|member| member["client_address"] == *address);
+        found.unwrap_or_else(|| panic!("{number}: {list}"))["name"].as_str().unwrap().to_owned()
+    };
+    let has_voters = |count: usize| {
+        run_until(&admin, &on_first("quicraft member list"), |list| voters(list) == count);
+    };
+    has_voters(3);
+    run_until(&admin, &on_first("quicraft put greeting hello"), |_| true);
+    for (host, is_remote) in [("10.0.0.1", false), ("10.0.0.2", true)] {
+        let line = on_first(&format!("quicraft ui --endpoints {host}:7001"));
+        let output = run_until(&admin, &line, |it| it.contains("#token="));
+        assert_eq!(output.contains("ui --serve"), is_remote, "{output}");
+    }
+    let (_, line) = run(&admin, &on_first("quicraft token node 2>/dev/null"));
+    let mut fourth = machines.start(4, line.trim());
+    has_voters(4);
+
+    // The second machine is lost with all its files, and a new machine replaces it.
+    let name = member_at(2);
+    drop(second);
+    fs::remove_dir_all(machines.machine(2)).unwrap();
+    let (_, line) = run(&admin, &on_first(&format!("quicraft token node {name} 2>/dev/null")));
+    let _again = machines.start(2, &format!("{} --rejoin", line.trim()));
+    run_until(&admin, &on_first("quicraft status --check"), |_| true);
+    has_voters(4);
+
+    let name = member_at(4);
+    run_until(&admin, &on_first(&format!("quicraft member remove {name}")), |_| true);
+    assert!(!fourth.process.wait().success(), "a removed node should exit with an error");
+    has_voters(3);
+
+    let (_, line) = run(&admin, &on_first("quicraft token client app 2>/dev/null"));
+    let laptop = machines.machine(5);
+    let on_laptop = |line: &str| format!("{}{line}", machines.exec_prefix(5));
+    let (ok, output) = run(&laptop, &on_laptop(&line));
+    assert!(ok, "{output}");
+    let value = run_until(&laptop, &on_laptop("quicraft get greeting --name app"), |_| true);
+    assert_eq!(value, "hello");
+    let endpoints = fs::read_to_string(laptop.join("certs/client.toml")).unwrap();
+    assert!(!endpoints.contains("10.0.0.4"), "{endpoints}");
+}
+
+pub(crate) fn a_node_whose_machine_lost_its_address_says_so() {
+    let machines = Machines::on_loopback();
+    let dir = machines.machine(1);
+    // Each command has a network namespace of its own, with only the loopback interface.
+    let isolated = |line: &str| format!("exec unshare -n sh -c 'ip link set lo up; {line}'");
+    let new = "exec quicraft node --new --host 10.0.0.1 --segment 4MiB";
+    let mut node = Node::spawn(&dir, &isolated(new));
+    run_until(&node.dir, "cat log", |log| log.contains("does not have the address 10.0.0.1:7101"));
+    node.stop();
+    let (ok, output) = run(&node.dir, &isolated("quicraft node --peer-listen 10.0.0.1:7101"));
+    assert!(!ok && output.contains("this machine does not have that IP address"), "{output}");
+}
