@@ -6,6 +6,25 @@ mkdir -p target
 logs=$(mktemp -d "$PWD/target/ci-logs.XXXX")
 job_pids=()
 
+# select_stages ALL [STAGE]...: selects the given stages, or else all of them.
+select_stages() {
+    local stage
+    for stage in "${@:2}"; do
+        [[ " $1 " != *" $stage "* ]] || continue
+        echo "usage: $0 [${1// /] [}]" >&2
+        trap - EXIT && rm -r "$logs" && exit 2
+    done
+    stages=${*:2}
+    stages=${stages:-$1}
+}
+
+# Whether any of the given stages is selected.
+has_stage() {
+    local stage
+    for stage; do [[ " $stages " != *" $stage "* ]] || return 0; done
+    return 1
+}
+
 elapsed() { echo "$((SECONDS / 60)) min $((SECONDS % 60)) s"; }
 
 # The user and system time of this shell and of all processes that have been waited for.

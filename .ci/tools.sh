@@ -1,0 +1,26 @@
+# Provides the programs that the long and privileged tiers need. To be sourced in the repository's
+# root. As root on Debian, it installs the missing ones.
+
+tools=$PWD/target/tools/usr/bin
+export ETCD=${ETCD:-$tools/etcd} ETCDCTL=${ETCDCTL:-$tools/etcdctl}
+
+# unpack PACKAGE: unpacks a Debian package in target/tools. Installing it could start a service.
+unpack() (
+    download() { apt-get download -qq "$1"; }
+    mkdir -p target/tools && cd target/tools && rm -f "$1"_*.deb &&
+        { download "$1" || { apt-get update -qq && download "$1"; }; } &&
+        dpkg-deb -x "$1"_*.deb .
+)
+
+install_etcd() {
+    [[ $ETCD != "$tools/etcd" || -x $ETCD ]] || unpack etcd-server
+    [[ $ETCDCTL != "$tools/etcdctl" || -x $ETCDCTL ]] || unpack etcd-client
+    "$ETCD" --version && "$ETCDCTL" version && return
+    echo "cannot run etcd and etcdctl: set ETCD and ETCDCTL to their absolute paths"
+    return 1
+}
+
+install_system_tools() {
+    command -v mkfs.xfs mkfs.btrfs mkfs.ext4 ip nft | wc -l | grep -qx 5 && return
+    apt-get update -qq && apt-get install -y -qq xfsprogs btrfs-progs e2fsprogs iproute2 nftables
+}
