@@ -7,6 +7,7 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, test_size};
 
 test_native_and_etcd! {
     no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load,
+    a_graceful_stop_of_the_leader_loses_nothing,
 }
 
 const CLIENTS: u64 = 8;
@@ -34,15 +35,14 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(mode
     assert_eq!(acknowledged as u64, keys);
 }
 
-#[tokio::test]
-async fn a_graceful_stop_of_the_leader_loses_nothing_and_exits_with_0() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_graceful_stop_of_the_leader_loses_nothing(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
     let keys = test_size(300, 1000);
     let load = Workload::start(&cluster, 2, keys / 2, Duration::from_secs(60)).await;
     load.wait_for_total(keys / 5).await;
     let leader = cluster.leader().await;
     let status = cluster.term(leader).await;
-    assert_eq!(status.code(), Some(0), "{status}");
+    assert_eq!(status, mode.exit_status(0));
     assert_ne!(cluster.leader().await, leader);
     cluster.spawn(leader);
     let records = load.finish().await;

@@ -1,9 +1,12 @@
 //! The core tier: clusters of real processes fail over, lose their quorum, catch up from snapshots
-//! and restart after SIGKILL. `.ci/run` runs these tests with the unoptimized binary.
+//! and restart after SIGKILL, and the manual's transcripts are accurate. See `docs/testing.md`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod early_elections;
 mod failover;
+mod manual;
 mod minority;
 mod quick_start;
+mod restart;
 mod snapshot;

@@ -9,6 +9,8 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, test_size, until};
 test_native_and_etcd! {
     no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once,
     a_restart_from_snapshots_and_the_wal_gives_the_same_state,
+    no_acknowledged_write_is_lost_when_the_only_node_is_killed,
+    no_acknowledged_write_is_lost_without_the_memory_map,
 }
 
 const MANY_KEYS: u64 = 1_000_000;
@@ -31,14 +33,13 @@ async fn no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once(m
     kill_all_under_load(&mut Cluster::builder().mode(mode).size(3).start().await).await;
 }
 
-#[tokio::test]
-async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed() {
-    kill_all_under_load(&mut Cluster::start(1).await).await;
+async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed(mode: Bootstrap) {
+    kill_all_under_load(&mut Cluster::builder().mode(mode).start().await).await;
 }
 
-#[tokio::test]
-async fn no_acknowledged_write_is_lost_without_the_memory_map() {
-    kill_all_under_load(&mut Cluster::builder().settings("log_io = \"write\"").start().await).await;
+async fn no_acknowledged_write_is_lost_without_the_memory_map(mode: Bootstrap) {
+    let builder = Cluster::builder().mode(mode).settings("log_io = \"write\"");
+    kill_all_under_load(&mut builder.start().await).await;
 }
 
 async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state(mode: Bootstrap) {

@@ -2,6 +2,7 @@
 
 use harness::drop_in::DropIn;
 use harness::rpc::Connection;
+use harness::test_size;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -24,7 +25,8 @@ fn login(user: &str, password_of: &str) -> String {
 async fn simultaneous_logins_are_all_verified_at_the_configured_cost() {
     let (_member, mut connection) = member_with_users().await;
     let mut logins = JoinSet::new();
-    for (user, password_of) in [("ann", "ann"), ("root", "ann"), ("root", "root")].repeat(70) {
+    let attempts = [("ann", "ann"), ("root", "ann"), ("root", "root")];
+    for (user, password_of) in attempts.repeat(test_size(10, 70)) {
         let mut connection = connection.share();
         logins.spawn(async move {
             let request = login(user, password_of);

@@ -7,15 +7,22 @@ use std::fmt::Write as _;
 
 use harness::etcd_server::Server;
 use harness::random_requests::{REQUESTS, run};
+use harness::test_size;
 
 const GOLDEN_FILE: &str = "tests/golden/etcd-3.5-random.txt";
 
 #[tokio::test]
 async fn random_requests_get_the_recorded_responses() {
     let server = Server::start().await;
-    let exchanges = run(&server, 1, REQUESTS).await;
+    let is_recording = std::env::var_os("UPDATE_GOLDENFILES").is_some();
+    let requests = if is_recording { REQUESTS } else { test_size(400, REQUESTS) };
+    let mut exchanges = run(&server, 1, requests).await;
+    if requests < REQUESTS {
+        // The events of the background watches are recorded only for the complete sequence.
+        exchanges.truncate(requests);
+    }
     let sums: Vec<_> = exchanges.iter().map(|it| crc32fast::hash(it.as_bytes())).collect();
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+    if is_recording {
         let mut record = String::new();
         for line in sums.chunks(10) {
             let line: Vec<_> = line.iter().map(|sum| format!("{sum:08x}")).collect();
@@ -34,5 +41,5 @@ async fn random_requests_get_the_recorded_responses() {
             before.join("\n")
         );
     }
-    assert_eq!(sums.len(), recorded.len());
+    assert_eq!(sums.len(), test_size(requests, recorded.len()));
 }

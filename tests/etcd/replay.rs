@@ -171,7 +171,7 @@ fn a_batch_keeps_the_last_change_of_a_key_in_each_revision() {
 #[test]
 fn random_damage_causes_no_panic() {
     let txn = bytes(6, &[bytes(1, &bytes(3, b"a")), bytes(2, &bytes(2, &bytes(1, b"a")))].concat());
-    for seed in 0..500_u32 {
+    for seed in 0..harness::test_size(50, 500_u32) {
         let random = *blake3::hash(&seed.to_le_bytes()).as_bytes();
         etcd_files::fuzz_database(&random);
         let mut input =

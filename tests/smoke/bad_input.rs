@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use harness::rng::Rng;
-use harness::{Cluster, binary, create_certs, free_ports, until};
+use harness::{Cluster, binary, create_certs, free_ports, test_size, until};
 use quicraft::client::{Client, Error, ScanRequest, TIMEOUT_MAX};
 
 /// Runs a node that must reject its input with exit code 2, and returns its error line.
@@ -199,7 +199,7 @@ async fn garbage_datagrams_on_both_ports_change_nothing() {
     let leader = cluster.leader().await;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut rng = Rng::new(1);
-    for i in 0..2000 {
+    for i in 0..test_size(200, 2000) {
         let mut datagram = rng.bytes(1 + i * 7 % 1400);
         if i % 3 == 0 {
             datagram[0] |= 0xC0; // QUIC long header, as in the first packet of a connection

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Output, Stdio};
 
-use harness::{Bootstrap, Cluster, documents, test_each_mode};
+use harness::{Bootstrap, Cluster, documents, test_each_mode, test_size};
 
 test_each_mode! {
     multi_key_commands_print_a_row_per_key_and_report_missing_keys,
@@ -68,20 +68,23 @@ async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys(bootstra
 async fn a_prefix_is_removed_only_with_yes(bootstrap: Bootstrap) {
     let cluster = Cluster::builder().mode(bootstrap).start().await;
     let client = cluster.client().await;
-    for i in 0..600 {
+    let keys = test_size(5, 600);
+    for i in 0..keys {
         client.put(format!("user/{i}"), "x").await.unwrap();
     }
     client.put("users", "x").await.unwrap();
     let (out, error, code) = run(&cluster, "del --prefix user/");
     assert_eq!((out.as_str(), code), ("", 2));
-    assert!(error.contains("add --yes to delete 600 keys with prefix 'user/'"), "{error}");
-    assert_eq!(run(&cluster, "rm --prefix user/ --yes").0, "600 keys removed at revision 603\n");
+    let advice = format!("add --yes to delete {keys} keys with prefix 'user/'");
+    assert!(error.contains(&advice), "{error}");
+    let removed = format!("{keys} keys removed at revision {}\n", keys + 3);
+    assert_eq!(run(&cluster, "rm --prefix user/ --yes").0, removed);
     assert_eq!(run(&cluster, "ls").0, "users\tx\n");
     // No confirmation is needed if no key matches.
     assert_eq!(run(&cluster, "del --prefix user/").0, "0 keys removed\n");
     let json = run(&cluster, "del --prefix u --yes -o json").0;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-    assert_eq!(json, serde_json::json!({"keys": 1, "revision": 604}));
+    assert_eq!(json, serde_json::json!({"keys": 1, "revision": keys + 4}));
 }
 
 async fn the_undo_command_needs_no_variables(bootstrap: Bootstrap) {

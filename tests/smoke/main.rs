@@ -6,6 +6,5 @@
 mod bad_input;
 mod commands;
 mod counts;
-mod failover;
+mod durability;
 mod readme;
-mod restart;

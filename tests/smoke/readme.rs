@@ -1,30 +1,14 @@
-//! Runs the transcripts of the README and of the manual pages that need only a local cluster.
+//! Runs the transcripts of the README and of the manual's quick start.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use harness::documents::{
-    START, blocks, run_sample, run_transcript, run_until, shell, without_numbers,
-};
+use harness::documents::{START, blocks, run_transcript, run_until, shell, without_numbers};
 use harness::supervisor::Supervisor;
 use harness::{WAIT_TIMEOUT, binary, free_ports};
-use quicraft::proto::level::Levels;
 use rustix::process::Signal;
 
 const README: &str = include_str!("../../README.md");
-/// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
-const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/membership.md", "docs/etcd.md"];
-
-/// The path and text of each page, in execution order: the quick start, then all other pages.
-fn pages() -> Vec<(PathBuf, String)> {
-    let dirs = ["docs", "docs/alerts"];
-    let files = dirs.into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
-    let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
-    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
-    pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
-    pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
-}
 
 #[track_caller]
 fn assert_warns_once_if_unoptimized(output: &str) {
@@ -44,30 +28,19 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 }
 
 #[test]
-fn transcripts_in_the_readme_and_the_manual_are_accurate() {
+fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
     assert_eq!(transcripts.len(), 2, "the local cluster, and one durable node");
 
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
-    run_until(dir.path(), "quicraft put ready yes", |_| true);
-    // Two nodes suffice for that write, but the quick start kills one. The feature level is raised
-    // only after all three have joined.
-    run_until(dir.path(), "quicraft status -o json 2>/dev/null", |status| {
-        let status: serde_json::Value = serde_json::from_str(status).unwrap();
-        let highest = serde_json::json!(Levels::OWN.highest);
-        status["nodes"].as_array().unwrap().iter().all(|node| node["level"] == highest)
-    });
+    supervisor.wait_until_complete();
     run_transcript(dir.path(), &transcripts[0]);
-    for (path, page) in &pages() {
-        eprintln!("{}", path.display());
-        blocks(page, "console")
-            .iter()
-            .for_each(|transcript| run_transcript(dir.path(), transcript));
-        let samples = blocks(page, "console sample");
-        samples.iter().for_each(|transcript| run_sample(dir.path(), transcript));
+    for transcript in blocks(include_str!("../../docs/start.md"), "console") {
+        run_transcript(dir.path(), &transcript);
     }
+    run_until(dir.path(), "quicraft put note text", |_| true);
     let events = supervisor.log();
     for event in ["n1 ready", "n1 down (killed by signal 9)", "n1 restarted"] {
         assert!(events.contains(event), "{event} is not in {events}");
@@ -79,7 +52,7 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
 
     // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::restart(dir.path());
-    assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
+    assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text");
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 }
 
@@ -117,30 +90,6 @@ fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
     let error = String::from_utf8_lossy(&misplaced.stderr);
     assert!(error.contains("data/n1 belongs to the local cluster"), "{error}");
     assert_eq!(misplaced.status.code(), Some(4));
-}
-
-#[tokio::test]
-async fn the_commands_and_runbooks_work_with_etcds_flags() {
-    use harness::{Bootstrap, Cluster};
-    let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
-    let dir = cluster.path("");
-    run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
-    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/long/states` covers it.
-    let applies = |transcript: &&Vec<&str>| {
-        !["$ quicraft cert", "$ quicraft ui"].iter().any(|it| transcript[0].starts_with(it))
-    };
-    let shared = ["docs/alerts", "docs/commands.md", "docs/monitor.md", "docs/recover.md"];
-    for (path, page) in pages().iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at))) {
-        eprintln!("{}", path.display());
-        let adapt = |line: &str| match line {
-            _ if line.starts_with("to undo: ") => format!("{line} --endpoints …\n"),
-            _ if line.ends_with(" is ready") => format!("https://{line}\n"),
-            _ => format!("{line}\n"),
-        };
-        let page: String = page.lines().map(adapt).collect();
-        blocks(&page, "console").iter().filter(applies).for_each(|it| run_transcript(&dir, it));
-        blocks(&page, "console sample").iter().filter(applies).for_each(|it| run_sample(&dir, it));
-    }
 }
 
 #[test]

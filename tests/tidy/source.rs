@@ -24,8 +24,9 @@ pub(crate) struct Source {
 pub(crate) fn source_tree() -> &'static [Source] {
     static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| {
         let root = Path::new("src");
-        let all = files(root, "rs").into_iter().map(|path| Source::read(root, &path));
-        all.filter(|source| !source.is_test()).collect()
+        let is_test = |path: &Path| path.iter().any(|part| part == "tests" || part == "tests.rs");
+        let paths = files(root, "rs").into_iter().filter(|path| !is_test(path));
+        paths.map(|path| Source::read(root, &path)).collect()
     });
     &SOURCES
 }
@@ -39,11 +40,6 @@ impl Source {
         reader.visit_file(&parsed);
         let Reader { paths, reexports, has_unsafe, .. } = reader;
         Source { name, text, paths, reexports, has_unsafe }
-    }
-
-    /// Whether the file contains only tests.
-    pub(crate) fn is_test(&self) -> bool {
-        self.name.split('/').any(|part| part == "tests" || part == "tests.rs")
     }
 
     /// The top-level module of the file: its directory in `src`, or the file name if it has none.

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quicraft::proto::level::Levels;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::documents::START;
+use crate::documents::{START, run_until};
 use crate::ports::is_free;
 use crate::{Process, binary, clear_env, open_log};
 
@@ -43,6 +44,17 @@ impl Supervisor {
         command.args(START.split(' ').skip_while(|word| *word != "--").skip(1));
         command.current_dir(dir).stdin(Stdio::null()).stdout(open_log(&log));
         Self { process: Process::spawn(adjust(&mut command), &log), dir: dir.to_owned() }
+    }
+
+    /// Waits until all nodes have joined, so that the cluster tolerates a failure.
+    pub fn wait_until_complete(&self) {
+        run_until(&self.dir, "quicraft put ready yes", |_| true);
+        // Two nodes suffice for that write, but the feature level is raised only by all three.
+        run_until(&self.dir, "quicraft status -o json 2>/dev/null", |status| {
+            let status: serde_json::Value = serde_json::from_str(status).unwrap();
+            let highest = serde_json::json!(Levels::OWN.highest);
+            status["nodes"].as_array().unwrap().iter().all(|node| node["level"] == highest)
+        });
     }
 
     /// The standard output and standard error of every start in this directory.

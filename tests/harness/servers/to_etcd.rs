@@ -53,61 +53,6 @@ pub fn rewind(member: &DropIn, committed: Index, last: Index) {
     opened.writer.write_and_sync(opened.log.take_pending()).unwrap();
 }
 
-pub async fn start_cluster() -> [DropIn; 3] {
-    let mut members = DropIn::cluster();
-    members.iter_mut().for_each(|member| member.start(binary()));
-    for member in &members {
-        member.has("key").await;
-    }
-    members
-}
-
-/// Kills the members once their WALs have all earlier entries.
-pub async fn kill_all(members: &mut [DropIn; 3]) {
-    // A write needs both remaining members, and each has the entries before that write.
-    members[2].has("key").await;
-    members[2].stop(Signal::TERM).await;
-    members[0].put("barrier", "").await;
-    for member in &mut members[..2] {
-        member.stop(Signal::KILL).await;
-    }
-}
-
-/// A cluster's content after each of three stages, whose last entries are in `indexes`.
-pub struct Stages {
-    pub members: [DropIn; 3],
-    pub indexes: Vec<Index>,
-    pub contents: Vec<Vec<Json>>,
-    pub ids: Vec<Json>,
-}
-
-impl Stages {
-    /// Prepares three stopped members. The first has all three stages, the second has two, and the
-    /// third has one. All of them know only the first stage to be committed.
-    pub async fn new() -> Stages {
-        let mut members = start_cluster().await;
-        members[0].enable_auth().await;
-        let (mut indexes, mut contents, mut ids) = (Vec::new(), Vec::new(), Vec::new());
-        for member in &mut members {
-            member.login("root").await;
-            ids.push(member.ids().await);
-        }
-        for stage in 1..=3 {
-            members[0].fill(stage).await;
-            if stage > 1 {
-                members[0].call("lease/revoke", json!({"ID": stage - 1})).await;
-            }
-            indexes.push(applied(&members[0]).await);
-            contents.push(members[0].content().await);
-        }
-        kill_all(&mut members).await;
-        for (member, last) in members.iter().zip(indexes.iter().rev()) {
-            rewind(member, indexes[0], *last);
-        }
-        Stages { members, indexes, contents, ids }
-    }
-}
-
 /// Kills and converts a single member with every kind of data, and returns its content.
 pub async fn convert_single() -> (DropIn, Vec<Json>) {
     let [mut member] = DropIn::cluster();

@@ -2,7 +2,7 @@
 //! old nodes and repeated commands.
 //!
 //! Modes: native only, because `--new --restore` is a form of `quicraft node`. `restore.rs` and
-//! `etcd_cluster/restored.rs` restore with etcd's flags.
+//! `etcd_cluster::restored` restore with etcd's flags.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -121,7 +121,7 @@ async fn an_etcd_snapshot_is_restored_and_converted_back(mode: Bootstrap) {
     assert_eq!((&converted["leases"], &converted["users"]), (&1.into(), &1.into()));
 }
 
-// Modes: native only, because it checks the CA and `joined.toml`. `startup/crashes.rs` covers
+// Modes: native only, because it checks the CA and `joined.toml`. `startup::crashes` covers
 // failed restores with etcd's flags.
 #[tokio::test]
 async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {

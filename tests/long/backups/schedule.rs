@@ -114,7 +114,7 @@ async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_n
     fails(&cluster, &["backup", "verify", &target], 4, "found 1 problem").await;
 }
 
-// Modes: native only, because only its certificates have roles. `etcd_port.rs` covers etcd users.
+// Modes: native only, because only its certificates have roles. `cli::etcd_port` covers etcd users.
 #[tokio::test]
 async fn only_an_administrator_enables_backups() {
     let cluster = Cluster::start(1).await;

@@ -1,8 +1,8 @@
 //! The programs in `examples`. The client library examples run against a node. The provider and
 //! consumer run with the commands from `docs/protocol.md`.
 //!
-//! Modes: native only, because the examples take a certificate directory. `etcd_port.rs` runs the
-//! example for the etcd port.
+//! Modes: native only, because the examples take a certificate directory. `cli::etcd_port` runs
+//! the example for the etcd port.
 
 use std::path::Path;
 use std::process::Command;

@@ -93,7 +93,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     wait_for_count(&cluster, 3).await;
 }
 
-// Modes: native only, because it uses `--join`. `startup/crashes.rs` covers joins by peer URLs.
+// Modes: native only, because it uses `--join`. `startup::crashes` covers joins by peer URLs.
 #[tokio::test]
 async fn a_join_interrupted_before_the_wal_is_created_resumes() {
     let cluster = Cluster::start(3).await;
@@ -152,8 +152,8 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name(mode: Boots
     client.put("k", "3").await.unwrap();
 }
 
-// Modes: native only, because with etcd's flags, a new member has URLs and no name. `etcd_port.rs`
-// covers those arguments.
+// Modes: native only, because with etcd's flags, a new member has URLs and no name.
+// `cli::etcd_port` covers those arguments.
 #[tokio::test]
 async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     let cluster = Cluster::start(3).await;

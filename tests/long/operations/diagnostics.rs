@@ -18,7 +18,7 @@ test_native_and_etcd! {
     a_debug_bundle_is_complete_and_contains_no_secrets,
 }
 
-// Modes: native only, because only its certificates have roles. `etcd_port.rs` covers etcd users.
+// Modes: native only, because only its certificates have roles. `cli::etcd_port` covers etcd users.
 #[tokio::test]
 async fn only_an_administrator_can_change_the_log_level() {
     let cluster = Cluster::start(1).await;

@@ -181,7 +181,7 @@ fn the_configuration_is_checked_and_printed_without_starting_the_node() {
     assert!(printed.contains("heartbeat = \"50ms\" # default"), "{printed}");
 }
 
-// Modes: native only, because `quicraft etcd` reads other variables, which `etcd_port.rs` covers.
+// Modes: native only, because `quicraft etcd` reads other variables, which `cli::etcd_port` covers.
 #[test]
 fn misspelled_or_non_utf8_environment_variables_are_reported() {
     use std::os::unix::ffi::OsStrExt;

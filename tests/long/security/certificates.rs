@@ -2,7 +2,7 @@
 //! connections whose certificate has expired.
 //!
 //! Modes: native only, because these certificates come from Quicraft's CA. `etcd_cluster` and
-//! `launchers/settings.rs` cover external certificates.
+//! `launchers::settings` cover external certificates.
 
 use std::fs::{self};
 use std::time::{Duration, Instant, SystemTime};

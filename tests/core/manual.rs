@@ -1,0 +1,62 @@
+//! Runs the transcripts of the manual pages that need only a local cluster.
+//!
+//! Modes: both, with one test for each.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use harness::documents::{blocks, run_sample, run_transcript, run_until};
+use harness::supervisor::Supervisor;
+use harness::{Bootstrap, Cluster};
+
+/// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
+const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/membership.md", "docs/etcd.md"];
+
+/// The path and text of each page, in execution order: the quick start, then all other pages.
+fn pages() -> Vec<(PathBuf, String)> {
+    let dirs = ["docs", "docs/alerts"];
+    let files = dirs.into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
+    pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
+    pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
+}
+
+#[test]
+fn transcripts_in_the_manual_are_accurate() {
+    let dir = tempfile::tempdir().unwrap();
+    let supervisor = Supervisor::start(dir.path());
+    supervisor.wait_until_complete();
+    for (path, page) in &pages() {
+        eprintln!("{}", path.display());
+        blocks(page, "console")
+            .iter()
+            .for_each(|transcript| run_transcript(dir.path(), transcript));
+        let samples = blocks(page, "console sample");
+        samples.iter().for_each(|transcript| run_sample(dir.path(), transcript));
+    }
+}
+
+#[tokio::test]
+async fn the_commands_and_runbooks_work_with_etcds_flags() {
+    let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
+    let dir = cluster.path("");
+    run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
+    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/long/states` covers it.
+    let applies = |transcript: &&Vec<&str>| {
+        !["$ quicraft cert", "$ quicraft ui"].iter().any(|it| transcript[0].starts_with(it))
+    };
+    let shared = ["docs/alerts", "docs/commands.md", "docs/monitor.md", "docs/recover.md"];
+    for (path, page) in pages().iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at))) {
+        eprintln!("{}", path.display());
+        let adapt = |line: &str| match line {
+            _ if line.starts_with("to undo: ") => format!("{line} --endpoints …\n"),
+            _ if line.ends_with(" is ready") => format!("https://{line}\n"),
+            _ => format!("{line}\n"),
+        };
+        let page: String = page.lines().map(adapt).collect();
+        blocks(&page, "console").iter().filter(applies).for_each(|it| run_transcript(&dir, it));
+        blocks(&page, "console sample").iter().filter(applies).for_each(|it| run_sample(&dir, it));
+    }
+}
