@@ -121,11 +121,13 @@ impl Machine {
         self.disk.mount();
     }
 
-    /// Triples the original size of the disk.
+    /// Replaces the disk with an empty one of three times the original size.
     pub(crate) fn enlarge_disk(&self) {
+        self.disk.unmount();
         run(Command::new("truncate").arg("--size=1200M").arg(&self.image));
         run(Command::new("losetup").args(["--set-capacity", self.disk.device()]));
-        run(Command::new("resize2fs").arg(self.disk.device()));
+        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", self.disk.device()]));
+        self.disk.mount();
     }
 
     /// Kills the process, and deletes the data directory.
