@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
 use tokio::net::TcpSocket;
 
@@ -27,11 +27,12 @@ pub fn free_port() -> u16 {
 /// the offsets 0, 100 and 200.
 pub fn base_port() -> u16 {
     // Tests run concurrently, so each call tries a different range.
-    static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
-    let start = (std::process::id() % 200) as u16 * 200;
+    static NEXT_RANGE: AtomicU32 = AtomicU32::new(0);
+    let start = std::process::id() % 200 * 200;
     (0..100)
         // Stay below the range of `free_port`.
-        .map(|_| 20_000 + (start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * 210) % 7800)
+        .map(|_| (start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * 210) % 7800)
+        .map(|offset| 20_000 + offset as u16)
         .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
         .expect("no free port range")
 }

@@ -8,10 +8,8 @@ use quicraft::proto::level::Levels;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::documents::{START, run_until};
-use crate::ports::is_free;
+use crate::ports::base_port;
 use crate::{Process, binary, clear_env, open_log};
-
-const NODES: u16 = 3;
 
 /// A `quicraft cluster` process, which is shut down gracefully on drop.
 pub struct Supervisor {
@@ -108,15 +106,4 @@ impl Drop for Supervisor {
             self.stop(Signal::INT);
         }
     }
-}
-
-/// A base port for which all of a cluster's client and peer ports are free.
-fn base_port() -> u16 {
-    // This range does not overlap the ports of other tests.
-    for base in (13_000 + (std::process::id() as u16 % 5) * 300..14_800).step_by(300) {
-        if (0..NODES).flat_map(|i| [base + i, base + 100 + i]).all(is_free) {
-            return base;
-        }
-    }
-    panic!("no free ports");
 }
