@@ -85,7 +85,8 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
-/// The tests that need root for other reasons than a loop device.
+/// The tests that need root for namespaces, tmpfs or file ownership. Each is reported as ignored
+/// without the permission to mount a tmpfs.
 fn root_trials() -> Vec<Trial> {
     macro_rules! trials {
         ($($module:ident::$test:ident($($mode:ident)?) $(.$wait:tt)?),+ $(,)?) => {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use harness::documents::{START, blocks, run_transcript, run_until, shell, without_numbers};
 use harness::supervisor::Supervisor;
-use harness::{WAIT_TIMEOUT, binary, free_ports};
+use harness::{WAIT_TIMEOUT, free_ports};
 use rustix::process::Signal;
 
 const README: &str = include_str!("../../README.md");
@@ -13,7 +13,8 @@ const README: &str = include_str!("../../README.md");
 #[track_caller]
 fn assert_warns_once_if_unoptimized(output: &str) {
     let warnings = output.matches("this build is unoptimized").count();
-    assert_eq!(warnings, usize::from(binary().ends_with("/debug/quicraft")), "{output}");
+    let is_unoptimized = cfg!(debug_assertions) && std::env::var_os("TEST_BINARY").is_none();
+    assert_eq!(warnings, usize::from(is_unoptimized), "{output}");
 }
 
 #[tokio::test]
