@@ -55,11 +55,21 @@ fn create_device() -> io::Result<File> {
     // `struct ifreq` starts with the name and the flags.
     let mut request = [0; size_of::<libc::ifreq>()];
     request[..DEVICE.len()].copy_from_slice(DEVICE.as_bytes());
-    let flags = (libc::IFF_TUN | libc::IFF_NO_PI) as u16;
+    let flags = (libc::IFF_TUN | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as u16;
     request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
     // SAFETY: TUNSETIFF accesses one `ifreq` through the pointer, which refers to a live local.
     check(unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
+    // With segmentation offload, one packet carries many segments. For UDP, it needs Linux 6.2.
+    let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4;
+    let udp = libc::TUN_F_USO4 | libc::TUN_F_USO6;
+    set_offloads(&device, tcp | udp).or_else(|_| set_offloads(&device, tcp))?;
     Ok(device)
+}
+
+fn set_offloads(device: &File, flags: libc::c_uint) -> io::Result<()> {
+    let flags = libc::c_ulong::from(flags);
+    // SAFETY: TUNSETOFFLOAD takes its flags by value.
+    check(unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, flags) })
 }
 
 fn check(result: libc::c_int) -> io::Result<()> {

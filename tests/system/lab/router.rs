@@ -18,6 +18,9 @@ use crate::plan::script::Condition;
 pub(super) const CLIENT_HOST: MachineId = MachineId(MACHINES);
 pub(super) const MTU: usize = 1500;
 pub(super) const SMALL_MTU: usize = 1200;
+/// Each packet of a device starts with a `virtio_net_hdr`, which the router passes on.
+const OFFLOAD_HEADER_BYTES: usize = 10;
+const IP_AND_UDP_HEADER_BYTES: usize = 28;
 const ONE_WAY_DELAY: Duration = Duration::from_millis(15);
 /// Further delayed packets are dropped.
 const DELAYED_MAX: usize = 10_000;
@@ -53,7 +56,7 @@ fn forward(devices: &[File], rules: &Mutex<Rules>) {
     let deliver = |to: MachineId, bytes: &[u8]| drop((&devices[to.0]).write(bytes));
     let mut polled: Vec<_> = devices.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
     let mut delayed = VecDeque::<(Instant, MachineId, Vec<u8>)>::new();
-    let mut buffer = [0; MTU];
+    let mut buffer = vec![0; OFFLOAD_HEADER_BYTES + usize::from(u16::MAX)];
     loop {
         let timeout = delayed.front().map_or(STOP_POLL_INTERVAL, |(due, ..)| *due - Instant::now());
         let _ = poll(&mut polled, Some(&timeout.try_into().unwrap()));
@@ -104,7 +107,7 @@ impl Rules {
         if packet.is_udp()
             && (applies(Condition::NoUdp)
                 || applies(Condition::NoQuic) && packet.is_quic_handshake()
-                || applies(Condition::SmallMtu) && packet.bytes.len() > SMALL_MTU)
+                || applies(Condition::SmallMtu) && packet.datagram_length() > SMALL_MTU)
         {
             Verdict::Drop
         } else if ends.contains(CLIENT_HOST) {
@@ -137,20 +140,32 @@ struct Packet<'a> {
     from: MachineId,
     to: MachineId,
     bytes: &'a [u8],
+    /// The payload of each segment if the packet has several, and otherwise 0.
+    segment_bytes: usize,
 }
 
 impl Packet<'_> {
     fn parse(bytes: &[u8]) -> Option<Packet<'_>> {
-        if bytes.len() < 28 || bytes[0] != 0x45 {
+        let (header, bytes) = bytes.split_at_checked(OFFLOAD_HEADER_BYTES)?;
+        let segment_bytes = u16::from_ne_bytes([header[4], header[5]]).into();
+        if bytes.len() < IP_AND_UDP_HEADER_BYTES || bytes[0] != 0x45 {
             return None;
         }
         let host = |last_octet: u8| MachineId(last_octet.wrapping_sub(1).into());
         let (from, to) = (host(bytes[15]), host(bytes[19]));
-        (from.0 <= CLIENT_HOST.0 && to.0 <= CLIENT_HOST.0).then_some(Packet { from, to, bytes })
+        let is_known = from.0 <= CLIENT_HOST.0 && to.0 <= CLIENT_HOST.0;
+        is_known.then_some(Packet { from, to, bytes, segment_bytes })
     }
 
     fn is_udp(&self) -> bool {
         i32::from(self.bytes[9]) == libc::IPPROTO_UDP
+    }
+
+    fn datagram_length(&self) -> usize {
+        match self.segment_bytes {
+            0 => self.bytes.len(),
+            payload => IP_AND_UDP_HEADER_BYTES + payload,
+        }
     }
 
     /// The source port has index 0, and the destination port index 1.
@@ -160,6 +175,6 @@ impl Packet<'_> {
 
     /// Whether the datagram has a long header of QUIC version 1 (RFC 9000 17.2).
     fn is_quic_handshake(&self) -> bool {
-        matches!(self.bytes[28..], [0x80..=0xff, 0, 0, 0, 1, ..])
+        matches!(self.bytes[IP_AND_UDP_HEADER_BYTES..], [0x80..=0xff, 0, 0, 0, 1, ..])
     }
 }

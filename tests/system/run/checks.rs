@@ -159,17 +159,16 @@ impl Run {
     pub(super) async fn verify(&mut self) -> Result {
         let members = self.state.members;
         self.check(members).await?;
-        for id in members.iter() {
-            for prefix in self.clients.prefixes() {
-                let what = format!("reads {prefix}");
-                self.at(id, &what, async |it| self.clients.read(&it.patient(), &prefix).await)
-                    .await?;
-            }
-        }
-        for id in members.iter() {
-            self.at(id, "deletes the keys of expired leases", check_expiry).await?;
-        }
+        try_join_all(members.iter().map(|id| self.verify_data(id))).await?;
         self.deployment.retry(members, "status --check").await.map(drop)
+    }
+
+    async fn verify_data(&self, id: MachineId) -> Result {
+        for prefix in self.clients.prefixes() {
+            let read = async |it: &Connection| self.clients.read(&it.patient(), &prefix).await;
+            self.at(id, &format!("reads {prefix}"), read).await?;
+        }
+        self.at(id, "deletes the keys of expired leases", check_expiry).await
     }
 
     /// Sends requests to machines that lack a member's data, until they exit.

@@ -6,6 +6,7 @@ mod recovery;
 mod stalls;
 mod steps;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::Write;
 use std::rc::Rc;
@@ -53,6 +54,7 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         state,
         deployment,
         clients: clients.clone(),
+        connections: Default::default(),
         native: None,
         workload: JoinSet::new(),
         compactor: JoinSet::new(),
@@ -79,6 +81,8 @@ struct Run {
     deployment: Deployment,
     clients: Rc<Clients>,
     watches: Vec<Rc<WatchStream>>,
+    /// The connections on which requests of the current step have succeeded.
+    connections: [Cell<Option<Connection>>; MACHINES],
     /// A client of the native port, which only a cluster with join tokens has.
     native: Option<Client>,
     /// The writers, the lease client and the confined client.
@@ -162,7 +166,15 @@ impl Run {
         what: &str,
         requests: impl AsyncFn(&Connection) -> Result<T>,
     ) -> Result<T> {
-        let attempt = async || requests(&self.clients.admin.connect(id).await?).await;
+        let attempt = async || {
+            let connection = match self.connections[id.0].take() {
+                Some(connection) => connection,
+                None => self.clients.admin.connect(id).await?,
+            };
+            let response = requests(&connection).await?;
+            self.connections[id.0].set(Some(connection));
+            Ok(response)
+        };
         eventually(&format!("{id} {what}"), attempt).await
     }
 }

@@ -67,6 +67,7 @@ impl Run {
         if matches!(step, Step::Check | Step::Verify) {
             self.clients.tolerance.update(|it| it.after_check(&self.state));
         }
+        self.connections = Default::default();
         self.state.restarted_by(step).iter().for_each(|id| self.deployment.start(id, ""));
         self.clients.access.borrow_mut().push(next.access);
         Ok(())
