@@ -60,10 +60,10 @@ fn flags_are_accepted_before_and_after_the_command() {
 
 #[test]
 fn each_command_has_an_example_and_each_example_parses() {
+    let (unbuilt, mut parser) = (definition(), definition());
     for words in console::examples::words() {
-        let definition = definition();
-        let words = flags_after_command(words, &definition);
-        if let Err(error) = definition.try_get_matches_from(&words) {
+        let words = flags_after_command(words, &unbuilt);
+        if let Err(error) = parser.try_get_matches_from_mut(&words) {
             panic!("{words:?}: {error}");
         }
     }
@@ -82,6 +82,7 @@ fn each_command_has_an_example_and_each_example_parses() {
 #[test]
 fn every_numeric_argument_has_a_range() {
     let numbers = ["N", "TIME", "BYTES", "REVISION", "SHARE", "PORT", "DAYS"];
+    let mut parser = Cli::command();
     let mut found = 0;
     let mut commands = vec![(vec!["quicraft".to_owned()], Cli::command())];
     while let Some((path, command)) = commands.pop() {
@@ -99,7 +100,7 @@ fn every_numeric_argument_has_a_range() {
             found += 1;
             for text in ["18446744073709551616", "1e300", "NaN", "99999999999999999999s", "x"] {
                 let line = path.iter().cloned().chain([format!("{flag}{text}")]);
-                let error = Cli::try_parse_from(line).expect_err(text);
+                let error = parser.try_get_matches_from_mut(line).expect_err(text);
                 let error = error.to_string();
                 assert!(
                     error.contains(": expected a") && error.contains(" to "),

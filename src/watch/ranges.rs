@@ -286,6 +286,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::test_size::test_size;
 
     /// A small generator of test data (xorshift64*).
     struct Random(u64);
@@ -309,7 +310,8 @@ mod tests {
         let mut ranges = Ranges::new(7);
         let mut model: BTreeMap<u32, (Keys, bool)> = BTreeMap::new();
         let mut found = 0;
-        for _ in 0..60_000 {
+        let steps = test_size(12_000, 60_000);
+        for _ in 0..steps {
             let number = random.below(model.len() as u64 + 1) as usize;
             let known = model.keys().nth(number).copied();
             match (random.below(8), known) {
@@ -360,7 +362,7 @@ mod tests {
                 model.iter().all(|(&id, (_, is_waiting))| ranges.is_waiting(id) == *is_waiting)
             );
         }
-        assert!(found > 10_000, "{found}");
+        assert!(found > steps / 6, "{found}");
         let mut taken = Vec::new();
         let mut none = Vec::new();
         ranges.take_all(&mut taken);

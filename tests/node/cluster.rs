@@ -29,6 +29,24 @@ pub(crate) struct TestNode {
     pub(crate) running: Option<(Node, Writer)>,
     pub(crate) input: Input,
     pub(crate) responses: Responses,
+    /// Whether the last turn has asked for another one.
+    pub(crate) has_more_work: bool,
+}
+
+impl TestNode {
+    /// Whether the turns of this node or of its peers have left it anything to process.
+    fn needs_turn(&self) -> bool {
+        let input = &self.input;
+        self.has_more_work
+            || !input.messages.is_empty()
+            || !input.persisted.is_empty()
+            || !input.resources.is_empty()
+            || !input.compacted.is_empty()
+            || !input.value_reads.is_empty()
+            || !input.checkpoints.is_empty()
+            || !input.snapshots_sent.is_empty()
+            || !input.snapshots_received.is_empty()
+    }
 }
 
 pub(crate) struct Cluster {
@@ -108,6 +126,7 @@ impl Cluster {
             running: None,
             input: Input::default(),
             responses: Responses::default(),
+            has_more_work: false,
         });
         let mut cluster = Cluster {
             cells: cells.collect(),
@@ -301,11 +320,13 @@ impl Cluster {
         }
     }
 
-    /// Runs several turns on every node without a tick.
+    /// Runs one turn on every node without a tick, and up to five more on the nodes that have work.
     pub(crate) fn turns(&mut self) {
-        for _ in 0..6 {
+        for pass in 0..6 {
             for node in 0..self.cells.len() {
-                self.turn(node);
+                if pass == 0 || self.cells[node].needs_turn() {
+                    self.turn(node);
+                }
             }
         }
     }
@@ -324,6 +345,7 @@ impl Cluster {
             cell.input.persisted.push(writer.write_and_sync(work).unwrap());
         }
         node.step_out(&mut output);
+        cell.has_more_work = output.has_more_work;
         self.store_bytes_peak = self.store_bytes_peak.max(node.status().store_bytes);
         cell.responses.collect();
         assert!(output.failure.is_none() && output.conflicts.is_empty());

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use harness::test_size;
 use quicraft::disk::MemDisk;
 use quicraft::node::{self, SendResult, Transfer};
 use quicraft::proto::client::Refusal;
@@ -129,9 +130,8 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn deleting_keys_frees_a_disk_that_the_wal_has_filled() {
-    for size in [1, 3] {
+    for size in test_size(vec![1], vec![1, 3]) {
         let mut cluster = Cluster::new(size);
         let count = fill_small_disks(&mut cluster, 2 << 20);
         for _ in 0..5 {
@@ -239,7 +239,6 @@ fn a_snapshot_too_large_for_the_disk_is_rejected_up_front() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn old_values_are_reclaimed_before_they_fill_the_disk() {
     let mut cluster = Cluster::new(3);
     for cell in &cluster.cells {
@@ -248,7 +247,7 @@ fn old_values_are_reclaimed_before_they_fill_the_disk() {
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let value = "x".repeat(8 << 10);
-    for seq in 1..2000 {
+    for seq in 1..test_size(600, 2000) {
         let leader = cluster.elect();
         let op = match seq % 20 {
             // Without compaction the old values stay readable, and snapshots include them.
@@ -296,7 +295,6 @@ fn full_disks_on_all_nodes_change_the_leader_rarely() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

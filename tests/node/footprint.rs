@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use harness::test_size;
 use quicraft::node::RequestBody;
 use quicraft::proto::command::{Command, Op, SessionId};
 use quicraft::proto::level::Levels;
@@ -176,7 +177,7 @@ fn a_sole_voter_that_starts_with_one_copy_writes_the_second() {
 /// No node could supply the only shard to another, and both snapshots use most of its files.
 #[test]
 fn three_nodes_that_each_lose_a_key_file_recover() {
-    for lost in 0..8 {
+    for lost in (0..8).step_by(test_size(7, 1)) {
         let mut load = Load::start(3, |cluster| cluster.store.chunk_bytes = 4096);
         let keys: Vec<String> = (0..1500).map(|key| format!("{key:060}")).collect();
         for keys in keys.chunks(100) {

@@ -25,6 +25,7 @@ fn leader_and_learner(stays: bool) -> Cluster {
         running: None,
         input: Input::default(),
         responses: Responses::default(),
+        has_more_work: false,
     });
     cluster.ahead_ms.push(0);
     cluster.levels.push(Levels::OWN);

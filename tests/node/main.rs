@@ -25,6 +25,7 @@ mod traffic;
 mod value_reads;
 
 use cluster::Cluster;
+use harness::test_size;
 use quicraft::proto::client::{Refusal, Status};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::peer::FetchEntries;
@@ -269,13 +270,13 @@ fn an_idle_snapshot_waits_until_reads_stop_too() {
 
 /// Memory is freed only when a compaction finishes, so writes that outpace it are throttled.
 #[test]
-#[ignore = "long tier"]
 fn writes_wait_for_a_checkpoint_that_they_outrun() {
-    let mut cluster = Cluster::with_snapshots_every(1, 4 << 20);
+    let value_bytes = test_size(128 << 10, 1 << 20);
+    let mut cluster = Cluster::with_limits(1, 4 * value_bytes, 128 * value_bytes);
     cluster.elect();
     let session = cluster.open_session(0);
     cluster.lost = snapshots::Lost::All;
-    let value = "v".repeat(1 << 20);
+    let value = "v".repeat(value_bytes as usize);
     let mut taken = Vec::new();
     for seq in 1..=400 {
         let request = cluster.send_write(0, &put(session, seq, "k", &value));
@@ -288,7 +289,7 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     }
     // Half of the free space is accepted freely, then a falling share, and nothing at the limit.
     let ample = taken.iter().position(|taken| !taken).unwrap();
-    assert!((64..90).contains(&ample), "{ample} MiB were accepted at first");
+    assert!((64..90).contains(&ample), "{ample} values were accepted at first");
     let in_each_fifty: Vec<_> = taken[ample..]
         .chunks_exact(50)
         .map(|chunk| chunk.iter().filter(|&&taken| taken).count())
@@ -296,7 +297,7 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     assert!(in_each_fifty.is_sorted_by(|a, b| a >= b), "{in_each_fifty:?}");
     assert!((20..50).contains(&in_each_fifty[0]), "{in_each_fifty:?}");
     let all = taken.iter().filter(|&&taken| taken).count();
-    assert!((110..128).contains(&all), "{all} MiB were accepted");
+    assert!((110..128).contains(&all), "{all} values were accepted");
     let delete = Op::Delete { key: b"k" };
     let delete = Command::Write { session, seq: 401, acked_below: 1, op: delete };
     assert!(matches!(cluster.write(0, &delete), Outcome::Written { existed: true, .. }));

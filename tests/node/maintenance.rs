@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use harness::test_size;
 use quicraft::node::Retention;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
@@ -17,8 +18,12 @@ fn once(id: u64, op: Op<'_>) -> Command<'_> {
 
 impl Cluster {
     fn seconds_pass(&mut self, seconds: u64) {
-        for _ in 0..seconds * 100 {
-            self.now_ms += 10;
+        self.seconds_pass_with_tick(seconds, 10);
+    }
+
+    fn seconds_pass_with_tick(&mut self, seconds: u64, tick_ms: u64) {
+        for _ in 0..seconds * 1000 / tick_ms {
+            self.now_ms += tick_ms;
             for node in 0..self.cells.len() {
                 self.cells[node].input.ticks += 1;
                 self.turn(node);
@@ -70,11 +75,11 @@ impl Cluster {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn a_full_store_accepts_writes_soon_after_keys_are_deleted() {
     // Delete all, half or a few of the keys, with large and with small values.
     for (size, bytes, removed) in [(1, 20_000, 1), (3, 20_000, 2), (3, 200, 1), (1, 30, 20)] {
-        let mut cluster = Cluster::with_limits(size, u64::MAX, 1 << 20);
+        let store_max = if bytes < 1000 { test_size(128 << 10, 1 << 20) } else { 1 << 20 };
+        let mut cluster = Cluster::with_limits(size, u64::MAX, store_max);
         let leader = cluster.elect();
         let session = cluster.open_session(leader);
         let mut seq = 0;
@@ -125,7 +130,7 @@ fn history_is_compacted_once_per_interval() {
     for seq in 1..=25 {
         let op = Op::Put { key: b"k", value: b"v" };
         cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
-        cluster.seconds_pass(10);
+        cluster.seconds_pass_with_tick(10, test_size(100, 10));
         oldest.push(cluster.status(leader).oldest_revision);
     }
     oldest.dedup();
@@ -150,7 +155,7 @@ fn a_store_full_of_live_keys_rejects_writes_and_keeps_its_history() {
 
 #[test]
 fn a_store_full_of_retained_outcomes_recovers_within_a_minute() {
-    let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
+    let mut cluster = Cluster::with_limits(1, u64::MAX, test_size(256 << 10, 1 << 20));
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let mut seq = 0;
@@ -191,8 +196,8 @@ fn a_failed_compaction_of_a_full_store_is_tried_again() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn an_idle_cluster_expires_old_state_and_then_stops_writing() {
+    let tick_ms = test_size(200, 10);
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     for id in 1..=100 {
@@ -201,17 +206,17 @@ fn an_idle_cluster_expires_old_state_and_then_stops_writing() {
     }
     cluster.seconds_pass(1);
     let before = cluster.status(leader);
-    cluster.seconds_pass(150);
+    cluster.seconds_pass_with_tick(150, tick_ms);
     let forgotten = before.store_bytes - cluster.status(leader).store_bytes;
     assert!(forgotten >= 100 * 100, "outcomes of writes are kept: {forgotten} bytes were freed");
     // History is retained for an hour.
     assert!(cluster.status(leader).oldest_revision < before.revision);
     cluster.now_ms += 3_600_000;
-    cluster.seconds_pass(100);
+    cluster.seconds_pass_with_tick(100, tick_ms);
     let after = cluster.status(leader);
     assert_eq!((after.oldest_revision, after.revision), (before.revision, before.revision));
     cluster.now_ms += 3_600_000;
-    cluster.seconds_pass(100);
+    cluster.seconds_pass_with_tick(100, tick_ms);
     assert_eq!(cluster.status(leader).last_log_index, after.last_log_index, "nothing was left");
     cluster.expect_equal_states();
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use harness::test_size;
 use quicraft::node::MemoryLimits;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
@@ -60,9 +61,9 @@ impl Writer {
         self.write(cluster, Op::Transact(Txn { steps: vec![step] }))
     }
 
-    /// Writes 10 times `STORE_MAX` to keys that fill half of the store.
+    /// Writes several times `STORE_MAX` to keys that fill half of the store.
     fn overwrite(&mut self, cluster: &mut Cluster) {
-        for number in 0..1000 {
+        for number in 0..test_size(300, 1000) {
             let key = format!("k{}", number % 50);
             self.write(cluster, Op::Put { key: key.as_bytes(), value: &[7; 10_000] }).unwrap();
         }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use harness::test_size;
 use quicraft::node::RequestBody;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
@@ -150,7 +151,6 @@ impl Model {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn deleting_a_fifth_of_every_file_frees_a_full_disk() {
     let cases: [fn(&mut Cluster); 4] = [
         |_| (),
@@ -159,7 +159,7 @@ fn deleting_a_fifth_of_every_file_frees_a_full_disk() {
         // Shards that are split late share their files.
         |cluster| cluster.store.shard_bytes = 1,
     ];
-    for (case, configure) in cases.into_iter().enumerate() {
+    for (case, configure) in cases.into_iter().enumerate().take(test_size(1, cases.len())) {
         let mut model = Model::start(configure);
         let capacity = model.add(DISK_BYTES);
         let copies = if model.cluster.snapshot_copies.is_some() { 2 } else { 1 };
@@ -173,7 +173,6 @@ fn deleting_a_fifth_of_every_file_frees_a_full_disk() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn updates_are_never_rejected_while_live_data_takes_60_percent_of_the_disk() {
     let mut model = Model::start(|_| ());
     model.add(DISK_BYTES / 10 * 6);
@@ -188,7 +187,6 @@ fn updates_are_never_rejected_while_live_data_takes_60_percent_of_the_disk() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn a_full_follower_frees_space_before_it_catches_up_with_new_data() {
     let mut model = Model::with_nodes(3, |cluster| cluster.replay_bytes = Some(32 << 20));
     model.add(DISK_BYTES);

@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-use quicraft::disk::Disk;
+use quicraft::disk::{Disk, MemDisk};
 use quicraft::node::{self, Opening, Repair, RepairRequest, RepairStatus, RequestBody, Transfer};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::lease::LeaseId;
@@ -28,12 +29,27 @@ fn key(number: u64) -> String {
 
 /// Three nodes with several shards, whose WALs no longer reach back to the start.
 fn sharded() -> Cluster {
+    static DISKS: LazyLock<Vec<MemDisk>> = LazyLock::new(sharded_disks);
+    let mut cluster = with_small_shards();
+    for (node, disk) in DISKS.iter().enumerate() {
+        cluster.crash(node);
+        cluster.cells[node].disk = disk.fork();
+    }
+    cluster
+}
+
+fn with_small_shards() -> Cluster {
     let mut cluster = Cluster::with_snapshots_every(3, 20_000);
     cluster.store = SHARDED;
     for node in 0..3 {
         cluster.crash(node);
         cluster.start(node);
     }
+    cluster
+}
+
+fn sharded_disks() -> Vec<MemDisk> {
+    let mut cluster = with_small_shards();
     let leader = cluster.elect();
     cluster.raise_level(leader);
     let session = cluster.open_session(leader);
@@ -47,7 +63,7 @@ fn sharded() -> Cluster {
     cluster.run(5);
     cluster.cells.iter_mut().for_each(|cell| drop(cell.running.as_mut().unwrap().1.idle()));
     (0..3).for_each(|node| cluster.crash(node));
-    cluster
+    cluster.cells.into_iter().map(|cell| cell.disk).collect()
 }
 
 fn files(cluster: &Cluster, node: usize, extension: &str) -> Vec<PathBuf> {
@@ -61,7 +77,7 @@ fn lose_shard_of(cluster: &Cluster, node: usize, key: &str) {
     let key = &key[..key.len() - 1];
     for path in files(cluster, node, "values") {
         cluster.cells[node].disk.tamper(&path, |bytes| {
-            if bytes.windows(key.len()).any(|window| window == key.as_bytes()) {
+            if String::from_utf8_lossy(bytes).contains(key) {
                 bytes.fill(0xA5);
             }
         });

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quicraft::node::{ClientIdentity, RequestBody};
-use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId, decode_entry};
 use quicraft::proto::limits::SESSION_IDLE_MS_MAX;
 use quicraft::raft::{EntryKind, Index};
@@ -24,8 +23,8 @@ impl Cluster {
         owner: Principal,
         command: &Command<'_>,
     ) -> u64 {
-        let mut bytes = Vec::new();
-        proto::encode(command, &mut bytes);
+        // `proto::encode` copies a value byte by byte in an unoptimized build.
+        let bytes = postcard::to_allocvec(command).unwrap();
         self.send(
             node,
             RequestBody::Write {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use harness::rng::Rng;
+use harness::test_size;
 use quicraft::raft::{
     Config, DataId, Effects, Event, ExitHint, Index, MemberKey, Message, NodeId, ReadId, RoleKind,
     Term,
@@ -364,13 +365,12 @@ fn random_runs_preserve_safety_and_liveness() {
     if let Some(seed) = number("QUICRAFT_RAFT_SEED") {
         return run(seed);
     }
-    for seed in 0..number("QUICRAFT_RAFT_SEEDS").unwrap_or(SEEDS) {
+    for seed in 0..number("QUICRAFT_RAFT_SEEDS").unwrap_or(test_size(50, 300)) {
         run(seed);
     }
 }
 
 /// Sized so that the test takes a few seconds in an unoptimized build.
-const SEEDS: u64 = 300;
 const STEPS: usize = 4000;
 /// Ticks within which a healed cluster must work.
 const ROUNDS_MAX: usize = 600;

@@ -6,6 +6,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use harness::test_size;
+
 use crate::coverage::Coverage;
 use crate::options::Options;
 use crate::oracle::Violation;
@@ -34,7 +36,7 @@ impl Arguments {
     pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         let mut arguments = Arguments {
             first: 1,
-            seeds: SEEDS,
+            seeds: test_size(2, SHORT_RUN_SEEDS),
             events: 20_000,
             threads: 2,
             floor: 0,
@@ -153,9 +155,9 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
 
 /// Tests the linearizability checker, and measures multi-region latency.
 fn check_before_seeds(arguments: &Arguments) -> Result<(), Violation> {
-    linearizability::self_test(if cfg!(debug_assertions) { 2000 } else { 20_000 })?;
-    let is_quick = cfg!(debug_assertions) && arguments.seeds <= SEEDS && !arguments.wan;
-    if !arguments.single && !is_quick {
+    let is_short = arguments.seeds <= SHORT_RUN_SEEDS && !arguments.wan;
+    linearizability::self_test(if is_short { 2000 } else { 20_000 })?;
+    if !arguments.single && !is_short {
         println!("{}", wan::check()?);
     }
     Ok(())
@@ -226,5 +228,5 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
 
 /// The number of seeds needed to enforce coverage. Fewer may miss a counter by chance.
 const SEEDS_FOR_COVERAGE: u64 = 2000;
-/// The default number of seeds, enough to catch obvious bugs. `.ci/run` runs more.
-const SEEDS: u64 = if cfg!(debug_assertions) { 6 } else { 300 };
+/// A run of at most this many seeds omits the latency check, and suits an unoptimized build.
+const SHORT_RUN_SEEDS: u64 = 6;

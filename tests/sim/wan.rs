@@ -37,7 +37,7 @@ const LAYOUTS: [Layout; 2] = [
         election_ticks: 150,
     },
 ];
-const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 12 };
+const SEEDS: u64 = 12;
 const PROBES: u64 = 40;
 /// The number of puts in a burst, and their total size.
 const BURST: u64 = 2048;

@@ -1,5 +1,5 @@
 //! Exhaustive single-fault test: injects each kind of fault at each offset of a 200-record WAL, and
-//! prints a table of outcomes (`cargo test --release --test wal -- --nocapture`).
+//! prints a table of outcomes (`FULL_TESTS=1 cargo test --release --test wal -- --nocapture`).
 //!
 //! No acknowledged record may be lost silently, and a WAL whose acknowledged records are untouched
 //! must always open.
@@ -10,19 +10,17 @@
 #[path = "../../src/wal/tests/rig.rs"]
 mod rig;
 mod table;
-#[path = "../../src/test_size.rs"]
-mod test_size;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use harness::test_size;
 use quicraft::disk::{Disk, MemDisk, SectorFate};
 use quicraft::raft::{DataId, EntryKind, HardState, Index, NodeId, Term};
 use quicraft::wal::*;
 
 use self::rig::{OWNER, Rig, hard, options};
 use self::table::{Row, Table};
-use self::test_size::test_size;
 
 /// Whether a fault may have affected acknowledged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +140,7 @@ fn flips(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for index in 0..subject.files.len() {
-        for at in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
+        for at in (half..subject.bytes(index).len()).step_by(test_size(202, 2)) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
             let touched = subject.touches(index, at..at + 1);
             let path = &subject.files[index].0;
@@ -159,7 +157,7 @@ fn prefixes(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for (index, (path, written)) in subject.files.iter().enumerate() {
-        for length in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
+        for length in (half..subject.bytes(index).len()).step_by(test_size(202, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };
@@ -177,7 +175,7 @@ fn sectors() -> Table {
     for index in 0..subject.files.len() {
         let path = &subject.files[index].0;
         let count = subject.bytes(index).len() / 512;
-        for sector in 0..count {
+        for sector in (0..count).step_by(test_size(3, 1)) {
             let range = sector * 512..sector * 512 + 512;
             let touched = subject.touches(index, range.clone());
             subject.check(table.row("a sector zeroed"), touched, |disk| {
@@ -265,7 +263,7 @@ fn segments() -> Table {
 /// Runs a workload once per fsync in it, failing that fsync and then cutting the power.
 fn syncs(io: LogIo) -> Table {
     let mut table = Table::default();
-    for nth in 1.. {
+    for nth in (1..).step_by(test_size(7, 1)) {
         let (disk, mut rig) = Rig::memory(io);
         disk.fail_sync(nth);
         let mut acknowledged = (0, HardState::default());
@@ -333,7 +331,7 @@ fn subsets(io: LogIo) -> Table {
         false
     });
     assert_eq!(dirty.len(), 9, "the first sector also holds durable records");
-    for lost in 0..1_u32 << 8 {
+    for lost in (0..1_u32 << 8).step_by(test_size(5, 1)) {
         let copy = disk.fork();
         copy.crash_keeping(|_, sector| {
             let index = dirty.iter().position(|dirty| *dirty == sector).unwrap();

@@ -114,6 +114,7 @@ mod tests {
     use proptest::sample::Index;
 
     use super::*;
+    use crate::test_size::test_size;
 
     /// Three requests that use every frame type, Huffman coding and the dynamic table.
     fn conversation() -> Vec<u8> {
@@ -148,7 +149,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(2000))]
+        #![proptest_config(ProptestConfig::with_cases(test_size(400, 2000)))]
         #[test]
         fn corrupt_conversations_are_served_or_rejected(
             changes in vec((any::<Index>(), prop_oneof![0..10_u8, any::<u8>()]), 0..4),

@@ -23,7 +23,6 @@ async fn wait(cluster: &Cluster, lease: &Lease, renewals: u32) {
 }
 
 #[tokio::test]
-#[ignore = "long tier"]
 async fn a_lease_is_renewed_until_the_cluster_revokes_it() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;

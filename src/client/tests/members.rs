@@ -34,7 +34,6 @@ async fn a_read_reaches_a_new_member_that_has_become_the_leader() {
 }
 
 #[tokio::test]
-#[ignore = "long tier"]
 async fn an_idle_client_learns_of_a_new_member() {
     let (cluster, client) = before_a_join().await;
     cluster.until(|_| client.members().len() == 3).await;

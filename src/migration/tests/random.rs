@@ -9,6 +9,7 @@ use crate::proto::lease::LeaseId;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, Step, Txn};
 use crate::store::Store;
+use crate::test_size::test_size;
 
 #[derive(Clone, Debug)]
 enum Act {
@@ -81,7 +82,7 @@ fn play(store: &mut Store, act: &Act) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(test_size(16, 64)))]
 
     #[test]
     fn a_store_round_trips_through_an_etcd_snapshot(

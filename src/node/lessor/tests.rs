@@ -5,6 +5,7 @@ use crate::proto::command::{Op, Principal};
 use crate::proto::migration::{MigrationOp, Record, Runner};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::Options;
+use crate::test_size::test_size;
 
 /// A simulated cluster that commits immediately. Its successive leaders share one store.
 struct Cluster {
@@ -130,7 +131,8 @@ fn leases_expire_neither_early_nor_late_across_leader_changes() {
     };
     let mut holders = BTreeMap::<u64, Holder>::new();
     let (mut ended, mut logged) = (0, 0);
-    for round in 1..=20_000 {
+    let rounds = test_size(5000, 20_000);
+    for round in 1..=rounds {
         let step_ms = below(1500);
         cluster.pass(step_ms);
         if below(200) == 0 {
@@ -169,7 +171,10 @@ fn leases_expire_neither_early_nor_late_across_leader_changes() {
         });
         assert_eq!(cluster.lessor.checks.len(), cluster.lessor.leases.len());
     }
-    assert!(ended > 1000 && logged > 50, "{ended} expired, {logged} renewals in the log");
+    assert!(
+        ended > rounds / 20 && logged as u64 > rounds / 400,
+        "{ended} expired, {logged} renewals in the log"
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::disk::{MemDisk, SectorFate};
 use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Error, Incoming, Outgoing, Pace, Store};
+use crate::test_size::test_size;
 
 const CLUSTER: [u8; 16] = [7; 16];
 
@@ -26,14 +27,14 @@ fn save(store: &mut Store, dir: &Dir) -> Result<(), Error> {
 }
 
 /// Returns a disk with a snapshot, a store with later writes, and the snapshot's state hash.
-fn setup() -> (MemDisk, Client, u64) {
+fn setup(value_bytes: usize) -> (MemDisk, Client, u64) {
     let disk = MemDisk::new();
     let mut client = Client::new();
     dir(&disk).create().unwrap();
     client.put(b"key", b"old");
     save(&mut client.store, &dir(&disk)).unwrap();
     let old = client.store.state_hash();
-    client.put(b"key", &vec![b'n'; 3 << 20]);
+    client.put(b"key", &vec![b'n'; value_bytes]);
     (disk, client, old)
 }
 
@@ -56,7 +57,7 @@ const FATES: [(bool, Choice); 4] = [
 fn cut_everywhere(work: impl Fn(&Dir, &mut Client) -> Result<(), Error>) {
     for (keep_names, fate) in FATES {
         for changes in 0.. {
-            let (disk, mut client, old) = setup();
+            let (disk, mut client, old) = setup(test_size(400 << 10, 3 << 20));
             let new = client.store.state_hash();
             disk.cut_power_after(changes);
             let done = work(&dir(&disk), &mut client).is_ok();
@@ -96,7 +97,7 @@ fn a_crash_during_a_transfer_leaves_the_old_or_the_new_snapshot() {
 
 #[test]
 fn a_snapshot_that_does_not_fit_leaves_nothing_behind_and_fits_later() {
-    let (disk, mut client, _) = setup();
+    let (disk, mut client, _) = setup(3 << 20);
     disk.set_capacity(Some(1 << 20));
     assert!(matches!(save(&mut client.store, &dir(&disk)), Err(Error::Disk(_))));
     disk.set_capacity(None);
@@ -108,7 +109,7 @@ fn a_snapshot_that_does_not_fit_leaves_nothing_behind_and_fits_later() {
 #[test]
 fn every_sync_that_fails_fails_the_snapshot() {
     for nth in 1.. {
-        let (disk, mut client, old) = setup();
+        let (disk, mut client, old) = setup(3 << 20);
         disk.fail_sync(nth);
         if save(&mut client.store, &dir(&disk)).is_ok() {
             assert!(nth > 1);

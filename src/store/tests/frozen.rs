@@ -15,7 +15,7 @@ fn setup(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
     let dir = dir();
     let mut client = Client::new();
     let mut model = Model::new();
-    for number in (0..KEYS).chain(0..KEYS / 2) {
+    for number in (0..keys()).chain(0..keys() / 2) {
         let key = number.to_be_bytes().to_vec();
         let len = random.below(900);
         let value = random.bytes(len);
@@ -38,7 +38,7 @@ fn write(checkpoint: Checkpoint, dir: &Dir, on_progress: &mut dyn FnMut()) -> Re
 /// Overwrites, deletes and adds random keys throughout the key space.
 fn mutate(client: &mut Client, model: &mut Model, random: &mut Random, count: usize) {
     for _ in 0..count {
-        let mut key = random.below(KEYS).to_be_bytes().to_vec();
+        let mut key = random.below(keys()).to_be_bytes().to_vec();
         match random.below(4) {
             0 => {
                 client.write(Op::Delete { key: &key });
@@ -120,13 +120,12 @@ fn a_file_that_cannot_be_written_leaves_the_store_as_it_is() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn dead_byte_estimates_survive_a_restart() {
     let dir = dir();
     let mut random = Random(6);
     let mut client = Client::new();
     let mut model = Model::new();
-    for number in 0..KEYS {
+    for number in 0..keys() {
         let key = number.to_be_bytes().to_vec();
         let value = random.bytes(900);
         client.put(&key, &value);
@@ -157,4 +156,6 @@ fn dead_byte_estimates_survive_a_restart() {
 }
 
 /// Enough keys for a snapshot of several blocks.
-const KEYS: u64 = 10_000;
+fn keys() -> u64 {
+    test_size(5000, 10_000)
+}

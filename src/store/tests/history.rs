@@ -12,6 +12,7 @@ use crate::store::{
     Adoption, CatchUp, CompactedShards, Compaction, Options, Pace, Range, Reader, Store,
     UnusedArena,
 };
+use crate::test_size::test_size;
 
 pub(super) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -75,14 +76,8 @@ fn behind(adoption: Adoption) -> CatchUp {
     }
 }
 
-/// Applies random writes, and returns the expected state at each revision.
-fn work(
-    client: &mut Client,
-    model: &mut Model,
-    random: &mut Random,
-    count: usize,
-) -> Vec<(Revision, Model)> {
-    let mut history = Vec::new();
+/// Applies random writes.
+fn work(client: &mut Client, model: &mut Model, random: &mut Random, count: usize) {
     for _ in 0..count {
         let key = vec![b'k', random.below(60) as u8];
         let len = random.below(300);
@@ -94,13 +89,24 @@ fn work(
             client.put(&key, &value);
             model.insert(key, value);
         }
-        history.push((client.store.revision(), model.clone()));
     }
-    history
+}
+
+/// Applies random writes, and returns the expected state at each revision.
+fn work_with_history(
+    client: &mut Client,
+    model: &mut Model,
+    random: &mut Random,
+    count: usize,
+) -> Vec<(Revision, Model)> {
+    let step = |_| {
+        work(client, model, random, 1);
+        (client.store.revision(), model.clone())
+    };
+    (0..count).map(step).collect()
 }
 
 #[test]
-#[ignore = "long tier"]
 fn readable_revisions_survive_compactions_and_restarts() {
     let dir = dir();
     let mut client = Client::new();
@@ -108,19 +114,20 @@ fn readable_revisions_survive_compactions_and_restarts() {
     let mut model = Model::new();
     let mut history = Vec::new();
     let mut adopted = 0;
-    for round in 0..8 {
-        history.extend(work(&mut client, &mut model, &mut random, 700));
+    let rounds = test_size(4, 8);
+    for round in 0..rounds {
+        history.extend(work_with_history(&mut client, &mut model, &mut random, 700));
         let oldest = history[history.len() - 300].0;
         compact(&mut client.store, oldest);
         let compaction = merge_all(&client.store);
         let old_reader = client.store.reader();
         let count = if round % 2 == 0 { 200 } else { 3000 };
-        let later = work(&mut client, &mut model, &mut random, count);
+        let later = work_with_history(&mut client, &mut model, &mut random, count);
         let image = compacted(compaction);
         let adoption = match client.store.adopt(image) {
             Adoption::Behind(catch_up) => {
                 assert!(round % 2 == 1, "a small backlog is replayed inline");
-                history.extend(work(&mut client, &mut model, &mut random, 5));
+                history.extend(work_with_history(&mut client, &mut model, &mut random, 5));
                 client.store.adopt(catch_up.run())
             }
             adoption => adoption,
@@ -134,14 +141,14 @@ fn readable_revisions_survive_compactions_and_restarts() {
         let info = save(&mut client.store, &dir);
         let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
         assert_eq!(loaded.oldest(), oldest);
-        for (at, model) in &history {
+        for (at, model) in history.iter().step_by(test_size(23, 1)) {
             assert_eq!(rows(&reader, *at), *model, "at {at}");
             assert_eq!(rows(&loaded.reader(), *at), *model, "loaded, at {at}");
         }
         assert_eq!(rows(&old_reader, old_reader.latest()), rows(&reader, old_reader.latest()));
         compact_round(&mut client.store);
     }
-    assert!(adopted >= 6, "{adopted} swaps");
+    assert!(4 * adopted >= 3 * rounds, "{adopted} swaps");
 }
 
 #[test]
@@ -257,7 +264,7 @@ fn a_copy_in_a_recycled_arena_is_byte_identical() {
     let mut model = Model::new();
     let mut spare = None::<(UnusedArena, *const u8)>;
     for round in 0..6_u64 {
-        let history = work(&mut client, &mut model, &mut random, 1500);
+        let history = work_with_history(&mut client, &mut model, &mut random, 1500);
         compact(&mut client.store, history[1000].0);
         let fresh = compacted(merge_all(&client.store));
         let mut compaction = merge_all(&client.store);
@@ -284,42 +291,44 @@ fn a_copy_in_a_recycled_arena_is_byte_identical() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn repeatedly_overwriting_few_keys_keeps_memory_bounded() {
-    let options = Options::new(48 << 20, 1);
+    let divisor = test_size(16, 1);
+    let keys = 1000 / divisor;
+    let options = Options::new((48 << 20) / divisor, 1);
     let mut client = Client::of(super::newest(options));
-    for count in 0..1_000_000_u32 {
-        client.put(&(count % 1000).to_be_bytes(), &[count as u8; 64]);
-        if client.store.bytes() > 16 << 20 {
-            let keep = Revision(client.store.revision().0 - 10_000);
+    for count in 0..1_000_000 / divisor {
+        client.put(&((count % keys) as u32).to_be_bytes(), &[count as u8; 64]);
+        if client.store.bytes() > (16 << 20) / divisor {
+            let keep = Revision(client.store.revision().0 - 10_000 / divisor);
             compact(&mut client.store, keep);
             let image = compacted(merge_all(&client.store));
             assert!(matches!(client.store.adopt(image), Adoption::Adopted));
-            assert!(client.store.bytes() < 2 << 20, "{} bytes", client.store.bytes());
+            assert!(client.store.bytes() < (2 << 20) / divisor, "{} bytes", client.store.bytes());
         }
     }
-    assert_eq!(client.store.keys(), 1000);
+    assert_eq!(client.store.keys(), keys);
 }
 
 #[test]
-#[ignore = "long tier"]
-fn a_key_with_a_million_versions_is_read_at_each_of_them_in_few_steps() {
+fn a_key_with_many_versions_is_read_at_each_of_them_in_few_steps() {
+    let versions = test_size(30_000, 1_000_000_u32);
     let options = Options::new(256 << 20, 1);
     let mut client = Client::of(super::newest(options));
     client.put(b"a", b"first");
     let first = client.store.revision().0;
-    for count in 0..1_000_000_u32 {
+    for count in 0..versions {
         client.put(b"hot", &count.to_le_bytes());
     }
     client.put(b"z", b"last");
     let reader = client.store.reader();
-    // Without jump pointers, each read would walk 500,000 versions and the test would take minutes.
-    for count in (0..1_000_000_u32).step_by(37) {
+    // Without jump pointers, each read would walk half of the versions, and the test would take
+    // minutes at its full size.
+    for count in (0..versions).step_by(37) {
         let at = Revision(first + 1 + u64::from(count));
         assert_eq!(reader.get(b"hot", at).unwrap().value, count.to_le_bytes());
     }
     assert_eq!(reader.get(b"hot", Revision(first)), None);
-    for count in (0..1_000_000_u64).step_by(97) {
+    for count in (0..u64::from(versions)).step_by(97) {
         let rows = reader.scan(Range::ALL, Revision(first + 1 + count)).count();
         assert_eq!(rows, 2);
     }

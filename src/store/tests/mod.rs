@@ -113,15 +113,26 @@ fn write(store: &mut Store, session: SessionId, seq: u64, acked_below: u64, op: 
 struct Random(u64);
 
 impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn word(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % bound
+        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33
     }
 
+    fn below(&mut self, bound: u64) -> u64 {
+        self.word() % bound
+    }
+
+    /// Uses no iterator, which would take most of the time in an unoptimized build.
     fn bytes(&mut self, len: u64) -> Vec<u8> {
-        (0..len).map(|_| self.below(256) as u8).collect()
+        let mut bytes = vec![0; len as usize];
+        let mut rest = &mut bytes[..];
+        while let [byte, tail @ ..] = rest {
+            *byte = self.word() as u8;
+            rest = tail;
+        }
+        bytes
     }
 }
 

@@ -10,6 +10,7 @@ use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 use crate::proto::range::{End, KeyRange};
 use crate::store::Value;
 use crate::store::{Options, Range, Reader, Row};
+use crate::test_size::test_size;
 
 /// A key's expected value, revision, create revision and version.
 type ExpectedRow = (Vec<u8>, u64, u64, u64);
@@ -109,7 +110,7 @@ fn prefetching_a_batch_does_not_affect_its_writes() {
     let mut client = Client::new();
     let mut random = Random(12);
     let mut model = BTreeMap::new();
-    for lot in 0..4000_u64 {
+    for lot in 0..test_size(600, 4000_u64) {
         let len = 1 + random.below(40);
         let mut keys: Vec<Vec<u8>> = (0..len).map(|_| random_key(&mut random)).collect();
         let commands: Vec<_> =
@@ -150,7 +151,7 @@ fn every_revision_reads_like_a_sorted_map_of_its_time() {
     let mut history = Vec::new();
     for step in 0..6000 {
         random_step(&mut client, &mut model, &mut random);
-        if step % 100 == 0 {
+        if step % test_size(700, 100) == 0 {
             history.push((client.store.revision(), model.clone()));
         }
     }

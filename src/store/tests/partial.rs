@@ -95,7 +95,7 @@ fn whatever_a_replay_exports_equals_the_complete_store() {
     let keys = pair.sharded.sample();
     // The number of exports after a certain replay, after assumptions, and of unchanged keys.
     let mut counts = [0; 3];
-    for _ in 0..test_size(20, 200) {
+    for _ in 0..test_size(10, 200) {
         let mut complete = Client::of(Store::load(&fixture.dir, &path, OPTIONS).unwrap().0);
         (0..20).for_each(|_| drop(complete.random_write(&keys, &mut random)));
         let own = Fixture::of(Client::new());

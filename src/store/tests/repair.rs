@@ -78,7 +78,7 @@ pub(super) fn corrupt_and_repair(
 
 #[test]
 fn a_repaired_store_reads_the_same_at_every_revision() {
-    for seed in 1..=test_size(2, 8) {
+    for seed in 1..=test_size(1, 8) {
         let mut random = Random(seed);
         let (mut pair, fixture, path) = setup(&mut random);
         // The peer is ahead of the snapshot.
@@ -197,7 +197,7 @@ fn a_response_with_invalid_versions_is_rejected() {
     }
     // Arbitrary bytes may be accepted or rejected, but must not cause a panic.
     let mut random = Random(6);
-    for _ in 0..300 {
+    for _ in 0..test_size(40, 300) {
         let mut page = page.clone();
         let at = random.below(page.len() as u64) as usize;
         page[at] = random.below(256) as u8;

@@ -219,7 +219,6 @@ fn fill(store: &mut Store, owner: Principal) -> usize {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn unacknowledged_outcomes_are_limited_per_principal_and_in_total() {
     let mut store = Store::new(OPTIONS).unwrap();
     assert_eq!(store.metadata_bytes(), 0);

@@ -151,7 +151,7 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
             let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
             pair.sharded.store.replace(loaded);
         }
-        if round % test_size(7, 1) == 0 {
+        if round % test_size(19, 1) == 0 {
             pair.compare(&mut random);
         }
     }

@@ -13,6 +13,7 @@ use crate::store::image::format::sections::{Section, Tag};
 use crate::store::image::format::{Decoder, Encoder};
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta, name};
 use crate::store::{Error, Options, Pace, Range, Store};
+use crate::test_size::test_size;
 
 fn save(store: &mut Store, dir: &Path) -> SnapshotInfo {
     let meta = meta(store.applied_index());
@@ -138,7 +139,6 @@ fn a_multi_block_snapshot_round_trips() {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new();
@@ -153,7 +153,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
         // ext4 would flush a file that is truncated and rewritten.
         fs::remove_file(&path).unwrap();
     };
-    for offset in 0..good.len() {
+    for offset in (0..good.len()).step_by(test_size(13, 1)) {
         let mut bytes = good.clone();
         bytes[offset] ^= 1 << (offset % 8);
         refused(&bytes, "flip at", offset);

@@ -1,9 +1,8 @@
-//! Compares millions of random operations with a `BTreeMap`, with concurrent readers and memory
-//! compactions.
+//! Compares random operations with a `BTreeMap`, with concurrent readers and memory compactions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use super::{Client, Random, apply};
 use crate::disk::MemDisk;
@@ -12,15 +11,16 @@ use crate::raft::Term;
 use crate::store::Value;
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Adoption, Options, Pace, Range, Reader};
+use crate::test_size::test_size;
 
 /// Maps each key to its expected value and revision.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
-const KEYS: u64 = 20_000;
+static KEYS: LazyLock<u64> = LazyLock::new(|| test_size(4000, 20_000));
 
 fn key(random: &mut Random) -> Vec<u8> {
     // Some keys are much hotter than others.
-    let number = random.below(KEYS).min(random.below(KEYS));
+    let number = random.below(*KEYS).min(random.below(*KEYS));
     format!("{:x}", number.wrapping_mul(0x9e37_79b9)).into_bytes()
 }
 
@@ -117,11 +117,11 @@ fn compact_store(client: &mut Client, dir: &Dir) {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn random_operations_match_a_sorted_map_with_concurrent_readers() {
-    let operations = 1_000_000_u64;
-    let compaction_interval = 150_000;
-    let options = Options { shard_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
+    let operations = test_size(45_000, 1_000_000_u64);
+    let compaction_interval = test_size(20_000, 150_000);
+    let options =
+        Options { shard_bytes: test_size(128 << 10, 1 << 20), ..Options::new(128 << 20, 4) };
     let mut client = Client::of(super::newest(options));
     let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
     dir.create().unwrap();

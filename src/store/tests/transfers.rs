@@ -145,7 +145,7 @@ fn a_snapshot_corrupted_in_transit_is_rejected() {
     let (to, path) = arrives(&good).unwrap();
     let store = fixture.assert_loads(&to, &path);
     assert_eq!(rows(&store.reader(), store.revision()).len(), 1);
-    for at in (0..good.len()).step_by(test_size(7, 1)) {
+    for at in (0..good.len()).step_by(test_size(23, 1)) {
         let mut changed = good.clone();
         changed[at] ^= 1 << (at % 8);
         let error = arrives(&changed).unwrap_err();

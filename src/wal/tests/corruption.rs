@@ -1,6 +1,7 @@
 //! The WAL on a disk that corrupts data, tears writes, fails or fills up.
 
 use super::*;
+use crate::test_size::test_size;
 
 /// A log of 50 synced records, in one segment or a few.
 fn fifty() -> (MemDisk, Rig, Vec<Entry>) {
@@ -20,14 +21,14 @@ fn reopen_copy(disk: &MemDisk) -> Result<Rig, Error> {
 }
 
 #[test]
-#[ignore = "long tier"]
 fn a_flipped_byte_is_harmless_or_detected() {
     let (disk, rig, before) = fifty();
+    let step = test_size(61, 7);
     let mut refused = 0;
     for name in rig.disk.list(&rig.dir).unwrap().iter().filter(|name| *name != "LOCK") {
         let path = rig.dir.join(name);
         let length = disk.dump(&path).unwrap().len();
-        for at in (0..length).step_by(7) {
+        for at in (0..length).step_by(step) {
             let copy = disk.fork();
             copy.tamper(&path, |bytes| bytes[at] ^= 1 << (at % 8));
             match reopen_copy(&copy) {
@@ -42,7 +43,7 @@ fn a_flipped_byte_is_harmless_or_detected() {
             }
         }
     }
-    assert!(refused > 1000, "only {refused} flips were detected");
+    assert!(refused * step > 7000, "only {refused} flips were detected");
 }
 
 #[test]

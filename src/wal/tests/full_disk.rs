@@ -140,7 +140,8 @@ fn restarts_on_a_full_disk_use_little_space() {
     };
     rig = rig.reopen();
     let initial = left(&rig);
-    for term in 2..=21 {
+    let restarts = test_size(4, 20);
+    for term in 2..2 + restarts {
         rig.log.save_hard_state(hard(term, 1, 0));
         rig.sync();
         rig = rig.reopen();
@@ -148,7 +149,7 @@ fn restarts_on_a_full_disk_use_little_space() {
         assert_eq!(rig.recovered.hard_state.term, Term(term));
     }
     let taken = initial.saturating_sub(left(&rig));
-    assert!(taken <= 20 * 12 * 1024, "20 restarts took {taken} bytes");
+    assert!(taken <= restarts * 12 * 1024, "{restarts} restarts took {taken} bytes");
 }
 
 #[test]
@@ -278,7 +279,7 @@ impl Scenario {
 
 #[test]
 fn durable_records_survive_an_intermittently_full_disk() {
-    for seed in 0..test_size(80, 400) {
+    for seed in 0..test_size(30, 400) {
         let io = if seed % 2 == 0 { LogIo::Write } else { LogIo::Map };
         let (disk, rig) = Rig::memory(io);
         if seed % 4 < 2 {

@@ -3,13 +3,14 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, Endpoint, SendStream};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::*;
 use crate::node::{ClientIdentity, Input, Mailbox, Origin, Request, RequestBody};
-use crate::pki::{Authority, Credentials, Identity, Issue, Role};
+use crate::pki::{Authority, Credentials, Identity, Issue, Role, node_dns_name};
 use crate::proto::command::{Command, Outcome};
 use crate::proto::frame::encode_frame;
 use crate::proto::limits::FRAME_BYTES_MAX;
@@ -18,6 +19,8 @@ use crate::quic::{Keyring, PortKind, accept, client_endpoint, dial, server_endpo
 use crate::server::Service;
 use crate::server::peers::forwarded;
 use crate::server::peers::streams::Frames;
+use crate::test_size::test_size;
+use crate::tls;
 
 /// A leader without an event loop. Requests stay in its inbox until the test responds to them.
 struct Leader {
@@ -30,6 +33,11 @@ struct Leader {
 
 impl Leader {
     async fn start() -> Leader {
+        Leader::with_stream_window(None).await
+    }
+
+    /// `window_bytes` replaces the follower's receive window for each stream.
+    async fn with_stream_window(window_bytes: Option<u32>) -> Leader {
         let certs = tempfile::tempdir().unwrap();
         let authority = Authority::create(certs.path(), "demo").unwrap();
         let [own, other] = ["n1", "n2"].map(|name| {
@@ -43,7 +51,14 @@ impl Leader {
         tokio::spawn(serve(port.clone(), Arc::clone(&service)));
         let endpoint = client_endpoint().unwrap();
         let addr = port.local_addr().unwrap();
-        let connection = dial(&endpoint, addr, "n1", &other, PortKind::Peer).await.unwrap();
+        let connection = match window_bytes {
+            None => dial(&endpoint, addr, "n1", &other, PortKind::Peer).await.unwrap(),
+            Some(bytes) => {
+                let config = client_config(&other, bytes);
+                let name = node_dns_name(&other.identity().cluster, "n1");
+                endpoint.connect_with(config, addr, &name).unwrap().await.unwrap()
+            }
+        };
         Leader { service, connection, _endpoints: [endpoint, port], _certs: certs }
     }
 
@@ -74,6 +89,16 @@ impl Leader {
         let (send, receive) = self.connection.open_bi().await.unwrap();
         (send, FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX))
     }
+}
+
+fn client_config(credentials: &Credentials, stream_window_bytes: u32) -> quinn::ClientConfig {
+    let verifier = Arc::new(tls::ServerVerifier::new(credentials, Some("n1")));
+    let tls = tls::client(PortKind::Peer.alpn(), credentials, verifier).unwrap();
+    let mut config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(stream_window_bytes.into());
+    config.transport_config(Arc::new(transport));
+    config
 }
 
 /// Accepts streams as the peer listener does.
@@ -263,9 +288,8 @@ async fn malformed_unauthorized_and_node_owned_writes_are_rejected() {
 }
 
 #[tokio::test]
-#[ignore = "long tier"]
 async fn unread_responses_are_bounded_and_block_no_other_stream() {
-    let leader = Leader::start().await;
+    let leader = Leader::with_stream_window(test_size(Some(64 << 10), None)).await;
     let (mut send, _unread) = leader.stream().await;
     let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
     let burst = invalid.repeat(1000);

@@ -173,6 +173,7 @@ mod tests {
     use crate::proto::level::Levels;
     use crate::proto::users::access::{AccessChange, ClientChange};
     use crate::proto::users::{CertificateOwner, MetadataOp, Revocation};
+    use crate::test_size::test_size;
 
     const NAMES: [&str; 2] = ["ann", "bob"];
     const KEYS: [&str; 3] = ["a", "ab", "b"];
@@ -233,7 +234,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(5000))]
+        #![proptest_config(ProptestConfig::with_cases(test_size(500, 5000)))]
         #[test]
         fn a_restored_state_allows_nothing_that_the_later_state_denies(
             steps in prop::collection::vec(

@@ -21,7 +21,7 @@ use crate::store::snapshot::Dir;
 use crate::store::{Options, Range, Reader, Row, StepResult, Store, TxnOutcome, Versioned};
 use crate::test_size::test_size;
 
-/// The number of commands between restarts.
+/// The number of commands between restarts, at the full size.
 const RESTART_EVERY: u64 = 20_000;
 /// The number of commands between full comparisons with the model.
 const CHECK_EVERY: u64 = 200;
@@ -54,7 +54,7 @@ struct Run<'a> {
 fn random_commands_of_every_kind_match_the_reference_model() {
     let configured = std::env::var("MODEL_COMMANDS").ok();
     let commands =
-        configured.map_or(test_size(40_000, 500_000_u64), |count| count.parse().expect("a number"));
+        configured.map_or(test_size(12_000, 500_000_u64), |count| count.parse().expect("a number"));
     let corpus = Corpus::new();
     let mut generator = Generator::new(31, &corpus);
     let options = Options { shard_bytes: 4 << 10, ..OPTIONS };
@@ -72,6 +72,7 @@ fn random_commands_of_every_kind_match_the_reference_model() {
         shards: 1,
         dir: dir().sharing_files(),
     };
+    let restart_every = test_size(5000, RESTART_EVERY);
     let mut outcomes = [0; 2];
     for count in 1..=commands {
         let is_done = run.step(&mut generator);
@@ -79,7 +80,7 @@ fn random_commands_of_every_kind_match_the_reference_model() {
         if count.is_multiple_of(CHECK_EVERY) {
             run.check_all(&mut generator);
         }
-        if count.is_multiple_of(RESTART_EVERY) {
+        if count.is_multiple_of(restart_every) {
             run.restart();
         }
     }
