@@ -1,17 +1,50 @@
-//! Writes every kind of data to a node, and records what the node returns for that data.
+//! Writes every kind of data to a node, and checks what the node returns for that data.
 //!
-//! [`fill`] writes the data with CLI commands. [`Expected`] stores the responses to a fixed set of
+//! [`fill`] writes the data with CLI commands. [`Expected`] has the responses of a release to
 //! queries, and compares them with the responses of a later version.
 
+use std::cell::LazyCell;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use quicraft::datadir::node_dir;
 use quicraft::disk::{Disk, OsDisk};
-use quicraft::node::salvage;
+use quicraft::node::{Salvaged, salvage};
 use serde_json::{Value as Json, json};
 
+use crate::layout::latest_or_all;
 use crate::node::Node;
+
+/// Starts a node with just enough data for its responses to have every field.
+pub(crate) async fn small_node() -> Node {
+    let node = Node::bootstrap().await;
+    fill(&node, "one");
+    add_clients(&node, "one");
+    add_grants(&node, "one");
+    node.enable_backups().await;
+    node.post("/v3/kv/range", &json!({"key": "AA=="}), "");
+    node
+}
+
+/// Starts a node and writes every kind of data to it. None of the recorded queries has run yet.
+pub(crate) async fn populated_node() -> Node {
+    let node = small_node().await;
+    // Enough keys for a snapshot with several shards.
+    add_bulk_keys(&node, 2400);
+    node.cluster.until_archived().await;
+    // The node keeps these snapshots, and purges the WAL that the older one covers. Later changes
+    // are only in the WAL.
+    node.run("snapshot save first.snap");
+    node.run("put bulk/00001 changed");
+    node.run("snapshot save second.snap");
+    fill(&node, "two");
+    add_clients(&node, "two");
+    add_grants(&node, "two");
+    add_users(&node);
+    node.cluster.until_archived().await;
+    node
+}
 
 /// Writes keys with history, leases, a transaction, and writes with and without a session. All keys
 /// start with `prefix`.
@@ -20,33 +53,32 @@ pub(crate) fn fill(node: &Node, prefix: &str) {
                  put PART/ann admin\nput PART/carl guest\ndel PART/carl\n\
                  put PART/session ann --ttl 30d\nput PART/theme dark --if-absent\n\
                  txn\nif exists PART/ann\nthen\n  put PART/stock 4\n  del PART/theme\nend\n\
-                 commit\n";
-    node.script(&lines.replace("PART", prefix));
+                 commit\nput PART/binary @bytes\n";
     fs::write(node.cluster.path("bytes"), [0, 255, b'\n']).unwrap();
-    node.run(&format!("put {prefix}/binary @bytes"));
+    node.script(&lines.replace("PART", prefix));
     node.run(&format!("put {prefix}/once 1"));
     let granted: Json = serde_json::from_str(&node.run("lease grant 1h")).unwrap();
     let lease = granted["lease"].as_str().unwrap();
-    node.run(&format!("put {prefix}/leased 1 --lease {lease}"));
-    node.run(&format!("lease revoke {lease}"));
     let status: Json = serde_json::from_str(&node.run("status")).unwrap();
-    let oldest = status["nodes"][0]["oldest_revision"].as_u64().unwrap();
-    node.run(&format!("compact {}", oldest + 1));
+    let next = status["nodes"][0]["oldest_revision"].as_u64().unwrap() + 1;
+    node.script(&format!(
+        "put {prefix}/leased 1 --lease {lease}\nlease revoke {lease}\ncompact {next}\n"
+    ));
 }
 
-/// Imports enough keys for a snapshot with several shards, some with values in shared files.
-pub(crate) fn add_bulk_keys(node: &Node) {
+/// Imports keys, some with values in shared files.
+pub(crate) fn add_bulk_keys(node: &Node, keys: usize) {
     let row = |number: usize| {
         let value = format!("{number:05}").repeat(if number.is_multiple_of(20) { 60 } else { 16 });
         format!("{}\n", json!({"key": format!("bulk/{number:05}"), "value": value}))
     };
-    fs::write(node.cluster.path("bulk.jsonl"), (0..2400).map(row).collect::<String>()).unwrap();
+    fs::write(node.cluster.path("bulk.jsonl"), (0..keys).map(row).collect::<String>()).unwrap();
     node.run("import bulk.jsonl");
 }
 
 /// Enrolls the clients `app-GROUP` and `revoked-GROUP` with tokens, revokes the second client, and
 /// leaves one join token unused.
-pub(crate) fn add_clients(node: &Node, group: &str) {
+fn add_clients(node: &Node, group: &str) {
     for name in ["app", "revoked"] {
         let issued: Json =
             serde_json::from_str(&node.run(&format!("token client {name}-{group}"))).unwrap();
@@ -59,7 +91,7 @@ pub(crate) fn add_clients(node: &Node, group: &str) {
 
 /// Checks that the enrolled clients of a release are still accepted, and the revoked ones are not.
 pub(crate) fn check_clients(node: &Node) {
-    for group in ["one", "two"] {
+    for group in latest_or_all(vec!["one", "two"]) {
         node.run(&format!("get one/ann --name app-{group}"));
         let output = node.cluster.cli(&["get", "one/ann", "--name", &format!("revoked-{group}")]);
         let message = String::from_utf8_lossy(&output.stderr).replace("revoked-", "");
@@ -68,7 +100,7 @@ pub(crate) fn check_clients(node: &Node) {
 }
 
 /// Enrolls the client `confined-GROUP`, which may write `GROUP/ann` and read `GROUP/bob`.
-pub(crate) fn add_grants(node: &Node, group: &str) {
+fn add_grants(node: &Node, group: &str) {
     let issued = node.run(&format!("token client confined-{group} --prefix {group}/ann"));
     let issued: Json = serde_json::from_str(&issued).unwrap();
     let token = issued["token"].as_str().unwrap();
@@ -79,7 +111,7 @@ pub(crate) fn add_grants(node: &Node, group: &str) {
 
 /// Checks that the confined clients of a release have neither lost nor gained permissions.
 pub(crate) fn check_grants(node: &Node) {
-    for group in ["one", "two"] {
+    for group in latest_or_all(vec!["one", "two"]) {
         node.run(&format!("put {group}/ann owner --name confined-{group}"));
         node.run(&format!("get {group}/bob --name confined-{group}"));
         assert_denied(node, &format!("put {group}/bob owner --name confined-{group}"));
@@ -103,7 +135,7 @@ pub(crate) async fn check_audit(node: &Node, file: &Path) {
 }
 
 /// Adds the root user and a user with read permission on some keys, then enables etcd auth.
-pub(crate) fn add_users(node: &Node) {
+fn add_users(node: &Node) {
     for (path, body) in [
         ("user/add", json!({"name": "root", "password": PASSWORD})),
         ("user/grant", json!({"user": "root", "role": "root"})),
@@ -121,48 +153,14 @@ pub(crate) fn add_users(node: &Node) {
 pub(crate) struct Expected(Vec<Json>);
 
 impl Expected {
-    /// Runs all queries against `node` and records the responses.
-    pub(crate) fn record(node: &Node) -> Expected {
-        let token = login(node);
-        let posts = ETCD_QUERIES.iter().map(|(path, body)| {
-            let body: Json = serde_json::from_str(body).unwrap();
-            json!({"post": path, "body": body, "gives": node.post(path, &body, &token)})
-        });
-        let mut expected = Expected::record_commands(node, CLI_QUERIES);
-        expected.0.extend(posts);
-        expected
-    }
-
-    /// Records the state of `node`, and the output of these commands.
-    pub(crate) fn record_commands(node: &Node, commands: &[&str]) -> Expected {
-        let run = commands.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
-        let status: Json = serde_json::from_str(&node.run("status")).unwrap();
-        let status = &status["nodes"][0];
-        let state = json!({"index": status["applied_index"], "state_hash": status["state_hash"]});
-        Expected([state].into_iter().chain(run).collect())
-    }
-
-    /// Adds the number of tokens in a stopped node's data, which no command reports.
-    pub(crate) fn record_tokens(&mut self, data: &Path) {
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-        let store = salvage(&disk, data).unwrap().store;
-        assert!(store.shards() > 1, "the snapshot has only one shard");
-        self.0[0]["tokens"] = store.users().enrollment.join_tokens.len().into();
-    }
-
     pub(crate) fn read(path: &Path) -> Expected {
         Expected(read_lines(path))
-    }
-
-    pub(crate) fn write(&self, path: &Path) {
-        write_lines(path, &self.0);
     }
 
     /// Checks that replaying the WAL produces the same state hash as in its release. Otherwise old
     /// and new nodes would diverge during a rolling upgrade.
     pub(crate) fn check_state(&self, data: &Path) {
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-        let salvaged = salvage(&disk, data).unwrap();
+        let salvaged = replay(data);
         let current = json!({
             "index": salvaged.last.0.0,
             "state_hash": format!("{:016x}", salvaged.store.state_hash()),
@@ -178,22 +176,29 @@ impl Expected {
 
     /// Repeats the recorded queries. Skips historical reads after a restore, which drops history.
     pub(crate) fn check(&self, node: &Node, is_restored: bool) {
-        let has_users = self.0.iter().any(|query| query.get("post").is_some());
-        let token = if has_users { login(node) } else { String::new() };
-        let mut checked = 0;
-        for query in &self.0 {
-            let current = match (&query["run"], &query["post"]) {
-                (Json::String(run), _) if !is_restored || !depends_on_revision(run) => {
-                    rows(&node.run(run))
-                }
-                (_, Json::String(path)) => node.post(path, &query["body"], &token),
-                _ => continue,
-            };
-            checked += 1;
+        let check = |query: &Json, current: Json| {
             assert!(is_compatible(&query["gives"], &current), "{query}\nbut got {current}");
+        };
+        let commands = self.0.iter().filter_map(|query| Some((query, query["run"].as_str()?)));
+        let (queries, commands): (Vec<_>, Vec<_>) =
+            commands.filter(|(_, run)| !is_restored || !depends_on_revision(run)).unzip();
+        assert!(!commands.is_empty(), "no query applies");
+        for (query, output) in queries.into_iter().zip(node.run_all(&commands)) {
+            check(query, rows(&output));
         }
-        assert!(checked > 0, "no query was run");
+        let token = LazyCell::new(|| login(node));
+        for query in &self.0 {
+            if let Json::String(path) = &query["post"] {
+                check(query, node.post(path, &query["body"], &token));
+            }
+        }
     }
+}
+
+/// Loads the snapshot of a stopped node, and applies its WAL.
+pub(crate) fn replay(data: &Path) -> Salvaged {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    salvage(&disk, &node_dir(data)).unwrap()
 }
 
 pub(crate) fn read_lines(path: &Path) -> Vec<Json> {
@@ -201,12 +206,8 @@ pub(crate) fn read_lines(path: &Path) -> Vec<Json> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-pub(crate) fn write_lines(path: &Path, lines: &[Json]) {
-    fs::write(path, lines.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
-}
-
 /// Parses JSON Lines output into an array.
-fn rows(output: &str) -> Json {
+pub(crate) fn rows(output: &str) -> Json {
     output.lines().map(|line| serde_json::from_str::<Json>(line).unwrap()).collect()
 }
 
@@ -215,7 +216,7 @@ fn depends_on_revision(command: &str) -> bool {
     command.contains("--rev") || command.contains("--count") || command.starts_with("history")
 }
 
-fn login(node: &Node) -> String {
+pub(crate) fn login(node: &Node) -> String {
     let user = json!({"name": "root", "password": PASSWORD});
     node.post("/v3/auth/authenticate", &user, "")["token"].as_str().unwrap().to_owned()
 }
@@ -237,23 +238,4 @@ fn is_compatible(recorded: &Json, current: &Json) -> bool {
     }
 }
 
-/// CLI commands whose output depends only on the stored data.
-const CLI_QUERIES: &[&str] = &[
-    "export - --leased",
-    "scan --count",
-    "scan --rev 4",
-    "scan --rev 9",
-    "scan --rev 18",
-    "get one/ann --rev 3",
-    "scan --prefix two/ --rev 2425",
-    "history --prefix one/",
-    "history --prefix two/",
-];
-/// The paths and bodies of requests to the etcd JSON gateway.
-const ETCD_QUERIES: &[(&str, &str)] = &[
-    ("/v3/auth/user/list", "{}"),
-    ("/v3/auth/user/get", r#"{"name": "ann"}"#),
-    ("/v3/auth/role/get", r#"{"role": "reader"}"#),
-    ("/v3/kv/range", r#"{"key": "b25lLw==", "range_end": "b25lMA=="}"#),
-];
 const PASSWORD: &str = "of root";

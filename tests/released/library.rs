@@ -4,9 +4,11 @@
 //! [`lines`] derives the list by parsing the source. It omits items that are hidden from the
 //! documentation, and implementations that macros generate.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use harness::files::{files, module};
 use quote::ToTokens;
@@ -14,18 +16,49 @@ use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Vi
 
 /// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {
-    let mut library = Library::read(Path::new("src"));
-    library.add_module(&[], "quicraft");
-    library.lines
+    static LINES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
+        let mut library = Library::read(Path::new("src"));
+        library.add_module(&[], "quicraft");
+        library.lines
+    });
+    LINES.clone()
 }
 
 /// The path of a module or an item, relative to the crate root.
 type ItemPath = Vec<String>;
 
+/// A source file. Parsing is slow without optimization, and most files have no part in the API.
+struct Module {
+    text: String,
+    /// The words in the headers of the file's `impl` blocks.
+    impl_words: BTreeSet<String>,
+    items: OnceCell<&'static [Item]>,
+}
+
+impl Module {
+    fn read(path: &Path) -> Module {
+        let text = fs::read_to_string(path).unwrap();
+        let mut impl_words = BTreeSet::new();
+        let mut is_header = false;
+        for line in text.lines() {
+            if is_header || line.starts_with("impl") || line.starts_with("unsafe impl") {
+                impl_words.extend(line.split(|c: char| !c.is_alphanumeric()).map(str::to_owned));
+                is_header = !line.contains('{');
+            }
+        }
+        Module { text, impl_words, items: OnceCell::new() }
+    }
+
+    fn items(&self) -> &'static [Item] {
+        self.items.get_or_init(|| {
+            let code = self.text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            syn::parse_file(code).unwrap().items.leak()
+        })
+    }
+}
+
 struct Library {
-    modules: BTreeMap<ItemPath, &'static [Item]>,
-    /// All `impl` blocks, keyed by the path of the type that they are for.
-    impls: BTreeMap<ItemPath, Vec<&'static syn::ItemImpl>>,
+    modules: BTreeMap<ItemPath, Module>,
     lines: BTreeSet<String>,
 }
 
@@ -33,37 +66,38 @@ impl Library {
     fn read(root: &Path) -> Library {
         let mut modules = BTreeMap::new();
         for path in files(root, "rs") {
-            let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-            if name == "main.rs" {
-                continue;
-            }
-            let parsed = syn::parse_file(&fs::read_to_string(path).unwrap()).unwrap();
-            modules.insert(module(&name), &*parsed.items.leak());
-        }
-        let mut library = Library { modules, impls: BTreeMap::new(), lines: BTreeSet::new() };
-        for (at, items) in library.modules.clone() {
+            let name = path.strip_prefix(root).unwrap().to_str().unwrap();
             // Impl blocks in `cli` are not part of the library API.
-            for item in items.iter().filter(|_| at.first().is_none_or(|module| module != "cli")) {
-                let Item::Impl(found) = item else { continue };
-                let Type::Path(self_type) = &*found.self_ty else { continue };
-                let Some(self_type) = self_type.path.get_ident().or_else(|| last(&self_type.path))
-                else {
-                    continue;
-                };
-                if let Some((at, item)) = library.find(&at, &self_type.to_string()) {
-                    let impls = library.impls.entry(joined(&at, &name_of(item))).or_default();
+            if name != "main.rs" && !name.starts_with("cli/") {
+                modules.insert(module(name), Module::read(&path));
+            }
+        }
+        Library { modules, lines: BTreeSet::new() }
+    }
+
+    /// Returns the `impl` blocks for a type, from all modules.
+    fn impls(&self, of: &Item) -> Vec<&'static syn::ItemImpl> {
+        let name = name_of(of);
+        let mut impls = Vec::new();
+        for (at, module) in self.modules.iter().filter(|(_, it)| it.impl_words.contains(&name)) {
+            for item in module.items() {
+                if let Item::Impl(found) = item
+                    && let Type::Path(self_type) = &*found.self_ty
+                    && last(&self_type.path).is_some_and(|it| *it == name)
+                    && self.find(at, &name).is_some_and(|item| std::ptr::eq(item, of))
+                {
                     impls.push(found);
                 }
             }
         }
-        library
+        impls
     }
 
-    /// Looks up `name` in module `at`, following imports. Returns the defining module and the item.
-    fn find(&self, at: &[String], name: &str) -> Option<(ItemPath, &'static Item)> {
-        let items = self.modules.get(at)?;
+    /// Looks up `name` in module `at`, following imports.
+    fn find(&self, at: &[String], name: &str) -> Option<&'static Item> {
+        let items = self.modules.get(at)?.items();
         if let Some(item) = items.iter().find(|item| name_of(item) == name) {
-            return Some((at.to_vec(), item));
+            return Some(item);
         }
         let used = items.iter().filter_map(|item| match item {
             Item::Use(item) => Some(leaves(&item.tree)),
@@ -96,7 +130,7 @@ impl Library {
     }
 
     fn add_module(&mut self, at: &[String], public_path: &str) {
-        for item in self.modules[at] {
+        for item in self.modules[at].items() {
             let Some((visibility, attributes)) = visibility(item) else { continue };
             if !matches!(visibility, Visibility::Public(_)) || is_hidden(attributes) {
                 continue;
@@ -106,7 +140,7 @@ impl Library {
                     for (path, alias) in leaves(&item.tree) {
                         let public_path = format!("{public_path}::{alias}");
                         match self.find(at, &alias) {
-                            Some((at, item)) => self.add_item(&at, item, &public_path),
+                            Some(item) => self.add_item(item, &public_path),
                             None => self.line(format!("{public_path} is {}", path.join("::"))),
                         }
                     }
@@ -116,12 +150,12 @@ impl Library {
                     self.line(format!("mod {public_path}::{name}"));
                     self.add_module(&joined(at, &name), &format!("{public_path}::{name}"));
                 }
-                _ => self.add_item(at, item, &format!("{public_path}::{}", name_of(item))),
+                _ => self.add_item(item, &format!("{public_path}::{}", name_of(item))),
             }
         }
     }
 
-    fn add_item(&mut self, at: &[String], item: &Item, public_path: &str) {
+    fn add_item(&mut self, item: &Item, public_path: &str) {
         match item {
             Item::Struct(item) => {
                 self.line(format!(
@@ -171,7 +205,7 @@ impl Library {
             }
             other => panic!("{public_path}: unsupported kind of public item: {}", text(other)),
         }
-        for found in self.impls.get(&joined(at, &name_of(item))).cloned().unwrap_or_default() {
+        for found in self.impls(item) {
             self.implementation(found, public_path);
         }
     }

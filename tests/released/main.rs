@@ -12,15 +12,21 @@
 //! | `etcd-created`, `etcd-taken-over` | data directories of `quicraft etcd`, and their content |
 //! | `etcd-standby` | the directories of three standbys, two of them fenced, and their content |
 //! | `compressed` | a node with dictionaries and evicted values, and backups with a pack |
+//! | `etcd-snapshot` | a backup in etcd's format, with Quicraft's metadata |
+//! | `level-12` | a node with dropped dictionaries and a large transaction, and its backups |
+//! | `second-copies` | three nodes, which together have each kind of second copy of a snapshot file |
+//! | `restored`, `etcd-restored` | a restored node, three restored members with etcd's flags, and their backups |
 //! | `expected.jsonl` | the node's responses to queries about its data |
 //! | `surface.txt` | commands, flags, settings, JSON fields, metrics, library items … |
 //! | `protocol.txt` | the encoded bytes of frames and commands |
 //! | `programs` | the examples whose code no earlier release has |
 //!
+//! At the quick size, the tests open every stored format, but skip most queries and some samples
+//! whose format a later release also has. `FULL_TESTS=1` runs every check on every release.
+//!
 //! The certificates expire in December 2036.
 //!
-//! `cargo test --test released -- --ignored freeze` records the current version, in a directory
-//! named after the version or after the variable `RELEASE`. `ETCD` is the path of etcd's binary.
+//! The program in `freeze.rs` records a release.
 //!
 //! To break a line of `surface.txt` or `protocol.txt` deliberately, add an entry to `breaks.txt`:
 //! the old line, ` => `, and what users should do instead.
@@ -30,32 +36,30 @@
 mod compressed;
 mod data;
 mod drop_in;
+mod layout;
+mod level_12;
 mod library;
+mod members;
 mod node;
 mod programs;
 mod renames;
+mod restored;
+mod second_copies;
+mod sections;
 mod standby;
 mod surface;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use aws_lc_rs::digest::{Context, SHA256};
-use data::{
-    Expected, add_bulk_keys, add_clients, add_grants, add_users, check_audit, check_clients,
-    check_grants, fill, write_lines,
+use harness::test_size;
+
+use crate::data::{Expected, check_audit, check_clients, check_grants, populated_node, small_node};
+use crate::layout::{
+    DIGESTS, ETCD_SNAPSHOT, PROTOCOL, ROOT, digest, digest_line, latest_or_all, releases, samples,
 };
-use node::{Node, copy};
-
-/// Returns the directory of each release that contains `file`.
-fn releases(file: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
-    let mut dirs: Vec<_> = entries.filter(|path| path.join(file).exists()).collect();
-    dirs.sort();
-    assert!(!dirs.is_empty(), "no release has {file}");
-    dirs
-}
+use crate::node::{Node, copy};
 
 /// Prepares a node with the certificates and settings of a release, but without data.
 fn prepare_upgrade(release: &Path) -> Node {
@@ -73,6 +77,13 @@ fn prepare_upgrade(release: &Path) -> Node {
     node
 }
 
+/// Prepares a node with the certificates, the settings and the data of a sample.
+fn prepare_with_data(sample: &Path) -> Node {
+    let node = prepare_upgrade(sample);
+    copy(&sample.join("data"), &node.data());
+    node
+}
+
 /// Whether `quicraft node --new` created the node of a release, which then has enrolled clients.
 fn is_bootstrapped(release: &Path) -> bool {
     release.join("node.toml").exists()
@@ -85,6 +96,8 @@ fn needs_restore(release: &Path) -> bool {
 
 #[tokio::test]
 async fn the_data_of_each_release_can_be_upgraded() {
+    // The quick size replays the data of every release, but starts a node only on the latest.
+    let started = latest_or_all(releases("data"));
     for release in releases("data") {
         let expected = Expected::read(&release.join("expected.jsonl"));
         let mut node = prepare_upgrade(&release);
@@ -104,6 +117,9 @@ async fn the_data_of_each_release_can_be_upgraded() {
         } else {
             copy(&release.join("data"), &data);
             expected.check_state(&data);
+            if !started.contains(&release) {
+                continue;
+            }
         }
         node.start().await;
         expected.check(&node, needs_restore(&release));
@@ -119,7 +135,7 @@ async fn the_data_of_each_release_can_be_upgraded() {
 
 #[tokio::test]
 async fn the_backup_target_of_each_release_can_be_restored() {
-    for release in releases("backups") {
+    for release in latest_or_all(releases("backups")) {
         let node = restore_target(&release.join("backups")).await;
         Expected::read(&release.join("expected.jsonl")).check(&node, true);
     }
@@ -127,9 +143,9 @@ async fn the_backup_target_of_each_release_can_be_restored() {
 
 #[tokio::test]
 async fn an_upgraded_node_continues_the_archive_of_its_release() {
-    for release in releases("backups") {
-        let mut node = prepare_upgrade(&release);
-        copy(&release.join("data"), &node.cluster.path("data/n1"));
+    // The result is restored, so the quick size also reads the oldest archive.
+    for release in releases("backups").into_iter().take(test_size(1, usize::MAX)) {
+        let mut node = prepare_with_data(&release);
         copy(&release.join("backups"), &node.cluster.path("backups"));
         node.start().await;
         node.run("put upgraded yes");
@@ -162,15 +178,42 @@ async fn restore_file(file: &Path) -> Node {
 
 #[tokio::test]
 async fn backups_of_each_release_can_be_restored() {
-    for release in releases("backup.snap") {
+    let version = |release: &Path| fs::read(release.join("backup.snap")).unwrap()[8];
+    let all = releases("backup.snap");
+    let formats = all.chunk_by(|a, b| version(a) == version(b));
+    for release in formats.flat_map(|releases| latest_or_all(releases.to_vec())) {
         let node = restore_file(&release.join("backup.snap")).await;
         Expected::read(&release.join("expected.jsonl")).check(&node, true);
     }
 }
 
 #[tokio::test]
+async fn an_etcd_snapshot_is_restored_with_the_metadata_of_its_cluster() {
+    for release in releases(ETCD_SNAPSHOT) {
+        let (sample, certs) = (release.join(ETCD_SNAPSHOT), release.join("certs"));
+        let node = Node::bootstrap_from(&sample.join("snapshot.db"), &certs).await;
+        for file in fs::read_dir(&certs).unwrap().map(|entry| entry.unwrap().file_name()) {
+            if ["app-", "revoked-", "confined-"]
+                .iter()
+                .any(|it| file.to_string_lossy().starts_with(it))
+            {
+                copy(&certs.join(&file), &node.cluster.path("certs").join(file));
+            }
+        }
+        Expected::read(&sample.join("expected.jsonl")).check(&node, true);
+        check_audit(&node, &release.join("audit.jsonl")).await;
+        check_clients(&node);
+        check_grants(&node);
+        let schedule = node.cluster.backup(&["status"]).await;
+        assert!(schedule.to_string().contains("/proc/self/cwd/backups"), "{schedule}");
+    }
+}
+
+#[tokio::test]
 async fn the_surface_of_each_release_is_still_provided() {
-    let current = surface::lines(&populated_node().await);
+    let node = if test_size(true, false) { small_node().await } else { populated_node().await };
+    let current = surface::lines(&node);
+    drop(node);
     let undocumented = surface::undocumented(&current);
     assert!(undocumented.is_empty(), "docs/commands.md does not document {undocumented:?}");
     let protocol = fs::read_to_string(PROTOCOL).unwrap();
@@ -179,14 +222,11 @@ async fn the_surface_of_each_release_is_still_provided() {
     let breaks = breaks.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let mut breaks: BTreeMap<&str, &str> =
         breaks.map(|line| line.split_once(" => ").expect("expected `LINE => ADVICE`")).collect();
-    let mut missing = BTreeSet::new();
-    for release in releases("surface.txt") {
-        let read = |file: &str| fs::read_to_string(release.join(file)).unwrap();
-        let frames = frames(&read("protocol.txt"))
-            .into_iter()
-            .filter(|frame| !renames::contains(&protocol, frame));
-        missing.extend(surface::missing(&read("surface.txt"), &current).into_iter().chain(frames));
-    }
+    // Most lines are the same in all releases.
+    let texts = |file| samples(file).into_iter().map(|path| fs::read_to_string(path).unwrap());
+    let mut missing: BTreeSet<String> = texts("protocol.txt").flat_map(|it| frames(&it)).collect();
+    missing.retain(|frame| !renames::contains(&protocol, frame));
+    missing.extend(surface::missing(&texts("surface.txt").collect::<String>(), &current));
     missing.retain(|line| breaks.remove(&**line).is_none());
     assert!(missing.is_empty(), "removed or changed since a release: {missing:#?}");
     assert!(breaks.is_empty(), "breaks.txt lists lines that are not broken: {breaks:?}");
@@ -199,101 +239,13 @@ fn frames(text: &str) -> Vec<String> {
 
 #[test]
 fn no_file_of_a_release_was_changed() {
-    let digests = fs::read_to_string(Path::new(ROOT).join("digests.txt")).unwrap();
+    let digests = fs::read_to_string(DIGESTS).unwrap();
     let recorded: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
-    let current = releases("expected.jsonl").iter().map(|release| digest_line(release)).collect();
+    let dirs = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
+    let dirs = dirs.filter(|dir| dir.join("expected.jsonl").exists());
+    let current = dirs.map(|release| digest_line(&release)).collect();
     assert_eq!(
         recorded, current,
         "the files of a release and its line in digests.txt must not change"
     );
 }
-
-fn digest_line(release: &Path) -> String {
-    format!("{} {}\n", release.file_name().unwrap().display(), digest(release))
-}
-
-/// Computes a SHA-256 digest of all file names and contents under a directory.
-fn digest(dir: &Path) -> String {
-    fn add(dir: &Path, context: &mut Context) {
-        let mut paths: Vec<_> =
-            fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-        paths.sort();
-        for path in paths {
-            context.update(path.file_name().unwrap().as_encoded_bytes());
-            if path.is_dir() {
-                add(&path, context);
-            } else {
-                let content = fs::read(path).unwrap();
-                context.update(&(content.len() as u64).to_le_bytes());
-                context.update(&content);
-            }
-        }
-    }
-    let mut context = Context::new(&SHA256);
-    add(dir, &mut context);
-    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Starts a node and writes every kind of data to it. None of the recorded queries has run yet.
-async fn populated_node() -> Node {
-    let node = Node::bootstrap().await;
-    fill(&node, "one");
-    add_clients(&node, "one");
-    add_grants(&node, "one");
-    node.enable_backups().await;
-    add_bulk_keys(&node);
-    node.cluster.until_archived().await;
-    // The node keeps these snapshots, and purges the WAL that the older one covers. Later changes
-    // are only in the WAL.
-    node.run("snapshot save first.snap");
-    node.run("put bulk/00001 changed");
-    node.run("snapshot save second.snap");
-    fill(&node, "two");
-    add_clients(&node, "two");
-    add_grants(&node, "two");
-    add_users(&node);
-    node.cluster.until_archived().await;
-    node
-}
-
-/// Records the current version in a new release directory. This is a step of the release process.
-#[tokio::test]
-#[ignore = "writes to the source tree"]
-async fn freeze() {
-    let name = std::env::var("RELEASE").unwrap_or(env!("CARGO_PKG_VERSION").to_owned());
-    let etcd = std::env::var_os("ETCD").expect("set ETCD to the path of the etcd binary");
-    let release = Path::new(ROOT).join(name);
-    fs::create_dir(&release).expect("this release is already recorded");
-    let mut node = populated_node().await;
-    // The first use of the queries causes background writes, which must precede the recording.
-    Expected::record(&node);
-    node.cluster.until_archived().await;
-    write_lines(&release.join("audit.jsonl"), &node.cluster.audit(&[]).await);
-    let mut expected = Expected::record(&node);
-    node.cluster.kill9(0);
-    expected.check_state(&node.cluster.path("data/n1"));
-    expected.record_tokens(&node.cluster.path("data/n1"));
-    expected.write(&release.join("expected.jsonl"));
-    copy(&node.cluster.path("data/n1"), &release.join("data"));
-    copy(&node.cluster.path("certs"), &release.join("certs"));
-    copy(&node.cluster.path("backups"), &release.join("backups"));
-    fs::copy(node.cluster.path("node.toml"), release.join("node.toml")).unwrap();
-
-    node.start().await;
-    node.run("snapshot save backup.snap");
-    fs::copy(node.cluster.path("backup.snap"), release.join("backup.snap")).unwrap();
-    let surface = surface::lines(&node);
-    let surface: String = surface.iter().map(|line| format!("{line}\n")).collect();
-    fs::write(release.join("surface.txt"), surface).unwrap();
-    fs::copy(PROTOCOL, release.join("protocol.txt")).unwrap();
-    programs::freeze(&release);
-    drop_in::freeze(&release, Path::new(&etcd)).await;
-    standby::freeze(&release, Path::new(&etcd)).await;
-    compressed::freeze(&release).await;
-    let digests = Path::new(ROOT).join("digests.txt");
-    let lines = fs::read_to_string(&digests).unwrap_or_default() + &digest_line(&release);
-    fs::write(digests, lines).unwrap();
-}
-
-const ROOT: &str = "tests/released";
-const PROTOCOL: &str = "tests/golden/protocol-v1.txt";

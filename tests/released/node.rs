@@ -3,18 +3,19 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use harness::programs::{ChildGuard, first_line};
+use harness::storage::SMALL_CACHE_BYTES;
 use harness::web::{self, Response, free_address};
-use harness::{Cluster, binary, clear_env, open_log, until};
+use harness::{Cluster, binary, clear_env, open_log, test_size, until};
 use serde_json::Value as Json;
 
 /// A single-node cluster with the native, etcd and HTTP ports enabled.
 pub(crate) struct Node {
     pub(crate) cluster: Cluster,
-    etcd: SocketAddr,
+    pub(crate) etcd: SocketAddr,
     http: SocketAddr,
 }
 
@@ -35,8 +36,21 @@ impl Node {
     /// Bootstraps a cluster with `quicraft node --new`, which generates the CA, the certificates
     /// and `node.toml`. The low `store_max` makes the node split even a small store into shards.
     pub(crate) async fn bootstrap() -> Node {
-        let mut node = Node::prepare();
-        let cluster = &mut node.cluster;
+        Node::prepare().start_new(&[]).await
+    }
+
+    /// Like [`Node::bootstrap`], with the data of a backup file and the CA in `certs`.
+    pub(crate) async fn bootstrap_from(backup: &Path, certs: &Path) -> Node {
+        let node = Node::prepare();
+        copy(backup, &node.cluster.path("source"));
+        for file in ["ca.crt", "ca.key"] {
+            copy(&certs.join(file), &node.cluster.path("ca").join(file));
+        }
+        node.start_new(&["--restore", "source", "--ca-from", "ca"]).await
+    }
+
+    async fn start_new(mut self, args: &[&str]) -> Node {
+        let cluster = &mut self.cluster;
         fs::remove_dir_all(cluster.path("certs")).unwrap();
         let flags = format!(
             "node --new --name n1 --host 127.0.0.1 --client-listen {} --peer-listen {} \
@@ -44,16 +58,20 @@ impl Node {
              --certificate-life 10years",
             cluster.endpoint(0),
             cluster.peer_endpoint(0),
-            node.etcd,
-            node.http,
+            self.etcd,
+            self.http,
         );
         let mut command = Command::new(binary());
         clear_env(&mut command);
-        command.args(flags.split(' ')).current_dir(cluster.path(""));
+        command.args(flags.split(' ')).args(args).current_dir(cluster.path(""));
         cluster.spawn_command(0, command.stdout(open_log(&cluster.log_path(0))));
         until("the join command", async || cluster.log(0).contains("--token").then_some(())).await;
         fs::copy(cluster.path("node.toml"), cluster.path("n1.toml")).unwrap();
-        node
+        self
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.cluster.path("data/n1")
     }
 
     /// Uses the settings of a generated `node.toml`, except for the addresses.
@@ -67,8 +85,15 @@ impl Node {
 
     /// Starts the node, and waits until it is the leader.
     pub(crate) async fn start(&mut self) {
-        self.cluster.spawn(0);
-        self.cluster.leader().await;
+        self.start_with("").await;
+    }
+
+    /// Like [`Node::start`], with additional settings in TOML.
+    pub(crate) async fn start_with(&mut self, settings: &str) {
+        let before = self.cluster.log(0).len();
+        self.cluster.spawn_with_settings(0, settings);
+        let is_leader = || self.cluster.log(0)[before..].contains("became leader");
+        until("a leader", async || is_leader().then_some(())).await;
     }
 
     /// Enables backups to the directory `backups`, and waits for the first one.
@@ -88,6 +113,26 @@ impl Node {
     /// Runs a command that must succeed, and returns its JSON output.
     pub(crate) fn run(&self, command: &str) -> String {
         self.run_plain(&format!("--output json {command}"))
+    }
+
+    /// Like [`Node::run`] for each command. At the quick size, consecutive data commands share one
+    /// shell, because starting a process and connecting cost more than most commands.
+    pub(crate) fn run_all(&self, commands: &[&str]) -> Vec<String> {
+        let verbs = ["append", "compact", "del", "get", "history", "lease", "put", "scan", "txn"];
+        let is_shared = |it: &str| verbs.contains(&it.split(' ').next().unwrap());
+        let mut outputs = Vec::new();
+        for batch in commands.chunk_by(|a, b| test_size(is_shared(a) && is_shared(b), false)) {
+            if let [command] = batch {
+                outputs.push(self.run(command));
+                continue;
+            }
+            // This command prints the line `0`, which separates the outputs.
+            let output = self.script(&batch.join("\nscan --prefix absent/ --count -o text\n"));
+            let lines = Vec::from_iter(output.lines());
+            outputs.extend(lines.split(|line| *line == "0").map(|lines| lines.join("\n")));
+        }
+        assert_eq!(outputs.len(), commands.len(), "{outputs:?}");
+        outputs
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -112,14 +157,14 @@ impl Node {
         first_line(&mut ChildGuard::start(process.current_dir(self.cluster.path(""))))
     }
 
-    /// Runs a script in `quicraft shell`, which uses one connection for all its commands.
-    pub(crate) fn script(&self, lines: &str) {
+    /// Runs a script in `quicraft shell`, and returns its JSON output.
+    pub(crate) fn script(&self, lines: &str) -> String {
         let path = self.cluster.path("script");
         fs::write(&path, lines).unwrap();
         let mut shell = Command::new(binary());
         clear_env(&mut shell);
-        let shell = shell.arg("shell").current_dir(self.cluster.path(""));
-        checked_stdout(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap());
+        let shell = shell.args(["shell", "-o", "json"]).current_dir(self.cluster.path(""));
+        checked_stdout(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap())
     }
 
     /// Sends a GET request to the HTTP port.
@@ -152,18 +197,23 @@ fn checked_stdout(command: &str, output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// Copies a directory with file mode 0600, which private keys need and Git does not preserve.
+/// Copies a file or a directory. Files get mode 0600, which private keys need and Git does not
+/// preserve. Like Git, omits empty directories.
 pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap_or_else(|error| panic!("{}: {error}", from.display())) {
-        let (path, to) = entry.map(|entry| (entry.path(), to.join(entry.file_name()))).unwrap();
-        if path.is_dir() {
-            copy(&path, &to);
-        } else {
-            fs::copy(path, &to).unwrap();
-            fs::set_permissions(&to, fs::Permissions::from_mode(0o600)).unwrap();
+    if from.is_dir() {
+        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+            copy(&entry.path(), &to.join(entry.file_name()));
         }
+    } else {
+        fs::create_dir_all(to.parent().unwrap()).unwrap();
+        fs::copy(from, to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
+        fs::set_permissions(to, fs::Permissions::from_mode(0o600)).unwrap();
     }
+}
+
+/// The setting with which a snapshot evicts the values of a small store.
+pub(crate) fn small_cache() -> String {
+    format!("value_cache = \"{}KiB\"", SMALL_CACHE_BYTES >> 10)
 }
 
 const ORDER: &str = "if exists one/ann\nthen\n  put one/new 4 --prev\n  get one/ann\n  \

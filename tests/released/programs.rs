@@ -1,64 +1,14 @@
-//! Checks that the example programs of each release still compile and run against a current node.
+//! Checks that the example programs cover the library, and that Cargo can build the programs of
+//! each release. The long tier runs them.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 
-use harness::binary;
-use harness::drop_in::DropIn;
 use harness::files::files;
-use harness::programs::{ChildGuard, example_command, first_line};
+use harness::programs::target_of;
 
+use crate::layout::{releases, samples};
 use crate::library;
-use crate::node::Node;
-use crate::releases;
-
-/// Copies the current examples into a release directory, unless a release has the same code.
-pub(crate) fn freeze(release: &Path) {
-    let programs = release.join("programs");
-    let recorded = releases("programs").into_iter().flat_map(|dir| files(&dir, "rs"));
-    let recorded: BTreeSet<_> = recorded.map(|program| code(&program)).collect();
-    let mut changed = files(Path::new("examples"), "rs");
-    changed.retain(|example| !recorded.contains(&code(example)));
-    // These two run only together.
-    let pair = ["provider.rs", "consumer.rs"].map(|name| Path::new("examples").join(name));
-    if pair.iter().any(|example| changed.contains(example)) {
-        changed.extend(pair);
-    }
-    for path in changed {
-        fs::create_dir_all(&programs).unwrap();
-        fs::write(programs.join(path.file_name().unwrap()), frozen(&path)).unwrap();
-    }
-}
-
-/// Returns an example's source with attributes that exempt it from future lints and formatting.
-fn frozen(example: &Path) -> String {
-    let text = fs::read_to_string(example).unwrap_or_default();
-    format!("#![allow(warnings)]\n#![cfg_attr(rustfmt, rustfmt_skip)]\n{text}")
-}
-
-/// The Cargo target that builds a program of a release: the current example if it differs only in
-/// comments, or else one that `Cargo.toml` declares with the same code, such as `errors-0-1-0`.
-fn target_of(program: &Path) -> String {
-    let stem = program.file_stem().unwrap().display();
-    let current = Path::new("examples").join(program.file_name().unwrap());
-    if code(&current) == code(program) {
-        return stem.to_string();
-    }
-    let manifest: toml::Table = fs::read_to_string("Cargo.toml").unwrap().parse().unwrap();
-    let mut targets =
-        manifest["test"].as_array().unwrap().iter().filter(|it| it.get("path").is_some());
-    let same = targets.find(|it| code(Path::new(it["path"].as_str().unwrap())) == code(program));
-    let same = same.unwrap_or_else(|| panic!("add a [[test]] for {program:?} to Cargo.toml"));
-    same["name"].as_str().unwrap().to_owned()
-}
-
-/// The lines of a program without comments and crate attributes.
-fn code(program: &Path) -> Vec<String> {
-    let text = fs::read_to_string(program).unwrap_or_default();
-    let lines = text.lines().map(str::trim);
-    lines.filter(|it| !it.starts_with("//") && !it.starts_with("#![")).map(str::to_owned).collect()
-}
 
 /// Only the examples are frozen with a release, so they must cover the whole library API.
 #[test]
@@ -83,43 +33,10 @@ fn the_examples_use_each_item_of_the_library() {
     assert!(missing.is_empty(), "no example uses:\n{}", missing.join("\n"));
 }
 
-#[tokio::test]
-#[ignore = "in the long tier, because it links a program for each version of an example"]
-async fn programs_of_each_release_compile_and_run() {
-    let mut seen = BTreeSet::new();
-    for release in releases("programs") {
-        // Versions of the same program create the same keys.
-        let mut node = Node::prepare();
-        assert!(node.cluster.node_command(0).arg("--init").status().unwrap().success());
-        node.start().await;
-        let dir = node.cluster.path("");
-        for entry in fs::read_dir(release.join("programs")).unwrap() {
-            let path = entry.unwrap().path();
-            let name = target_of(&path);
-            // The provider also tests the consumer of its release.
-            if !seen.insert(name.clone()) && !path.ends_with("provider.rs") {
-                continue;
-            }
-            let mut program = example_command(&name, &dir);
-            // The consumer example connects to the provider example, so they run together.
-            if path.ends_with("provider.rs") {
-                let mut provider = ChildGuard::start(program.args(["127.0.0.1:0", "certs", "n1"]));
-                let first = first_line(&mut provider);
-                let address = first.strip_prefix("listening on ").unwrap();
-                let consumer = target_of(&path.with_file_name("consumer.rs"));
-                let mut consumer = harness::programs::example_command(&consumer, &dir);
-                let output = consumer.args([address, "certs", "client"]).output().unwrap();
-                assert!(output.status.success(), "{consumer:?}: {output:?}");
-            } else if path.ends_with("etcd_port.rs") {
-                let [mut member] = DropIn::cluster();
-                member.start(binary());
-                assert!(!member.has("greeting").await);
-                let output = program.arg(member.client.to_string()).output().unwrap();
-                assert!(output.status.success() && member.has("greeting").await, "{output:?}");
-            } else if !path.ends_with("consumer.rs") {
-                let output = program.arg(node.cluster.endpoint(0)).output().unwrap();
-                assert!(output.status.success(), "{name}: {output:?}");
-            }
-        }
+#[test]
+fn each_program_of_a_release_has_a_cargo_target() {
+    for program in samples("programs").iter().flat_map(|dir| files(dir, "rs")) {
+        let target = target_of(&program);
+        assert!(target.is_some(), "add a [[bin]] for {program:?} to tests/released/Cargo.toml");
     }
 }

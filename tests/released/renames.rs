@@ -16,7 +16,14 @@ pub(crate) fn contains(current: &BTreeSet<String>, released: &str) -> bool {
         _ if released.starts_with(char::is_uppercase) => "wire",
         _ => return current.contains(released),
     };
-    current.contains(released) || current.iter().any(|line| matches(kind, released, line))
+    current.contains(released) || {
+        // A matching line is identical up to the first former name.
+        let is_former =
+            |word: &&str| RENAMES.range(vec![kind, word]..).next().is_some_and(|it| it[1] == *word);
+        let prefix: String = words(released).take_while(|word| !is_former(word)).collect();
+        let candidates = current.range(prefix.clone()..);
+        candidates.take_while(|it| it.starts_with(&prefix)).any(|it| matches(kind, released, it))
+    }
 }
 
 fn matches(kind: &str, released: &str, current: &str) -> bool {

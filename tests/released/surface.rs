@@ -35,9 +35,10 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     lines.extend(KEYS.iter().map(|key| format!("variable {}", key.variable())));
     let log = Path::new("tests/released/27ed185/data");
     copy(log, &node.cluster.path("stopped"));
-    let responses = JSON_COMMANDS.iter().map(|command| (*command, node.run(command)));
     let first = STREAMING_COMMANDS.iter().map(|command| (*command, node.run_first_line(command)));
-    for (command, response) in first.chain(responses) {
+    let mut responses = Vec::from_iter(first);
+    responses.extend(JSON_COMMANDS.iter().copied().zip(node.run_all(JSON_COMMANDS)));
+    for (command, response) in responses {
         for response in response.lines() {
             let response = serde_json::from_str(response).unwrap_or_else(|error| {
                 panic!("{command}: {error} in {response}");
@@ -86,7 +87,11 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
         }
         None => renames::contains(current, line),
     };
-    released.lines().filter(|line| !is_provided(line)).map(str::to_owned).collect()
+    BTreeSet::from_iter(released.lines())
+        .into_iter()
+        .filter(|line| !is_provided(line))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the JSON fields that neither `docs/commands.md` nor `docs/audit.md` documents.
@@ -177,6 +182,8 @@ const JSON_COMMANDS: &[&str] = &[
     "get one/ann one/binary",
     "scan --prefix one/",
     "scan --count",
+    "history one/ann",
+    "lease list",
     "export - --leased",
     "status",
     "health",
@@ -187,11 +194,9 @@ const JSON_COMMANDS: &[&str] = &[
     "token list",
     "client list",
     "audit",
-    "history one/ann",
     "backup status",
     "backup list",
     "backup verify",
-    "lease list",
     "log dump stopped --bodies",
     "log verify stopped",
     "log salvage stopped",
