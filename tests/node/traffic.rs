@@ -2,17 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use harness::test_size;
 use quicraft::node::RequestBody;
 use quicraft::proto::command::{Command, Op, SessionId};
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 
 use crate::cluster::Cluster;
 
-/// At the full size, about 10 MB of values that are short enough to be stored next to their keys.
-fn key_count() -> usize {
-    test_size(20_000, 40_000)
-}
+/// About 10 MB of values that are short enough to be stored next to their keys.
+const KEYS: usize = 40_000;
 
 struct Fixture {
     cluster: Cluster,
@@ -41,8 +38,7 @@ impl Fixture {
 
     /// Writes every `step`th key, and discards the history.
     fn overwrite(&mut self, step: usize) {
-        let keys: Vec<_> =
-            (0..key_count()).step_by(step).map(|key| format!("{key:0100}")).collect();
+        let keys: Vec<_> = (0..KEYS).step_by(step).map(|key| format!("{key:0100}")).collect();
         for keys in keys.chunks(100) {
             let steps = keys.iter().map(|key| Step::Put {
                 key: key.as_bytes(),
@@ -91,7 +87,7 @@ fn snapshots_rewrite_the_store_only_after_much_of_it_was_overwritten() {
 
 #[test]
 fn a_store_that_is_over_half_full_is_compacted_for_a_small_gain() {
-    let mut fixture = Fixture::new(test_size(10 << 20, 20 << 20));
+    let mut fixture = Fixture::new(20 << 20);
     let full = fixture.store_bytes();
     fixture.overwrite(5);
     let written = fixture.two_snapshots();
