@@ -135,7 +135,9 @@ async fn the_data_of_each_release_can_be_upgraded() {
 
 #[tokio::test]
 async fn the_backup_target_of_each_release_can_be_restored() {
-    for release in latest_or_all(releases("backups")) {
+    let all = releases("backups");
+    let oldest_and_latest = [all[0].clone(), all[all.len() - 1].clone()].into();
+    for release in test_size(oldest_and_latest, all) {
         let node = restore_target(&release.join("backups")).await;
         Expected::read(&release.join("expected.jsonl")).check(&node, true);
     }
@@ -143,8 +145,7 @@ async fn the_backup_target_of_each_release_can_be_restored() {
 
 #[tokio::test]
 async fn an_upgraded_node_continues_the_archive_of_its_release() {
-    // The result is restored, so the quick size also reads the oldest archive.
-    for release in releases("backups").into_iter().take(test_size(1, usize::MAX)) {
+    for release in latest_or_all(releases("backups")) {
         let mut node = prepare_with_data(&release);
         copy(&release.join("backups"), &node.cluster.path("backups"));
         node.start().await;
