@@ -164,14 +164,7 @@ impl Deployment {
         if self.setup.mode == Mode::Tokens {
             let first = members.iter().next().unwrap();
             self.start_new_node(first, &format!("--new --restore ../{source} --ca-from ../pki"));
-            let started = async || {
-                if self.lab[first].is_running() {
-                    self.member(first.into(), first).await?;
-                }
-                Ok(self.lab[first].is_running())
-            };
-            let is_running = eventually("the restore ends", started).await?;
-            ensure!(is_running, "the restore has failed: {}", self.lab[first].last_log_line());
+            self.wait_for_recovery(first).await?;
             return self.join_first(members).await;
         }
         self.initial.fill((members, "new"));
@@ -180,6 +173,19 @@ impl Deployment {
                 .await?;
         }
         members.iter().for_each(|id| self.start(id, ""));
+        Ok(())
+    }
+
+    /// Waits until the first member of a restored or forced cluster responds. Fails if it exits.
+    pub(crate) async fn wait_for_recovery(&mut self, id: MachineId) -> Result {
+        eventually(&format!("{id} responds or exits"), async || {
+            if self.lab[id].is_running() {
+                self.member(id.into(), id).await?;
+            }
+            Ok(())
+        })
+        .await?;
+        ensure!(self.lab[id].is_running(), "{id} has exited: {}", self.lab[id].last_log_line());
         Ok(())
     }
 
@@ -226,8 +232,8 @@ impl Deployment {
 
 /// Completes and runs a `timeout` command. Returns the standard output of a successful program.
 async fn output(mut timeout: Command, program: &Path, words: &str) -> Result<String> {
-    // This leaves time for a second attempt.
-    timeout.args(["--signal=KILL", &(wait::timeout() / 2).as_secs().to_string()]);
+    // This leaves time for another attempt.
+    timeout.args(["--signal=KILL", &(wait::timeout() * 3 / 4).as_secs().to_string()]);
     timeout.arg(program).args(words.split_whitespace());
     let output = tokio::task::spawn_blocking(move || timeout.output()).await??;
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));

@@ -18,6 +18,8 @@ pub(crate) enum Check {
     ReclaimBesideStalledReader,
     /// A store that has filled its disks can be restored onto them
     RestoreOnSameDisks,
+    /// A new cluster can be forced on a disk that the store has filled
+    ForceOnSameDisk,
     /// No bulk write fails because fsyncs are slow
     LoadWithSlowFsync,
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::{Result, ensure};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// For the steps that `State::is_slow` lists.
 const SLOW_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 

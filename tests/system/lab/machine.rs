@@ -121,12 +121,12 @@ impl Machine {
         self.disk.mount();
     }
 
-    /// Replaces the disk with an empty one of three times the original size.
+    /// Grows the disk to three times its original size. The process must not be running.
     pub(crate) fn enlarge_disk(&self) {
         self.disk.unmount();
         run(Command::new("truncate").arg("--size=1200M").arg(&self.image));
         run(Command::new("losetup").args(["--set-capacity", self.disk.device()]));
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", self.disk.device()]));
+        run(Command::new("resize2fs").args(["-f", self.disk.device()]));
         self.disk.mount();
     }
 

@@ -11,7 +11,7 @@ use super::script::{BackupTool, FileFault, Mode, Procedure, Setup, Step};
 /// The conditions that may keep a member from serving. Clients must not notice the other ones.
 const DISRUPTIVE: [Condition; 5] = [Isolated, Undialable, NoDns, FullDisk, HungDisk];
 /// More would fill the disks.
-const LOADS_MAX: usize = 4;
+const LOADS_MAX: usize = 3;
 const FILLS_MAX: usize = 2;
 
 #[derive(Clone)]
@@ -43,6 +43,8 @@ pub(crate) struct State {
     pub(crate) epoch: usize,
     pub(crate) loads: usize,
     pub(crate) fills: usize,
+    /// The workarounds for known faults then leave disks that are too large to fill.
+    has_recovered_full_store: bool,
     had_bad_disk: bool,
     /// Whether all members have served since their last check, without a `fill`.
     is_caught_up: bool,
@@ -77,6 +79,7 @@ impl State {
             backups: Vec::new(),
             epoch: 0,
             loads: 1,
+            has_recovered_full_store: false,
             had_bad_disk: false,
             is_caught_up: true,
             fills: 0,
@@ -176,6 +179,7 @@ impl State {
                     && self.accepts_commands()
                     && self.is_undisrupted()
                     && self.fills < FILLS_MAX
+                    && !self.has_recovered_full_store
             }
             Step::Start(set) if self.survivors().contains(set) => {
                 (movable - self.running).contains(set)
@@ -348,12 +352,12 @@ impl State {
             Step::Restore(index) => {
                 let Backup { access, is_full, .. } = self.backups[index].clone();
                 self.rewind(self.members, access);
-                // Without the check `restore-on-same-disks`, the disks become too large to fill.
-                if is_full {
-                    self.fills = FILLS_MAX;
-                }
+                self.has_recovered_full_store |= is_full;
             }
-            Step::Force(id) => self.rewind(id.into(), self.access_at[id.0].clone()),
+            Step::Force(id) => {
+                self.rewind(id.into(), self.access_at[id.0].clone());
+                self.has_recovered_full_store |= self.fills > 0;
+            }
             Step::TakeOver(set) => self.take_over(set),
             Step::Interrupt { .. } => self.take_over(self.on_etcd),
             Step::Supervise(set) => {

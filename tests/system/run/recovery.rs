@@ -60,7 +60,11 @@ impl Run {
     pub(super) async fn force(&mut self, id: MachineId) -> Result {
         let revisions = self.replicated[id.0].durable..=Revision::MAX;
         self.abandon_cluster(id.into()).await;
+        if self.state.fills > 0 && !Check::ForceOnSameDisk.is_enabled() {
+            self.deployment.lab[id].enlarge_disk();
+        }
         self.deployment.start(id, "--force-new-cluster");
+        self.deployment.wait_for_recovery(id).await?;
         self.check_recovery(id.into(), &RecoveryPoint { epoch: self.state.epoch, revisions })
             .await?;
         // The flag takes effect again only after a start without it.

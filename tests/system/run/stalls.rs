@@ -1,5 +1,7 @@
 //! The steps in which clients stop reading.
 
+use futures_util::future::try_join_all;
+
 use super::Run;
 use crate::clients::stalled::STALLED_WATCHERS;
 use crate::known_faults::Check;
@@ -7,6 +9,8 @@ use crate::plan::machine_set::MachineId;
 use crate::plan::script::Condition;
 use crate::plan::state::State;
 use crate::{Result, eventually};
+
+const CONCURRENT_HANDSHAKES: usize = 20;
 
 impl Run {
     /// Replaces the unread lists with lists of the current keys.
@@ -26,9 +30,10 @@ impl Run {
         let clients = &self.clients;
         eventually(&format!("{id} serves a read beside stalled watchers"), async || {
             let mut watchers = Vec::new();
-            for _ in 0..STALLED_WATCHERS {
-                let start = async || clients.start_watcher(id).await;
-                watchers.push(eventually("a watch is created", start).await?);
+            while watchers.len() < STALLED_WATCHERS {
+                let start =
+                    |_| eventually("a watch starts", async || clients.start_watcher(id).await);
+                watchers.extend(try_join_all((0..CONCURRENT_HANDSHAKES).map(start)).await?);
             }
             clients.read_beside(&clients.admin.connect(id).await?, &mut watchers).await
         })
