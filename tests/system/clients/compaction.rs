@@ -59,7 +59,8 @@ impl Clients {
         let (compactions, tolerance) = (self.compactions.borrow(), self.tolerance.get());
         let requested = compactions.requested.last().unwrap_or(&compactions.first);
         // The conversion to etcd may compact one more revision.
-        tolerance.discards_history || revision < requested + Revision::from(tolerance.has_run_etcd)
+        let oldest = requested + Revision::from(revision <= tolerance.ran_etcd_until);
+        revision < oldest || revision <= tolerance.lacked_space_until
     }
 
     /// Reads the state of `age` revisions ago, which must succeed unless it has been compacted.

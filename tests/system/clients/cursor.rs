@@ -24,7 +24,8 @@ impl Cursor {
     /// Checks the events of one response, which must consist of whole revisions.
     pub(super) fn on_events(&mut self, clients: &Clients, events: Vec<Event>) -> Result {
         // The revision in etcd's first response can be later than the start of the watch.
-        let may_precede = clients.tolerance.get().has_run_etcd && self.position == self.created_at;
+        let may_precede = self.position == self.created_at
+            && self.created_at <= clients.tolerance.get().ran_etcd_until;
         let mut lowest = if may_precede { 0 } else { self.position + 1 };
         for Event { kv, prev_kv, .. } in events {
             let row = kv.ok_or("an event has no key")?;
@@ -57,7 +58,7 @@ impl Cursor {
         let due = changes.take_while(|(_, revision)| *revision <= self.position);
         for (key, revision) in due.filter(|version| !self.received.contains(version)) {
             // Older etcd releases drop a delete when they compact at its revision.
-            let may_be_dropped = clients.tolerance.get().has_run_etcd
+            let may_be_dropped = revision <= clients.tolerance.get().ran_etcd_until
                 && history.is_delete(self.epoch, revision)
                 && (self.epoch < history.epoch()
                     || clients.compactions.borrow().requested.contains(&revision));

@@ -15,10 +15,12 @@ use crate::{Result, ensure};
 
 const TTL: Duration = Duration::from_secs(10);
 const ABANDONED_TTL: Duration = Duration::from_secs(2);
+const LASTING_TTL: Duration = Duration::from_hours(24);
 /// The key prefixes, by what happens to the lease.
 const RENEWED: &str = "leased/renewed/";
 const REVOKED: &str = "leased/revoked/";
 const ABANDONED: &str = "leased/abandoned/";
+const LASTING: &str = "leased/lasting/";
 
 pub(crate) struct Leases {
     wanted: usize,
@@ -82,7 +84,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Revokes a lease, which must delete its key at once.
+    /// Revokes a lease, which must delete its key immediately.
     pub(crate) async fn revoke_lease(&self, connection: &Connection) -> Result {
         let id = grant_with_key(connection, REVOKED, TTL).await?;
         connection
@@ -108,6 +110,19 @@ impl Clients {
 /// Creates a leased key that no client renews.
 pub(crate) async fn abandon_lease(connection: &Connection) -> Result {
     grant_with_key(connection, ABANDONED, ABANDONED_TTL).await.map(drop)
+}
+
+/// Creates a leased key that must survive the whole run, including its restores and takeovers.
+pub(crate) async fn grant_lasting_lease(connection: &Connection) -> Result {
+    grant_with_key(connection, LASTING, LASTING_TTL).await.map(drop)
+}
+
+pub(crate) async fn check_lasting_lease(connection: &Connection) -> Result {
+    let id = leases_with_key(connection, LASTING).await?.pop_first().ok_or("its key is lost")?;
+    let request = LeaseTimeToLiveRequest { id, keys: true };
+    let lease: LeaseTimeToLiveResponse = connection.call("Lease/LeaseTimeToLive", request).await?;
+    ensure!(lease.ttl > 0 && lease.keys == [key(LASTING, id)], "it has changed: {lease:?}");
+    Ok(())
 }
 
 /// Succeeds once the keys of all abandoned leases are deleted.

@@ -3,6 +3,7 @@
 use super::machine_set::MachineSet;
 use super::script::{Memory, Step};
 use super::state::State;
+use crate::clients::history::Revision;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Tolerance {
@@ -10,9 +11,10 @@ pub(crate) struct Tolerance {
     pub(crate) unsteady: MachineSet,
     /// The machines that may have missed revisions since their last check.
     pub(crate) lagging: MachineSet,
-    /// `quicraft node` compacts its history when it needs the space.
-    pub(crate) discards_history: bool,
-    pub(crate) has_run_etcd: bool,
+    /// The last revision at which `quicraft node` may have compacted its history to free space.
+    pub(crate) lacked_space_until: Revision,
+    /// The last revision that etcd may have served.
+    pub(crate) ran_etcd_until: Revision,
 }
 
 impl Tolerance {
@@ -20,8 +22,8 @@ impl Tolerance {
         Tolerance {
             unsteady: MachineSet::ALL,
             lagging: MachineSet::ALL,
-            discards_history: false,
-            has_run_etcd: !state.on_etcd.is_empty(),
+            lacked_space_until: 0,
+            ran_etcd_until: open_if(!state.on_etcd.is_empty(), 0),
         }
     }
 
@@ -33,23 +35,26 @@ impl Tolerance {
             _ => state.restarted_by(step),
         };
         let unsteady = self.unsteady | restarted | unsteady(&next);
-        let lacks_space = next.fills > 0
-            || !next.with_bad_disk().is_empty()
-            || next.setup.memory == Memory::Small && next.loads > 1;
         // A load can outpace any follower.
         let current = if step == Step::Load { MachineSet::NONE } else { next.serving() };
         Tolerance {
             unsteady,
             lagging: self.lagging | unsteady | (MachineSet::ALL - current),
-            discards_history: self.discards_history || lacks_space && !next.has_etcd_flags(),
-            has_run_etcd: self.has_run_etcd || !next.on_etcd.is_empty(),
+            lacked_space_until: open_if(discards_history(&next), self.lacked_space_until),
+            ran_etcd_until: open_if(!next.on_etcd.is_empty(), self.ran_etcd_until),
         }
     }
 
     /// The tolerance once the serving members and their watches are up to date.
-    pub(crate) fn after_check(self, state: &State) -> Tolerance {
+    pub(crate) fn after_check(self, state: &State, latest: Revision) -> Tolerance {
         let steady = state.serving() - unsteady(state);
-        Tolerance { unsteady: self.unsteady - steady, lagging: self.lagging - steady, ..self }
+        let end = open_if(!steady.contains(state.members), latest);
+        Tolerance {
+            unsteady: self.unsteady - steady,
+            lagging: self.lagging - steady,
+            lacked_space_until: self.lacked_space_until.min(open_if(discards_history(state), end)),
+            ran_etcd_until: self.ran_etcd_until.min(end),
+        }
     }
 }
 
@@ -60,4 +65,16 @@ fn unsteady(state: &State) -> MachineSet {
         return MachineSet::ALL;
     }
     (MachineSet::ALL - state.running) | state.with_bad_disk() | state.corrupt
+}
+
+/// The last revision of a period, which has no end while its condition holds.
+fn open_if(condition: bool, last: Revision) -> Revision {
+    if condition { Revision::MAX } else { last }
+}
+
+fn discards_history(state: &State) -> bool {
+    let lacks_space = state.fills > 0
+        || !state.with_bad_disk().is_empty()
+        || state.setup.memory == Memory::Small && state.loads > 1;
+    lacks_space && !state.has_etcd_flags()
 }

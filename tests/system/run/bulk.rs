@@ -29,9 +29,9 @@ impl Run {
             batches += 1;
         }
         self.stall_readers(next).await?;
-        // The range includes the batch that was rejected, and none that is written later.
+        // The range excludes the rejected batch, which an earlier attempt may have written.
         let (group, end) = (self.state.fills, batches + 1);
-        let keys = format!("filler/{group}/")..self.filler_key(end, group);
+        let keys = format!("filler/{group}/")..self.filler_key(batches, group);
         let delete = async |it: &Connection| self.clients.delete(&it.patient(), keys.clone()).await;
         self.at(self.endpoint(), "deletes keys on a full disk", delete).await?;
         self.compact().await?;

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{Replicated, Run};
 use crate::clients::grpc::Connection;
-use crate::clients::leases::{abandon_lease, check_expiry};
+use crate::clients::leases::{abandon_lease, check_expiry, check_lasting_lease};
 use crate::clients::workload::{HOT, QUIET_KEY};
 use crate::lab::slow_fsync::FSYNC_DELAY;
 use crate::plan::machine_set::{MachineId, MachineSet};
@@ -168,6 +168,7 @@ impl Run {
             let read = async |it: &Connection| self.clients.read(&it.patient(), &prefix).await;
             self.at(id, &format!("reads {prefix}"), read).await?;
         }
+        self.at(id, "has the first lease", check_lasting_lease).await?;
         self.at(id, "deletes the keys of expired leases", check_expiry).await
     }
 

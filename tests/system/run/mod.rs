@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use crate::clients::compaction::Compactions;
 use crate::clients::grpc::{Connection, REQUEST_TIMEOUT, Responses};
 use crate::clients::history::{RecoveryPoint, Revision};
+use crate::clients::leases::grant_lasting_lease;
 use crate::clients::watch::WatchStream;
 use crate::clients::{ADMIN, Clients};
 use crate::deployment::{Deployment, native_address};
@@ -107,6 +108,7 @@ struct Replicated {
 impl Run {
     async fn perform_all(&mut self, steps: &[Step]) -> Result {
         self.start_compactor(1);
+        self.at(self.endpoint(), "grants a lease", grant_lasting_lease).await?;
         self.load(0).await?;
         self.perform(Step::Check).await?;
         for &step in steps {

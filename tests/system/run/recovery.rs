@@ -89,8 +89,9 @@ impl Run {
     }
 
     async fn check_recovery(&mut self, members: MachineSet, point: &RecoveryPoint) -> Result {
-        // Each member reads some of the prefixes.
-        let prefixes = self.clients.prefixes().into_iter();
+        // Each member reads the hot keys, and some of the other prefixes.
+        let prefixes =
+            self.clients.prefixes().into_iter().chain(members.iter().map(|_| HOT.to_owned()));
         for (prefix, id) in prefixes.zip(members.iter().collect::<Vec<_>>().into_iter().cycle()) {
             let read = async |it: &Connection| {
                 self.clients.read_recovered(&it.patient(), &prefix, point).await

@@ -65,7 +65,7 @@ impl Run {
             Step::Verify => self.verify().await?,
         }
         if matches!(step, Step::Check | Step::Verify) {
-            self.clients.tolerance.update(|it| it.after_check(&self.state));
+            self.clients.tolerance.update(|it| it.after_check(&self.state, self.clients.latest()));
         }
         self.connections = Default::default();
         self.state.restarted_by(step).iter().for_each(|id| self.deployment.start(id, ""));
