@@ -13,9 +13,9 @@ pub(crate) enum Check {
     /// A member without a leader keeps its watch streams open
     WatchWithoutLeader,
     /// Watchers that stop reading do not make the reads of other clients fail
-    ReadBesideStalledWatchers,
+    ReadWithStalledWatchers,
     /// A client that stops reading a list does not keep a disk full
-    ReclaimBesideStalledReader,
+    ReclaimWithStalledReader,
     /// A store that has filled its disks can be restored onto them
     RestoreOnSameDisks,
     /// A new cluster can be forced on a disk that the store has filled

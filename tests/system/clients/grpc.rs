@@ -75,7 +75,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// The same connection, with a longer timeout for unary calls.
-    pub(crate) fn patient(&self) -> Connection {
+    pub(crate) fn with_long_timeout(&self) -> Connection {
         Connection { call_timeout: PATIENT_TIMEOUT, ..self.clone() }
     }
 

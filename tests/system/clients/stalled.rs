@@ -22,7 +22,8 @@ impl Clients {
     /// Lists all keys, and reads only the start of the response.
     pub(crate) async fn start_list(&self, machine: MachineId) -> Result<Responses> {
         let connection = self.admin.connect_with_window(machine, WINDOW_BYTES).await?;
-        let mut response = connection.patient().start_call("KV/Range", list_request("")).await?;
+        let mut response =
+            connection.with_long_timeout().start_call("KV/Range", list_request("")).await?;
         timeout(REQUEST_TIMEOUT, response.receive()).await??;
         Ok(response)
     }
@@ -38,7 +39,7 @@ impl Clients {
 
     /// Sends the watchers an event, of which they read only the start. Another client must still be
     /// able to read a small key.
-    pub(crate) async fn read_beside(
+    pub(crate) async fn read_with_stalled(
         &self,
         connection: &Connection,
         watchers: &mut [Responses],
@@ -47,10 +48,10 @@ impl Clients {
         // The member may hold back some of the events.
         let _ =
             timeout(REQUEST_TIMEOUT, join_all(watchers.iter_mut().map(Responses::receive))).await;
-        match self.read(&connection.patient(), QUIET_KEY).await {
+        match self.read(&connection.with_long_timeout(), QUIET_KEY).await {
             Err(error) if error.to_string() == "etcdserver: too many requests" => {
                 let violation = format!("a read fails because other clients do not read: {error}");
-                self.report(connection.machine, Check::ReadBesideStalledWatchers.fail(violation));
+                self.report(connection.machine, Check::ReadWithStalledWatchers.fail(violation));
                 Ok(())
             }
             result => result.map(drop),

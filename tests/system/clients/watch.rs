@@ -64,7 +64,7 @@ impl WatchStream {
                 }
             }
         };
-        if self.machine.take().is_some() && !clients.tolerance.get().unsteady.contains(machine) {
+        if self.machine.take().is_some() && !clients.tolerance.get().disrupted.contains(machine) {
             let violation = format!("a watch stream has ended without a reason: {error}");
             let verdict = match &*error.to_string() {
                 "etcdserver: request timed out" => Check::WatchWithoutLeader.fail(violation),

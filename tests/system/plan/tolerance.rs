@@ -8,7 +8,7 @@ use crate::clients::history::Revision;
 #[derive(Clone, Copy)]
 pub(crate) struct Tolerance {
     /// The machines that may close watch streams. A machine stays here until it passes a check.
-    pub(crate) unsteady: MachineSet,
+    pub(crate) disrupted: MachineSet,
     /// The machines that may have missed revisions since their last check.
     pub(crate) lagging: MachineSet,
     /// The last revision at which `quicraft node` may have compacted its history to free space.
@@ -20,7 +20,7 @@ pub(crate) struct Tolerance {
 impl Tolerance {
     pub(crate) fn new(state: &State) -> Tolerance {
         Tolerance {
-            unsteady: MachineSet::ALL,
+            disrupted: MachineSet::ALL,
             lagging: MachineSet::ALL,
             lacked_space_until: 0,
             ran_etcd_until: open_if(!state.on_etcd.is_empty(), 0),
@@ -34,12 +34,12 @@ impl Tolerance {
             Step::Restore(_) | Step::Force(_) => MachineSet::ALL,
             _ => state.restarted_by(step),
         };
-        let unsteady = self.unsteady | restarted | unsteady(&next);
+        let disrupted = self.disrupted | restarted | disrupted(&next);
         // A load can outpace any follower.
         let current = if step == Step::Load { MachineSet::NONE } else { next.serving() };
         Tolerance {
-            unsteady,
-            lagging: self.lagging | unsteady | (MachineSet::ALL - current),
+            disrupted,
+            lagging: self.lagging | disrupted | (MachineSet::ALL - current),
             lacked_space_until: open_if(discards_history(&next), self.lacked_space_until),
             ran_etcd_until: open_if(!next.on_etcd.is_empty(), self.ran_etcd_until),
         }
@@ -47,11 +47,11 @@ impl Tolerance {
 
     /// The tolerance once the serving members and their watches are up to date.
     pub(crate) fn after_check(self, state: &State, latest: Revision) -> Tolerance {
-        let steady = state.serving() - unsteady(state);
-        let end = open_if(!steady.contains(state.members), latest);
+        let recovered = state.serving() - disrupted(state);
+        let end = open_if(!recovered.contains(state.members), latest);
         Tolerance {
-            unsteady: self.unsteady - steady,
-            lagging: self.lagging - steady,
+            disrupted: self.disrupted - recovered,
+            lagging: self.lagging - recovered,
             lacked_space_until: self.lacked_space_until.min(open_if(discards_history(state), end)),
             ran_etcd_until: self.ran_etcd_until.min(end),
         }
@@ -60,7 +60,7 @@ impl Tolerance {
 
 /// A member closes its watch streams when it stops, when it cannot apply writes because of its
 /// disk, or when it reloads corrupt data. A takeover replaces the servers of all members.
-fn unsteady(state: &State) -> MachineSet {
+fn disrupted(state: &State) -> MachineSet {
     if state.fills > 0 || !state.on_etcd.is_empty() {
         return MachineSet::ALL;
     }

@@ -32,7 +32,9 @@ impl Run {
         // The range excludes the rejected batch, which an earlier attempt may have written.
         let (group, end) = (self.state.fills, batches + 1);
         let keys = format!("filler/{group}/")..self.filler_key(batches, group);
-        let delete = async |it: &Connection| self.clients.delete(&it.patient(), keys.clone()).await;
+        let delete = async |it: &Connection| {
+            self.clients.delete(&it.with_long_timeout(), keys.clone()).await
+        };
         self.at(self.endpoint(), "deletes keys on a full disk", delete).await?;
         self.compact().await?;
         for batch in end..=end + batches / GROUPS / 2 {
@@ -67,7 +69,7 @@ impl Run {
         self.at(self.endpoint(), "accepts or rejects new data", async |connection| {
             let must_succeed = self.state.has_only_slow_fsyncs();
             let term = if must_succeed { Some(raft_term(connection).await?) } else { None };
-            let Err(error) = write(&connection.patient()).await else { return Ok(true) };
+            let Err(error) = write(&connection.with_long_timeout()).await else { return Ok(true) };
             if error.to_string().contains("space") {
                 return Ok(false);
             }

@@ -165,7 +165,8 @@ impl Run {
 
     async fn verify_data(&self, id: MachineId) -> Result {
         for prefix in self.clients.prefixes() {
-            let read = async |it: &Connection| self.clients.read(&it.patient(), &prefix).await;
+            let read =
+                async |it: &Connection| self.clients.read(&it.with_long_timeout(), &prefix).await;
             self.at(id, &format!("reads {prefix}"), read).await?;
         }
         self.at(id, "has the first lease", check_lasting_lease).await?;

@@ -94,7 +94,7 @@ impl Run {
             self.clients.prefixes().into_iter().chain(members.iter().map(|_| HOT.to_owned()));
         for (prefix, id) in prefixes.zip(members.iter().collect::<Vec<_>>().into_iter().cycle()) {
             let read = async |it: &Connection| {
-                self.clients.read_recovered(&it.patient(), &prefix, point).await
+                self.clients.read_recovered(&it.with_long_timeout(), &prefix, point).await
             };
             self.at(id, "serves the recovered data", read).await?;
         }

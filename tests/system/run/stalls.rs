@@ -16,7 +16,7 @@ impl Run {
     /// Replaces the unread lists with lists of the current keys.
     pub(super) async fn stall_readers(&mut self, next: &State) -> Result {
         self.unread_lists.clear();
-        if next.fills > 0 && !Check::ReclaimBesideStalledReader.is_enabled() {
+        if next.fills > 0 && !Check::ReclaimWithStalledReader.is_enabled() {
             return Ok(());
         }
         for id in (next.under(Condition::StalledReader) & next.serving()).iter() {
@@ -28,14 +28,14 @@ impl Run {
 
     pub(super) async fn stall_watchers(&self, id: MachineId) -> Result {
         let clients = &self.clients;
-        eventually(&format!("{id} serves a read beside stalled watchers"), async || {
+        eventually(&format!("{id} serves a read despite stalled watchers"), async || {
             let mut watchers = Vec::new();
             while watchers.len() < STALLED_WATCHERS {
                 let start =
                     |_| eventually("a watch starts", async || clients.start_watcher(id).await);
                 watchers.extend(try_join_all((0..CONCURRENT_HANDSHAKES).map(start)).await?);
             }
-            clients.read_beside(&clients.admin.connect(id).await?, &mut watchers).await
+            clients.read_with_stalled(&clients.admin.connect(id).await?, &mut watchers).await
         })
         .await
     }
