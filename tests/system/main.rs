@@ -33,6 +33,8 @@ use crate::plan::script::Script;
 use crate::wait::eventually;
 
 const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
+/// Interrupts a supervised takeover, which none of `FIXED_SEEDS` does.
+const SUPERVISED_SEED: u64 = 84;
 const SCRIPTS: &str = "tests/system/scripts";
 
 /// Without --seed, --replay or --duration, runs the saved scripts and a fixed set of seeds.
@@ -112,7 +114,7 @@ async fn main() -> Result<ExitCode> {
 fn select_scripts(arguments: &Arguments) -> Result<impl Iterator<Item = (String, Script)> + use<>> {
     let (mut seeds, mut files) = (arguments.seed.clone(), arguments.replay.clone());
     if seeds.is_empty() && files.is_empty() && arguments.duration.is_none() {
-        seeds.extend(FIXED_SEEDS);
+        seeds.extend(FIXED_SEEDS.chain([SUPERVISED_SEED]));
         files.extend(fs::read_dir(SCRIPTS)?.map(|entry| entry.unwrap().path()));
         files.sort();
     }
