@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod early_elections;
 mod failover;
 mod manual;
 mod minority;

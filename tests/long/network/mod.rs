@@ -1,5 +1,6 @@
-//! The transport: slow links, floods, malformed frames and protocol versions.
+//! The transport: closed ports, slow links, floods, malformed frames and protocol versions.
 
+mod early_elections;
 mod floods;
 mod high_latency;
 pub(crate) mod malformed_frames;
