@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdout, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
@@ -29,6 +29,7 @@ const WATCHERS: u64 = 20;
 /// Settings that compact the Raft log early, so that a node that was down needs a snapshot.
 const SHORT_LOGS: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
 const TIMEOUT: Duration = Duration::from_secs(120);
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -62,6 +63,7 @@ async fn write(client: Client) {
     for number in 0_u64.. {
         let slot = number % 50;
         let value = incompressible(16_000);
+        let started = Instant::now();
         let written = match number % 5 {
             0 => {
                 let put = |name: &str| key(format!("both/{name}{slot}")).put(&*value);
@@ -72,6 +74,9 @@ async fn write(client: Client) {
         };
         // A write may time out while the cluster is down.
         assert!(written.as_ref().err().is_none_or(|error| !error.outcome_known()), "{written:?}");
+        // The watchers share the test's thread. If the writes outpaced them, their backlog would
+        // make every status request time out on a busy machine.
+        tokio::time::sleep((3 * started.elapsed()).min(WRITE_PAUSE_MAX)).await;
     }
 }
 
