@@ -91,9 +91,9 @@ fn root_trials() -> Vec<Trial> {
     macro_rules! trials {
         ($($module:ident::$test:ident($($mode:ident)?) $(.$wait:tt)?),+ $(,)?) => {
             vec![$({
-                let name = stringify!($module::$test$(::$mode)?).replace(' ', "");
+                let name = [stringify!($module), stringify!($test) $(, stringify!($mode))?];
                 let test = || -> Test { Box::pin(async { $module::$test($($mode)?)$(.$wait)? }) };
-                trial(name, Some(&TMPFS), test)
+                trial(name.join("::"), Some(&TMPFS), test)
             }),+]
         };
     }
