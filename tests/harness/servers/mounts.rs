@@ -29,7 +29,6 @@ const fn file_system(
 
 pub const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
 /// An ext4 with space for one node and a few snapshots.
-#[allow(dead_code, reason = "only the system test uses it")]
 pub const MEDIUM_EXT4: FileSystem =
     file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096"], 400);
 /// An ext4 with space for three nodes with default settings.
