@@ -48,6 +48,7 @@ pub mod queue;
 pub mod range;
 pub mod report;
 pub mod restore;
+pub mod revision_clock;
 pub mod select;
 pub mod size;
 pub mod standby;

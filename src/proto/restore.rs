@@ -1,6 +1,7 @@
 //! What members that were restored independently exchange to agree on their first revision.
 
 use super::command::Revision;
+use super::revision_clock;
 
 /// The origin of a cluster whose first revision is the time at which one of its members was
 /// restored; see [`crate::raft::Bootstrap::origin`].
@@ -8,7 +9,7 @@ use super::command::Revision;
 /// | Bytes | Content |
 /// |--:|---|
 /// | 8 | The first revision, little-endian |
-/// | 6 | The start of the restored state's digest |
+/// | 6 | The start of the restored state's digest; its first bit is inverted if the revision is short |
 /// | 2 | `RS` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoreOrigin([u8; 16]);
@@ -18,6 +19,8 @@ impl RestoreOrigin {
     pub fn new(digest: [u8; 16], revision: Revision) -> RestoreOrigin {
         let mut bytes = u128::from(revision.0).to_le_bytes();
         bytes[8..14].copy_from_slice(&digest[..6]);
+        // A build with only long revisions would compute another log index for this origin.
+        bytes[8] ^= u8::from(revision_clock::time_us(revision).is_some());
         bytes[14..].copy_from_slice(TAG);
         RestoreOrigin(bytes)
     }
@@ -35,6 +38,11 @@ impl RestoreOrigin {
     /// The cluster's first revision.
     pub fn revision(self) -> Revision {
         Revision(u128::from_le_bytes(self.0) as u64)
+    }
+
+    /// The time of the restore, in Unix microseconds.
+    pub fn restored_us(self) -> u64 {
+        revision_clock::time_us(self.revision()).unwrap_or(self.revision().0)
     }
 
     /// Whether `other` continues the same state at another revision.

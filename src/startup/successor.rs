@@ -4,16 +4,14 @@
 //!
 //! - Each successor has a random origin, so no other cluster's node can vote in it or replicate to
 //!   it, even with a certificate from the same CA.
-//! - The first revision is the Unix time in microseconds. No cluster sustains a million revisions
-//!   per second, so it exceeds every revision of the old cluster and of earlier successors, none of
-//!   which the restored state can know.
+//! - The first revision comes from the clock ([`first_revision`]), so none is reused.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use crate::node::NewCluster;
 use crate::pki;
-use crate::proto::command::Revision;
+use crate::proto::revision_clock::first_revision;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
 use crate::raft::NodeId;
 use crate::server::{Error, Settings, generate_data_id, load_credentials, own_member};
@@ -68,28 +66,7 @@ pub(super) fn plan_successor(
     Ok(new)
 }
 
-/// The first revision of a successor to a cluster that is known to have reached `old`.
-pub(super) fn first_revision(old: Revision, now_us: u64) -> Revision {
-    if now_us > old.0 { Revision(now_us) } else { old.plus(SKIPPED_IF_CLOCK_IS_BEHIND) }
-}
-
 pub(super) fn unix_us(time: SystemTime) -> u64 {
     let since = unix_time(time);
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// The revisions to skip if the old revision is ahead of this machine's clock: more than three
-/// hours of writes at 90,000 per second.
-const SKIPPED_IF_CLOCK_IS_BEHIND: u64 = 1_000_000_000;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_revision_grows_with_time_and_always_exceeds_the_old_one() {
-        assert_eq!(first_revision(Revision(7), 5000), Revision(5000));
-        assert_eq!(first_revision(Revision(3), 6000), Revision(6000), "an earlier state, later");
-        assert_eq!(first_revision(Revision(5000), 5000), Revision(1_000_005_000));
-    }
 }

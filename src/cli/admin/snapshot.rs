@@ -110,8 +110,8 @@ pub(crate) struct RestoreArgs {
     /// Snapshot to restore, or - for standard input
     #[arg(value_name = "FILE|-")]
     pub(crate) file: PathBuf,
-    /// Number of revisions to skip. With the default, revisions continue at the Unix time in
-    /// microseconds, so that none is reused. A larger number is a minimum. A smaller number is
+    /// Number of revisions to skip. With the default, the first revision is derived from the
+    /// current time, so that none is reused. A larger number is a minimum. A smaller number is
     /// skipped exactly, and can reuse revisions. Use the same number on all nodes
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]

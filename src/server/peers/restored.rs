@@ -39,9 +39,9 @@ pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<Ori
     if !may_join {
         return None;
     }
-    let restored_us = theirs.revision().0;
+    let restored_us = theirs.restored_us();
     let formed_us = datadir::formed_us(&service.node_dir).filter(|_| !admission.is_bootstrapping());
-    let rank = origin.revision().0.max(formed_us.unwrap_or(0));
+    let rank = origin.restored_us().max(formed_us.unwrap_or(0));
     if !admission.bindings().is_empty() {
         let is_current = rank > restored_us || service.has_quorum().await;
         return is_current.then_some(OriginOffer { origin, rank: OriginOffer::COMMITTED });

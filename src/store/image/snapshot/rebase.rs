@@ -10,9 +10,9 @@ use super::load::LoadedSnapshot;
 use super::{Description, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
-use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
-use crate::raft::Term;
+use crate::proto::{level, revision_clock};
+use crate::raft::{Index, Term};
 use crate::store::image::files::{Dir, Pace, TemporaryFile, in_parallel};
 use crate::store::image::format::header::Header;
 use crate::store::image::format::sections::{Sections, Tag, encode};
@@ -31,7 +31,7 @@ use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 #[derive(Clone, Debug)]
 pub struct Rebase {
     /// The new cluster's first revision. If it is above the old revision, the log index advances
-    /// equally and all older revisions are compacted, so that no client can resume from them.
+    /// too, and all older revisions are compacted, so that no client can resume from them.
     pub revision: Revision,
     /// Whether [`Dir::restore_from`] returns to a lower `revision` instead of ignoring it. An
     /// earlier rebase must have skipped that revision, with no write since.
@@ -63,6 +63,12 @@ impl Rebase {
         }
     }
 
+    /// The log index that belongs to a short first revision: its time in Unix microseconds. Clients
+    /// compare the log indexes of two clusters to find the one that was restored later.
+    fn clock_index(&self) -> Option<Index> {
+        revision_clock::time_us(self.revision).map(Index)
+    }
+
     fn change_users(&self, users: &mut ClusterMetadata) {
         let mut revocations = Revocations::clone(&users.enrollment.revocations);
         if !self.keeps_ca {
@@ -89,7 +95,8 @@ impl Store {
     /// Makes this store the initial state of a new cluster. Repeating the call changes nothing.
     pub fn rebase(&mut self, rebase: &Rebase) {
         if rebase.revision > self.revision {
-            self.applied = self.applied.plus(rebase.revision.0 - self.revision.0);
+            let advanced = self.applied.plus(rebase.revision.0 - self.revision.0);
+            self.applied = rebase.clock_index().map_or(advanced, |index| index.max(advanced));
             self.skip_revisions(rebase.revision);
             self.history.compact(self.revision, self.revision);
             self.space.set_oldest(self.history.oldest());
@@ -304,7 +311,8 @@ fn read_rebased(
     };
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
     if rebase.may_rewind && rebase.revision < store.revision {
-        store.applied.0 = store.applied.0.saturating_sub(store.revision.0 - rebase.revision.0);
+        let rewound = store.applied.0.saturating_sub(store.revision.0 - rebase.revision.0);
+        store.applied = rebase.clock_index().unwrap_or(Index(rewound));
         store.revision = rebase.revision;
         store.history.rewind(rebase.revision);
         // Skipped revisions have no author.
