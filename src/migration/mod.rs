@@ -45,6 +45,7 @@ mod records;
 mod replay;
 mod requests;
 mod save;
+mod short_revisions;
 #[cfg(test)]
 mod tests;
 mod to_etcd;

@@ -13,6 +13,7 @@ use super::records::{
     AUTH, BUCKETS, KEYS, KeyValue, LABEL, LEASES, Lease, META, METADATA, OLDEST, QUICRAFT,
     REVOCATIONS, ROLES, RevisionKey, Role, RolePermission, USERS, User, UserOptions,
 };
+use super::short_revisions::ShortRevisions;
 use crate::bolt::{Layout, Writer};
 use crate::proto;
 use crate::proto::command::Revision;
@@ -29,6 +30,7 @@ pub struct Snapshot {
     leases: Vec<LeaseInfo>,
     users: Arc<ClusterMetadata>,
     rows: Rows,
+    revisions: ShortRevisions,
     layout: Layout,
 }
 
@@ -100,10 +102,29 @@ impl Snapshot {
         if history.oldest != Revision::default() {
             rows = compaction_rows(history.oldest).into_iter().chain(rows).collect();
         }
-        let mut snapshot = Snapshot { history, leases, users, rows, layout: Layout::default() };
-        let layout = snapshot.database(io::sink(), |value| Ok(vec![0; value.len()]));
-        snapshot.layout = layout.expect("the layout is computed without I/O");
-        snapshot
+        let (revisions, layout) = Default::default();
+        Snapshot { history, leases, users, rows, revisions, layout }.with_layout()
+    }
+
+    /// Drops the history, and replaces revisions of 16 digits with shorter ones in the same order.
+    #[must_use]
+    pub fn with_short_revisions(mut self) -> Snapshot {
+        self.history.oldest = self.history.newest;
+        self.revisions = ShortRevisions::of(&self.history.reader, self.history.newest);
+        self.rows.extend(compaction_rows(self.revision()));
+        self.with_layout()
+    }
+
+    fn with_layout(mut self) -> Snapshot {
+        self.layout = Layout::default();
+        let layout = self.database(io::sink(), |value| Ok(vec![0; value.len()]));
+        self.layout = layout.expect("the layout is computed without I/O");
+        self
+    }
+
+    /// The latest revision in the file.
+    pub fn revision(&self) -> Revision {
+        self.revisions.get(self.history.newest)
     }
 
     /// The memory that an export needs for a store with this many keys and leases.
@@ -192,11 +213,12 @@ impl Snapshot {
         let mut last = None;
         let mut sub = 0;
         self.history.each(|revision, key, now| {
+            let revision = self.revisions.get(revision);
             sub = if last == Some(revision) { sub + 1 } else { 0 };
             last = Some(revision);
             let mut record = KeyValue { key: key.to_vec(), ..KeyValue::default() };
             if let Some(now) = now {
-                record.create_revision = now.create_revision.0.cast_signed();
+                record.create_revision = self.revisions.get(now.create_revision).0.cast_signed();
                 record.mod_revision = revision.0.cast_signed();
                 record.version = now.version.cast_signed();
                 record.value = values(now.value)?;

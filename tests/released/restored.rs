@@ -91,6 +91,33 @@ async fn restored_members_keep_their_history_and_continue_their_revisions() {
     }
 }
 
+#[tokio::test]
+async fn long_revisions_are_shortened_in_their_order() {
+    let sample = Path::new(ROOT).join("537a7f45").join(RESTORED_MEMBERS);
+    let [mut member] = DropIn::cluster();
+    std::fs::copy(sample.join("snapshot.db"), member.path("long.db")).unwrap();
+    member.shell("$0 snapshot convert --shorten-revisions long.db short.db");
+    restore(&member, &member.path("short.db"));
+    member.start(binary());
+    let old = split_revisions(&read_lines(&sample.join("expected.jsonl"))[0]);
+    let new = split_revisions(&history(&member).await[0]);
+    assert_eq!(new.0, old.0);
+    let order = |all: &[u64]| Vec::from_iter(all.iter().flat_map(|a| all.iter().map(|b| a.cmp(b))));
+    assert_eq!(order(&new.1), order(&old.1));
+    let next = member.put("next", "").await;
+    assert!(next < 10_u64.pow(14) && new.1.iter().all(|it| *it < next));
+    assert!(old.1.iter().any(|it| *it > next), "no key of the sample has a long revision");
+}
+
+/// Returns the keys of a state without their revisions, and the revisions.
+fn split_revisions(state: &serde_json::Value) -> (Vec<serde_json::Value>, Vec<u64>) {
+    let mut keys = state["kvs"].as_array().unwrap().clone();
+    let texts =
+        keys.iter_mut().flat_map(|it| [it["create_revision"].take(), it["mod_revision"].take()]);
+    let revisions = texts.map(|it| it.as_str().unwrap().parse().unwrap()).collect();
+    (keys, revisions)
+}
+
 /// The oldest readable revision and the latest revision in a recorded data directory.
 fn revisions(data: &Path) -> [u64; 2] {
     let dir = tempfile::tempdir().unwrap();

@@ -100,6 +100,10 @@ pub(crate) enum SnapshotCommand {
         /// Replace the output file if it exists, once the conversion is complete
         #[arg(long)]
         overwrite: bool,
+        /// Replace revisions of 16 digits with shorter ones in the same order, and drop the
+        /// history. All clients must be restarted after the restore
+        #[arg(long)]
+        shorten_revisions: bool,
     },
 }
 
@@ -159,7 +163,9 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
             inspect(&file, &PointFlags { skip_hash_check, ..PointFlags::default() }, output)
         }
         SnapshotCommand::Restore(args) => restore(&args),
-        SnapshotCommand::Convert { file, to, overwrite } => etcd::convert(&file, &to, overwrite),
+        SnapshotCommand::Convert { file, to, overwrite, shorten_revisions } => {
+            etcd::convert(&file, &to, overwrite, shorten_revisions)
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::store::snapshot::Description;
 use crate::store::{Options, Scratch, Store, Unreadable};
 
 /// Converts a Quicraft snapshot to an etcd snapshot.
-pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
+pub(super) fn convert(file: &Path, to: &Path, overwrite: bool, shortens: bool) -> Result {
     let target = Target::open(to, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
@@ -42,6 +42,7 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
     let (reader, label) = (store.reader(), backup.about.label);
     let snapshot = Snapshot::backup(reader, store.revision(), leases.collect(), users, label, None)
         .map_err(Failure::refused)?;
+    let snapshot = if shortens { snapshot.with_short_revisions() } else { snapshot };
     let staged = target.staging_file()?;
     let written = snapshot.write(PacedWriter::new(staged.try_clone()?));
     written.map_err(|error| match error.downcast::<Unreadable>() {
@@ -52,7 +53,7 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
         "{}: {} at revision {}, for `etcdutl snapshot restore`",
         to.display(),
         keys(store.keys()),
-        store.revision()
+        snapshot.revision()
     );
     target.publish_staged(staged, &text)
 }
