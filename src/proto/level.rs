@@ -77,6 +77,8 @@ pub const LARGE_TRANSACTIONS: Level = Level(12);
 pub const DICTIONARY_REMOVAL: Level = Level(12);
 /// The first level at which the members report the sizes of their value caches.
 pub const CACHE_REPORTS: Level = Level(12);
+/// The first level at which every node verifies signed etcd auth tokens.
+pub const SIGNED_TOKENS: Level = Level(13);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +92,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: Level(12), needed };
+    pub const OWN: Levels = Levels { highest: Level(13), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {

@@ -83,7 +83,7 @@ pub const ALARMS_MAX: usize = 1024;
 pub const URLS_MAX: usize = 1024;
 /// Maximum length of a member's URL: `https://` followed by its address.
 pub const URL_BYTES_MAX: usize = CONTACT_BYTES_MAX + 8;
-/// Maximum number of etcd auth tokens. New tokens evict old ones.
+/// Maximum number of token IDs (see `MetadataOp::AddToken`). New IDs evict old ones.
 pub const TOKENS_MAX: usize = 65_536;
 /// Maximum number of clients and nodes with revoked certificates (2 MiB).
 pub const REVOCATIONS_MAX: usize = 16_384;

@@ -92,7 +92,7 @@ pub enum MetadataOp {
         /// Whether to raise the alarm.
         is_on: bool,
     },
-    /// Records the auth token of a user who has authenticated.
+    /// Registers the ID that the auth tokens of one user from one node have in common.
     AddToken {
         /// The user name.
         user: String,

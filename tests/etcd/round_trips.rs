@@ -67,6 +67,7 @@ const CALLS: &str = r#"
 1 2 Auth/AuthEnable
 1 1 Auth/AuthStatus
 2 3 Auth/Authenticate name: "app" password: "p"
+1 1 Auth/Authenticate name: "app" password: "p"
 1 1 KV/Txn <success { request_put { key: "k#" lease: 1 } } >
 1 1 KV/Put key: "k" lease: 2
 1 1 Lock/Lock name: "l" lease: 1

@@ -11,6 +11,7 @@ use super::errors::{self, Result};
 use super::long_reads;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::shared::Shared;
+use super::tokens::TokenDigests;
 use super::wire::open_requests::ConnectionBudget;
 use crate::auth::{Access, Verb, accesses};
 use crate::node::{ReadView, permissions_of};
@@ -50,8 +51,8 @@ pub(super) struct Call {
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) name: String,
-    /// The digest of the auth token that identified the user.
-    pub(super) token: Option<[u8; 32]>,
+    /// The auth token that identified the user.
+    pub(super) token: Option<TokenDigests>,
     /// The auth revision from which the user's permissions were computed.
     pub(super) auth_revision: u64,
 }
@@ -361,7 +362,7 @@ impl Call {
             Ok(Some(user)) if users.revision == user.auth_revision => true,
             Ok(Some(User { name, token, .. })) => {
                 // Changing a password invalidates the user's tokens.
-                let has_token = token.is_none_or(|it| users.user_of(&it) == Some(&**name));
+                let has_token = token.is_none_or(|it| users.user_of(&it.id) == Some(&**name));
                 has_token && self.caller.user() == Some(&permissions_of(users, name))
             }
             Ok(None) => false,

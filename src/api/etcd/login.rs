@@ -12,9 +12,9 @@ use tokio::time::timeout_at;
 
 use super::call::{Call, User};
 use super::errors::{self, Result};
+use super::tokens::TokenDigests;
 use crate::auth::Permissions;
 use crate::node::permissions_of;
-use crate::pki::token_digest;
 use crate::proto::users::Login;
 use crate::store::ClusterMetadata;
 
@@ -39,7 +39,9 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         Err(status) => (Err(status), Permissions::default()),
     };
     let login = match user.clone() {
-        Ok(Some(User { name, token, auth_revision })) => Login::User { name, token, auth_revision },
+        Ok(Some(User { name, token, auth_revision })) => {
+            Login::User { name, token: token.map(|it| it.id), auth_revision }
+        }
         // The call has no permissions that could be withdrawn.
         Ok(None) | Err(_) => Login::Exempt,
     };
@@ -57,7 +59,7 @@ async fn find(
     users: Result<Arc<ClusterMetadata>>,
 ) -> Result<(User, Permissions)> {
     let mut users = users?;
-    let token = token(headers).map(|token| (token, token_digest(token)));
+    let token = token(headers).map(|token| (token, TokenDigests::of(token)));
     let name = match (token, &call.shared.jwt) {
         (Some((token, _)), Some(jwt)) => {
             let claims = jwt.verify(token)?;
@@ -70,20 +72,20 @@ async fn find(
             }
             claims.username
         }
-        (Some((token, digest)), None) => {
-            if users.user_of(&digest).is_none() {
+        (Some((token, digests)), None) => {
+            if users.user_of(&digests.id).is_none() {
                 // This node may not yet have applied a token that another node has issued.
                 users = call.users().await?;
             }
-            let name = users.user_of(&digest);
-            let name = name.filter(|_| call.shared.tokens.touch(token, digest));
+            let name = users.user_of(&digests.id);
+            let name = name.filter(|_| call.shared.tokens.touch(token, &digests));
             name.ok_or(errors::INVALID_TOKEN)?.to_owned()
         }
         (None, _) => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
     };
     let permissions = permissions_of(&users, &name);
     // The digest of a JWT is not replicated, so any later auth revision rejects the request.
-    let token = token.map(|(_, digest)| digest);
+    let token = token.map(|(_, digests)| digests);
     Ok((User { name, token, auth_revision: users.revision }, permissions))
 }
 

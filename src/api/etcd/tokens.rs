@@ -1,107 +1,194 @@
-//! Generates etcd auth tokens and tracks their expiry.
+//! Issues etcd auth tokens, verifies them, and tracks their expiry.
 //!
-//! The cluster replicates only a digest of each token, so every node can verify a token but nobody
-//! can recover it from the Raft log. A token expires a fixed time after its last use. Each node
-//! sees only its own uses, so a client that switches nodes may have to authenticate again.
+//! A token has the form `ID.NONCE.TIME.SIGNATURE`. The ID is a public key whose private key exists
+//! only in the memory of the issuing node. That node registers one ID per user in the Raft
+//! log, and a password change revokes it. Logins therefore do not displace each other, and nobody
+//! can create a token from the log or from a backup.
+//!
+//! Below feature level 13, a token has the form `NONCE..TIME`, and is its own ID. Neither form has
+//! exactly one dot, because etcd would take the suffix for a Raft index after a rollback, and wait.
+//!
+//! As in etcd, a token expires a fixed time after its last use on the node that verifies it.
 
 use std::collections::BTreeMap;
-
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::errors::Result;
 use crate::lock::Mutex;
-use crate::pki::generate_token;
-use crate::proto::limits::TOKENS_MAX;
+use crate::pki::{generate_token, token_digest};
+use crate::store::ClusterMetadata;
 use crate::unix_time::unix_ms;
 
-/// The time at which each auth token was last used on this node.
+/// This node's signers, and its record of the tokens in use.
 pub(super) struct Tokens {
     ttl: Duration,
-    used: Mutex<BTreeMap<[u8; 32], Instant>>,
+    signers: Mutex<BTreeMap<String, Arc<OnceCell<Signer>>>>,
+    uses: Mutex<Uses>,
+}
+
+struct Uses {
+    /// The last use of each verified token, by [`TokenDigests::whole`].
+    last: BTreeMap<[u8; 32], Instant>,
+    swept_at: Instant,
+}
+
+/// Identifies a token without revealing it.
+#[derive(Clone, Copy)]
+pub(super) struct TokenDigests {
+    /// The digest under which the cluster has registered the token.
+    pub(super) id: [u8; 32],
+    whole: [u8; 32],
+}
+
+impl TokenDigests {
+    pub(super) fn of(token: &str) -> TokenDigests {
+        let whole = token_digest(token);
+        TokenDigests { id: signed_parts(token).map_or(whole, |[id, ..]| token_digest(id)), whole }
+    }
+}
+
+/// Signs the tokens of one user.
+pub(super) struct Signer(Ed25519KeyPair);
+
+impl Signer {
+    pub(super) fn generate() -> Result<Signer> {
+        Ed25519KeyPair::generate().map(Signer).map_err(|_| no_random_bytes())
+    }
+
+    fn id(&self) -> String {
+        BASE64.encode(self.0.public_key())
+    }
+
+    /// The digest to register for the signer's user.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        token_digest(self.id())
+    }
+
+    pub(super) fn issue(&self) -> Result<String> {
+        let nonce = generate_token().ok_or_else(no_random_bytes)?;
+        let message = format!("{}.{nonce:.16}.{}", self.id(), wall_ms());
+        Ok(format!("{message}.{}", BASE64.encode(self.0.sign(message.as_bytes()))))
+    }
+}
+
+/// Generates a token for a cluster below feature level 13.
+pub(super) fn issue_unsigned() -> Result<String> {
+    Ok(format!("{}..{}", generate_token().ok_or_else(no_random_bytes)?, wall_ms()))
 }
 
 impl Tokens {
     pub(super) fn new(ttl: Duration) -> Tokens {
-        Tokens { ttl, used: Mutex::default() }
+        let uses = Mutex::new(Uses { last: BTreeMap::new(), swept_at: Instant::now() });
+        Tokens { ttl, signers: Mutex::default(), uses }
     }
 
-    /// Returns whether the token was used or issued within the TTL, and if so records this use.
-    pub(super) fn touch(&self, token: &str, digest: [u8; 32]) -> bool {
-        self.touch_at(token, digest, Instant::now())
-    }
-
-    fn touch_at(&self, token: &str, digest: [u8; 32], now: Instant) -> bool {
-        let mut used = self.used.lock();
-        let is_fresh = match used.get(&digest) {
-            Some(last) => now.duration_since(*last) <= self.ttl,
-            None => created_ms(token).is_some_and(|created_ms| {
-                u128::from(wall_ms().saturating_sub(created_ms)) <= self.ttl.as_millis()
-            }),
-        };
-        if is_fresh {
-            if used.len() >= TOKENS_MAX {
-                used.retain(|_, last| now.duration_since(*last) <= self.ttl);
-            }
-            used.insert(digest, now);
+    /// The registered signer of a user. If the cell is empty, the caller registers a new one:
+    /// registering a revoked signer again would make its tokens valid again.
+    pub(super) fn signer(&self, users: &ClusterMetadata, name: &str) -> Arc<OnceCell<Signer>> {
+        let mut signers = self.signers.lock();
+        if signers.len() > 2 * users.users.len() {
+            signers.retain(|name, _| users.users.contains_key(name));
         }
-        is_fresh
+        let cell = signers.entry(name.to_owned()).or_default();
+        if cell.get().is_some_and(|signer| users.user_of(&signer.digest()).is_none()) {
+            *cell = Arc::default();
+        }
+        Arc::clone(cell)
     }
 
-    /// Records another use of the token with this digest, by a stream that was authenticated with
-    /// it. An expired token stays expired.
-    pub(super) fn refresh(&self, digest: &[u8; 32]) {
-        let mut used = self.used.lock();
-        if let Some(last) = used.get_mut(digest).filter(|last| last.elapsed() <= self.ttl) {
-            *last = Instant::now();
+    /// Returns whether a token with a registered ID is authentic, and was used or issued within the
+    /// TTL. If so, records this use.
+    pub(super) fn touch(&self, token: &str, digests: &TokenDigests) -> bool {
+        if self.refresh(digests) {
+            return true;
         }
+        let age = verified_time_ms(token).map(|issued_ms| wall_ms().saturating_sub(issued_ms));
+        if age.is_none_or(|age_ms| Duration::from_millis(age_ms) > self.ttl) {
+            return false;
+        }
+        let (mut uses, now) = (self.uses.lock(), Instant::now());
+        let is_unexpired = now - *uses.last.entry(digests.whole).or_insert(now) <= self.ttl;
+        if now - uses.swept_at > self.ttl {
+            uses.last.retain(|_, last| now - *last <= self.ttl);
+            uses.swept_at = now;
+        }
+        is_unexpired
+    }
+
+    /// Records another use of a token. Returns false if the token is unknown or has expired.
+    pub(super) fn refresh(&self, digests: &TokenDigests) -> bool {
+        let (mut uses, now) = (self.uses.lock(), Instant::now());
+        let last = uses.last.get_mut(&digests.whole).filter(|last| now - **last <= self.ttl);
+        last.map(|last| *last = now).is_some()
     }
 }
 
-/// Generates a random auth token, with its creation time as a suffix.
-///
-/// After a rollback, etcd must reject the token. With only one dot, etcd would take the suffix for
-/// a Raft index, and wait until it has applied that index.
-pub(super) fn generate() -> Result<String> {
-    let random = generate_token();
-    let random = random.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
-    Ok(format!("{random}..{}", wall_ms()))
+fn signed_parts(token: &str) -> Option<[&str; 4]> {
+    let mut parts = token.splitn(4, '.');
+    Some([parts.next()?, parts.next()?, parts.next()?, parts.next()?])
 }
 
-fn created_ms(token: &str) -> Option<u64> {
-    token.rsplit_once('.')?.1.parse().ok()
+/// The time at which a token was issued; `None` if it is malformed or its signature is invalid.
+fn verified_time_ms(token: &str) -> Option<u64> {
+    let (message, suffix) = token.rsplit_once('.')?;
+    let Some([id, _, time_ms, signature]) = signed_parts(token) else { return suffix.parse().ok() };
+    let key = UnparsedPublicKey::new(&ED25519, BASE64.decode(id).ok()?);
+    key.verify(message.as_bytes(), &BASE64.decode(signature).ok()?).ok()?;
+    time_ms.parse().ok()
 }
 
 fn wall_ms() -> u64 {
     unix_ms(SystemTime::now())
 }
 
+fn no_random_bytes() -> Status {
+    Status::internal("cannot generate random bytes")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::token_digest;
 
-    #[test]
-    fn a_token_does_not_have_the_form_of_etcds_tokens() {
-        assert_ne!(generate().unwrap().split('.').count(), 2);
+    const TTL: Duration = Duration::from_secs(1000);
+
+    #[tokio::test(start_paused = true)]
+    async fn each_use_resets_the_ttl_of_a_token() {
+        for token in [Signer::generate().unwrap().issue().unwrap(), issue_unsigned().unwrap()] {
+            assert_ne!(token.split('.').count(), 2, "the form of etcd's tokens");
+            let tokens = Tokens::new(TTL);
+            for (idle_s, is_valid) in [(0, true), (800, true), (800, true), (1100, false)] {
+                tokio::time::advance(Duration::from_secs(idle_s)).await;
+                assert_eq!(tokens.touch(&token, &TokenDigests::of(&token)), is_valid);
+            }
+        }
     }
 
     #[test]
-    fn each_use_resets_the_ttl_of_a_token() {
-        let tokens = Tokens::new(Duration::from_secs(10));
-        let token = generate().unwrap();
-        let start = Instant::now();
-        let uses = |after_s| {
-            tokens.touch_at(&token, token_digest(&token), start + Duration::from_secs(after_s))
-        };
-        assert!(uses(0) && uses(8) && uses(16) && uses(24));
-        assert!(!uses(35) && !uses(36));
-        let (random, created_ms) = token.rsplit_once('.').unwrap();
-        let old = format!("{random}.{}", created_ms.parse::<u64>().unwrap() - 60_000);
-        for token in [&old, "", "a.b"] {
-            assert!(!tokens.touch(token, token_digest(token)), "{token}");
+    fn a_token_that_is_old_or_altered_is_rejected() {
+        let (tokens, signer) = (Tokens::new(TTL), Signer::generate().unwrap());
+        let valid = signer.issue().unwrap();
+        assert_eq!(TokenDigests::of(&valid).id, signer.digest());
+        assert!(tokens.touch(&valid, &TokenDigests::of(&valid)));
+        let [id, nonce, time, signature] = signed_parts(&valid).unwrap();
+        let other = Signer::generate().unwrap().id();
+        for token in [
+            format!("{id}.{nonce}.{time}0.{signature}"),
+            format!("{other}.{nonce}.{time}.{signature}"),
+            format!("{id}.{nonce}.{time}.{time}"),
+            format!("{valid}.{time}"),
+            format!("{nonce}..{}", wall_ms() - 2_000_000),
+            id.to_owned(),
+            String::new(),
+        ] {
+            assert!(!tokens.touch(&token, &TokenDigests::of(&token)), "{token}");
         }
     }
 }

@@ -9,9 +9,10 @@ use super::{Call, Result, errors, pb};
 use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::authpb;
 use crate::api::etcd::messages::authpb::permission;
-use crate::api::etcd::tokens;
+use crate::api::etcd::tokens::{self, Signer};
 use crate::auth::Verb;
 use crate::pki::token_digest;
+use crate::proto::level;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::{Keys, Login, MetadataOp, Permission, ROOT, Secret};
 
@@ -51,7 +52,7 @@ pub(crate) async fn authenticate(
         }
         user => user.and_then(|user| user.password.clone()),
     };
-    // Each login creates a new version of the users, which a waiting login must not retain.
+    // A waiting login must not retain an outdated version of the users.
     drop(users);
     if !call.shared.passwords.verify(password, hash.clone()).await? {
         return Err(errors::wrong_password());
@@ -66,15 +67,28 @@ pub(crate) async fn authenticate(
         let users = call.local_users()?;
         (jwt.issue(&users, name.clone())?, users)
     } else {
-        let token = tokens::generate()?;
-        let add = MetadataOp::AddToken { user: name.clone(), digest: token_digest(&token) };
-        (token, call.as_frontend().change_users(add).await?)
+        (issue_token(&call.as_frontend(), &name).await?, call.local_users()?)
     };
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::wrong_password());
     }
     Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token })
+}
+
+/// Issues an auth token whose ID is registered for the user.
+async fn issue_token(call: &Call, user: &str) -> Result<String> {
+    let register = |digest| call.change_users(MetadataOp::AddToken { user: user.into(), digest });
+    if call.service().level() < level::SIGNED_TOKENS {
+        let token = tokens::issue_unsigned()?;
+        return register(token_digest(&token)).await.map(|_| token);
+    }
+    let cell = call.shared.tokens.signer(&*call.local_users()?, user);
+    let new_signer = || async {
+        let signer = Signer::generate()?;
+        register(signer.digest()).await.map(|_| signer)
+    };
+    cell.get_or_try_init(new_signer).await?.issue()
 }
 
 pub(crate) async fn user_add(
