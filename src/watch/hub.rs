@@ -67,7 +67,7 @@ impl Hub {
         }
         // After a snapshot install the changes may be compacted or too numerous to match. Wake all
         // watchers in that case, and let them read the store themselves.
-        let Some(changes) = reader.changes_until(before.next(), at) else {
+        let Some(changes) = reader.retained_changes(before.next(), at, before) else {
             return state.wake_all(before);
         };
         let mut taken = Vec::new();

@@ -34,6 +34,8 @@ pub struct Watcher {
     cursor: WatchCursor,
     /// Whether the last batch ended in the middle of a revision.
     is_mid_revision: bool,
+    /// See [`Watcher::ignore_compactions_after`].
+    oldest: Revision,
 }
 
 /// The position of a watch's next change: a revision, and how many of its changes were consumed.
@@ -77,7 +79,29 @@ impl Watcher {
         let keys = Keys::new(keys);
         let id = hub.add(keys.clone(), Subscription { kinds, notifier, number, next: from });
         let cursor = WatchCursor { revision: from, consumed: 0 };
-        Watcher { hub: Arc::clone(hub), id, keys, kinds, previous, cursor, is_mid_revision: false }
+        let (hub, oldest) = (Arc::clone(hub), Revision(u64::MAX));
+        Watcher { hub, id, keys, kinds, previous, cursor, is_mid_revision: false, oldest }
+    }
+
+    /// Lets the watch read compacted revisions from `oldest` on, while they are still in memory. A
+    /// node that catches up applies a write and its compaction before any watch can read the write.
+    pub fn ignore_compactions_after(&mut self, oldest: Revision) {
+        self.oldest = oldest;
+    }
+
+    /// The revision to pass to [`Reader::retained_changes`].
+    pub fn oldest(&self) -> Revision {
+        self.oldest
+    }
+
+    /// The first revision that may have unread changes.
+    pub fn next_revision(&self) -> Revision {
+        self.hub.next(self.id, self.cursor.revision)
+    }
+
+    /// Whether the last batch was a fragment.
+    pub fn is_mid_revision(&self) -> bool {
+        self.is_mid_revision
     }
 
     /// The watched keys.
@@ -94,7 +118,7 @@ impl Watcher {
         reader: &'a Reader,
         at: Revision,
     ) -> Result<ChangeBatch<'a>, Compacted> {
-        let next = self.hub.next(self.id, self.cursor.revision);
+        let next = self.next_revision();
         if next > self.cursor.revision {
             self.cursor = WatchCursor { revision: next, consumed: 0 };
         }
@@ -108,7 +132,7 @@ impl Watcher {
                 more: true,
             }
         } else {
-            let Some(changes) = reader.changes_until(next, at) else {
+            let Some(changes) = reader.retained_changes(next, at, self.oldest) else {
                 return Err(Compacted { oldest: reader.oldest() });
             };
             match self.revisions(reader, at) {
@@ -134,7 +158,8 @@ impl Watcher {
 
     /// The number and approximate encoded size of the changes to report for these revisions.
     pub fn measure(&self, reader: &Reader, revisions: RangeInclusive<Revision>) -> (usize, usize) {
-        let reported = reader.changes_within(revisions).filter(self.filter());
+        let changes = reader.retained_changes(*revisions.start(), *revisions.end(), self.oldest);
+        let reported = changes.into_iter().flatten().filter(self.filter());
         reported.fold((0, 0), |(count, bytes), change| (count + 1, bytes + self.bytes(&change)))
     }
 

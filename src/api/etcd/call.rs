@@ -19,7 +19,7 @@ use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::usage::Load;
-use crate::proto::users::MetadataOp;
+use crate::proto::users::{Login, MetadataOp, Secret};
 use crate::raft::Term;
 use crate::server::{Caller, Service, retry_until};
 use crate::store::{ClusterMetadata, TxnOutcome};
@@ -54,7 +54,22 @@ pub(super) struct User {
     /// The auth token that identified the user.
     pub(super) token: Option<TokenDigests>,
     /// The auth revision from which the user's permissions were computed.
-    pub(super) auth_revision: u64,
+    auth_revision: u64,
+    /// The password hash at that revision, if a token identified the user.
+    password: Option<Secret>,
+}
+
+impl User {
+    pub(super) fn of(users: &ClusterMetadata, name: String, token: Option<TokenDigests>) -> User {
+        let password = token.and_then(|_| users.users.get(&name)?.password.clone());
+        User { name, token, auth_revision: users.revision, password }
+    }
+
+    /// Whether the password with which the user has logged in is still valid.
+    fn is_logged_in(&self, users: &ClusterMetadata) -> bool {
+        let password = users.users.get(&self.name).and_then(|user| user.password.as_ref());
+        self.token.is_none() || password == self.password.as_ref()
+    }
 }
 
 /// An applied transaction, and a read view from which to read its results.
@@ -113,17 +128,6 @@ impl Call {
         if prefixes.is_measuring() {
             prefixes.record(key, Load::request(is_write, request.encoded_len()));
         }
-    }
-
-    /// Returns a read view from which a stream can read key changes.
-    ///
-    /// # Errors
-    /// If this node is stalled or has long had no leader. Only clients that require a leader get
-    /// `no leader`, because etcd client libraries do not reopen a stream after that error.
-    pub(super) fn read_changes(&self) -> Result<ReadView> {
-        self.service().read_changes().map_err(|_| {
-            if self.requires_leader { errors::NO_LEADER.into() } else { errors::TIMED_OUT.into() }
-        })
     }
 
     /// Authorizes a read and returns a view of the store. A `serializable` read may be stale.
@@ -347,10 +351,54 @@ impl Call {
         self.recheck_auth()
     }
 
-    /// Checks that the user's permissions are unchanged, which matters for long-lived streams.
+    /// Gives the call the permissions that `user` has in `users`.
+    pub(super) fn act_as(&mut self, mut user: User, users: &ClusterMetadata) {
+        user.auth_revision = users.revision;
+        let (name, token) = (user.name.clone(), user.token.map(|token| token.id));
+        let permissions = users.is_enabled.then(|| Arc::new(permissions_of(users, &name)));
+        let login = if users.is_enabled {
+            Login::User { name, token, auth_revision: users.revision }
+        } else {
+            Login::Anonymous
+        };
+        let mut caller = self.caller.on_behalf_of(login, permissions);
+        caller.load = self.budget.load_of_user(&user.name);
+        (self.caller, self.user) = (Arc::new(caller), Ok(Some(user)));
+    }
+
+    /// Gives a long-lived call its user's current permissions. The handler must then authorize its
+    /// accesses again.
     ///
     /// # Errors
-    /// If they have changed. The client opens a new stream, which is authorized again.
+    /// If the client must log in: its password has changed, or authentication has been enabled.
+    pub(super) fn refresh_auth(&mut self) -> Result<()> {
+        let Some(users) = self.service().users() else { return Ok(()) };
+        let is_toggled = users.is_enabled != self.caller.user().is_some();
+        let user = match &self.user {
+            Ok(Some(user)) if is_toggled || user.auth_revision != users.revision => {
+                (!users.is_enabled || user.is_logged_in(&users)).then(|| user.clone())
+            }
+            Ok(None) if is_toggled => {
+                let name = self.caller.certificate_user.as_deref();
+                name.map(|name| User::of(&users, name.to_owned(), None))
+            }
+            Ok(_) | Err(_) => return Ok(()),
+        };
+        self.act_as(user.ok_or_else(|| self.auth_changed())?, &users);
+        Ok(())
+    }
+
+    /// Counts a request on a stream as a use of its auth token, as etcd does.
+    pub(super) fn refresh_token(&self) {
+        if let Ok(Some(User { token: Some(token), .. })) = &self.user {
+            self.shared.tokens.refresh(token);
+        }
+    }
+
+    /// Checks that the user's permissions are unchanged.
+    ///
+    /// # Errors
+    /// If they have changed. The client then retries.
     pub(super) fn recheck_auth(&self) -> Result<()> {
         self.service().users().map_or(Ok(()), |users| self.check_auth(&users))
     }
@@ -359,21 +407,18 @@ impl Call {
     fn check_auth(&self, users: &ClusterMetadata) -> Result<()> {
         let is_same = match &self.user {
             _ if !users.is_enabled => true,
-            Ok(Some(user)) if users.revision == user.auth_revision => true,
-            Ok(Some(User { name, token, .. })) => {
-                // Changing a password invalidates the user's tokens.
-                let has_token = token.is_none_or(|it| users.user_of(&it.id) == Some(&**name));
-                has_token && self.caller.user() == Some(&permissions_of(users, name))
-            }
+            Ok(Some(user)) => self.caller.user().is_some_and(|permissions| {
+                users.revision == user.auth_revision
+                    || user.is_logged_in(users) && *permissions == permissions_of(users, &user.name)
+            }),
             Ok(None) => false,
             Err(_) => true,
         };
-        if is_same {
-            return Ok(());
-        }
-        let error =
-            if self.is_stream { errors::PERMISSIONS_CHANGED } else { errors::AUTH_OLD_REVISION };
-        Err(error.into())
+        if is_same { Ok(()) } else { Err(self.auth_changed().into()) }
+    }
+
+    fn auth_changed(&self) -> errors::Error {
+        if self.is_stream { errors::PERMISSIONS_CHANGED } else { errors::AUTH_OLD_REVISION }
     }
 
     /// Checks that the caller may perform this action on all keys.

@@ -13,8 +13,6 @@ use tokio::time::timeout_at;
 use super::call::{Call, User};
 use super::errors::{self, Result};
 use super::tokens::TokenDigests;
-use crate::auth::Permissions;
-use crate::node::permissions_of;
 use crate::proto::users::Login;
 use crate::store::ClusterMetadata;
 
@@ -34,30 +32,21 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         Some(users) => Ok(users),
         None => Err(errors::NO_LEADER.into()),
     };
-    let (user, permissions) = match Box::pin(find(call, headers, users)).await {
-        Ok((user, permissions)) => (Ok(Some(user)), permissions),
-        Err(status) => (Err(status), Permissions::default()),
-    };
-    let login = match user.clone() {
-        Ok(Some(User { name, token, auth_revision })) => {
-            Login::User { name, token: token.map(|it| it.id), auth_revision }
+    match Box::pin(find(call, headers, users)).await {
+        Ok((user, users)) => call.act_as(user, &users),
+        Err(status) => {
+            // The call has no permissions that could be withdrawn.
+            call.caller = Arc::new(call.caller.on_behalf_of(Login::Exempt, Some(Arc::default())));
+            call.user = Err(status);
         }
-        // The call has no permissions that could be withdrawn.
-        Ok(None) | Err(_) => Login::Exempt,
-    };
-    let mut caller = call.caller.on_behalf_of(login, Some(Arc::new(permissions)));
-    if let Ok(Some(user)) = &user {
-        caller.load = call.budget.load_of_user(&user.name);
     }
-    call.caller = Arc::new(caller);
-    call.user = user;
 }
 
 async fn find(
     call: &Call,
     headers: &HeaderMap,
     users: Result<Arc<ClusterMetadata>>,
-) -> Result<(User, Permissions)> {
+) -> Result<(User, Arc<ClusterMetadata>)> {
     let mut users = users?;
     let token = token(headers).map(|token| (token, TokenDigests::of(token)));
     let name = match (token, &call.shared.jwt) {
@@ -83,10 +72,9 @@ async fn find(
         }
         (None, _) => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
     };
-    let permissions = permissions_of(&users, &name);
-    // The digest of a JWT is not replicated, so any later auth revision rejects the request.
+    // The digest of a JWT is not replicated, so the leader rejects it at any later auth revision.
     let token = token.map(|(_, digests)| digests);
-    Ok((User { name, token, auth_revision: users.revision }, permissions))
+    Ok((User::of(&users, name, token), users))
 }
 
 /// Waits for WAL replay to restore etcd's users and roles. Returns false on timeout.

@@ -32,7 +32,8 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
         let status = service.status();
         let highest = facts.members.iter().filter_map(|it| Some(it.status()?.revision)).max();
         let [own, highest] = [status.revision, highest.unwrap_or(0)].map(Revision);
-        service.watches.set_stalled_at(stall.update(own, highest, Instant::now()));
+        let is_full = status.is_disk_full || service.stats().store_bytes_needed.is_some();
+        service.watches.set_stalled_at(stall.update(own, highest, Instant::now()), is_full);
         let logs_all = status.leader.is_none_or(|leader| leader == status.node_id);
         let is_reachable = |name: &str| {
             let mut members = facts.members.iter();

@@ -396,7 +396,9 @@ impl Driver {
             return self.service.watches.set_leaderless(false);
         }
         let noticed = *leaderless.noticed.get_or_insert(now);
-        self.service.watches.set_leaderless(now >= noticed + LEADERLESS_WATCH_TIMEOUT);
+        // As in etcd, a watch that requires a leader outlasts three election timeouts.
+        let timeout = LEADERLESS_WATCH_TIMEOUT.max(leaderless.timeout * 3 / 2);
+        self.service.watches.set_leaderless(now >= noticed + timeout);
         let membership = self.node.core().membership();
         let is_blank = membership.members().is_empty();
         let is_bootstrapping = membership.is_bootstrapping();
@@ -512,7 +514,7 @@ impl Leaderless {
 
 /// How long shutdown waits for a leadership transfer, and for etcd connections to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node without a leader keeps its watches open.
+/// The minimum time for which a node without a leader keeps all watches open.
 const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node without a leader queries its peers for the membership.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);

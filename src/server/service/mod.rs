@@ -636,10 +636,20 @@ impl Service {
     /// Returns a read view from which watches read their events.
     ///
     /// # Errors
-    /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
+    /// [`Refusal::NotLeader`] if this node receives no changes.
     pub fn read_changes(&self) -> Result<ReadView, Refusal> {
-        let view = self.published().view.clone();
-        view.filter(|it| self.watches.are_served(it.at)).ok_or(Refusal::NotLeader { leader: None })
+        let view = self.published_view().filter(|it| self.watches.outage(|| it.at).is_none());
+        view.ok_or(Refusal::NotLeader { leader: None })
+    }
+
+    /// The read view of the last event-loop iteration; `None` while the store is not loaded.
+    pub fn published_view(&self) -> Option<ReadView> {
+        self.published().view.clone()
+    }
+
+    /// Why this node receives no changes for its watches.
+    pub(crate) fn watch_outage(&self) -> Option<watches::WatchOutage> {
+        self.watches.outage(|| Revision(self.position().revision))
     }
 
     pub fn position(&self) -> Position {

@@ -1,7 +1,7 @@
 //! State shared by all watches on a node: the latest revision, pacing, and leader contact.
 //!
-//! A node that has had no leader for too long, or has stopped applying writes, cancels its watches,
-//! so that clients resume them on another node. [`crate::watch`] reads the events of a watch.
+//! A node that has had no leader for too long, or has stopped applying writes, reports an outage, on
+//! which each frontend acts as its clients expect. [`crate::watch`] reads the events of a watch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,6 +23,18 @@ pub(crate) struct Watches {
     is_leaderless: AtomicBool,
     /// The revision at which the node has stopped applying writes, or [`NOT_STALLED`].
     stalled_at: AtomicU64,
+    /// Whether the node lacks the disk space or the memory for further writes.
+    is_full: AtomicBool,
+}
+
+/// Why a node receives no changes for its watches.
+#[derive(Clone, Copy)]
+pub(crate) enum WatchOutage {
+    NoLeader,
+    /// Other members apply writes that this node does not.
+    Stalled,
+    /// The node is stalled until it is given more disk space or memory.
+    Full,
 }
 
 const NOT_STALLED: u64 = u64::MAX;
@@ -43,7 +55,9 @@ impl ActiveWatch {
     /// # Errors
     /// As [`Caller::authorize`].
     pub fn authorize(&self, caller: &Caller, view: &ReadView) -> Result<(), Refusal> {
-        caller.authorize_at(view, &[Access::range(Verb::Read, self.watcher.keys())])
+        let accesses = [Access::range(Verb::Read, self.watcher.keys())];
+        let may_change = caller.is_restricted_at(view) || caller.user().is_some();
+        if may_change { caller.authorize(&accesses) } else { Ok(()) }
     }
 }
 
@@ -56,29 +70,36 @@ impl Watches {
             pacer: Pacer::new(),
             is_leaderless: AtomicBool::new(false),
             stalled_at: AtomicU64::new(NOT_STALLED),
+            is_full: AtomicBool::new(false),
         }
     }
 
-    /// Sets whether the node has had no leader for too long. If so, all watches are cancelled.
+    /// Sets whether the node has had no leader for too long, and wakes all watches if that is new.
     pub(crate) fn set_leaderless(&self, is_leaderless: bool) {
-        self.is_leaderless.store(is_leaderless, Ordering::Relaxed);
-        if is_leaderless {
-            // Wake on every call, since a watch on another thread may have just started waiting.
+        if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
             self.hub.wake_all();
         }
     }
 
-    /// Cancels all watches for as long as the store stays at this revision.
-    pub(crate) fn set_stalled_at(&self, revision: Option<Revision>) {
+    /// Sets the revision at which the node has stopped applying writes, and wakes all watches.
+    pub(crate) fn set_stalled_at(&self, revision: Option<Revision>, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
         self.stalled_at.store(revision.map_or(NOT_STALLED, |it| it.0), Ordering::Relaxed);
         if revision.is_some() {
             self.hub.wake_all();
         }
     }
 
-    /// Whether watches can expect the changes after the store's latest revision.
-    pub(crate) fn are_served(&self, latest: Revision) -> bool {
-        !self.is_leaderless.load(Ordering::Relaxed)
-            && self.stalled_at.load(Ordering::Relaxed) != latest.0
+    /// Why watches cannot expect the changes after the store's latest revision.
+    pub(crate) fn outage(&self, latest: impl FnOnce() -> Revision) -> Option<WatchOutage> {
+        let stalled_at = self.stalled_at.load(Ordering::Relaxed);
+        let is_stalled = stalled_at != NOT_STALLED && stalled_at == latest().0;
+        if is_stalled && self.is_full.load(Ordering::Relaxed) {
+            Some(WatchOutage::Full)
+        } else if self.is_leaderless.load(Ordering::Relaxed) {
+            Some(WatchOutage::NoLeader)
+        } else {
+            is_stalled.then_some(WatchOutage::Stalled)
+        }
     }
 }

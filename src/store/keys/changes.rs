@@ -167,6 +167,18 @@ impl Reader {
         (first >= self.oldest()).then(|| self.changes_within(first..=last))
     }
 
+    /// Like [`Reader::changes_until`], as if the history had not been compacted beyond `oldest`.
+    /// Returns `None` once a memory compaction has removed revision `first`.
+    pub fn retained_changes(
+        &self,
+        first: Revision,
+        last: Revision,
+        oldest: Revision,
+    ) -> Option<Changes<'_>> {
+        let oldest = oldest.min(self.oldest()).max(self.retained_from());
+        (first >= oldest).then(|| Changes::between(self.shards().all(), first.0, last.0, oldest.0))
+    }
+
     /// The changes in the given revisions. Revisions that were readable when this reader was
     /// created remain available to it, even if they have been compacted since.
     pub fn changes_within(&self, revisions: RangeInclusive<Revision>) -> Changes<'_> {

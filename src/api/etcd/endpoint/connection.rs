@@ -37,7 +37,7 @@ use crate::api::etcd::wire::charged_socket::ChargedSocket;
 use crate::api::etcd::wire::counted_stream::CountedStream;
 use crate::api::etcd::wire::http1_upload::{Http1Upload, UploadCharge};
 use crate::api::etcd::wire::open_requests::{
-    ConnectionBudget, OpenRequest, PartialBody, ResponseBody,
+    ConnectionBudget, IsStream, OpenRequest, PartialBody, ResponseBody,
 };
 use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
@@ -181,16 +181,19 @@ async fn serve_http(
             handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
         };
         // Calls in progress finish, and the client sends new calls over another connection.
-        let closing = async {
-            tokio::select! {
-                () = stopping(&shared.service) => {}
-                () = in_use.superseded() => {}
-            }
-        };
-        http2::serve(counted, quota, handler, closing).await
+        http2::serve(counted, quota, handler, async { *budget.closing.wait().await }).await
+    };
+    let announce_close = async {
+        tokio::select! {
+            () = stopping(&shared.service) => {}
+            () = in_use.superseded() => {}
+        }
+        let _ = budget.closing.set(());
+        pending().await
     };
     tokio::select! {
         biased;
+        never = announce_close => never,
         ended = served => ended,
         () = budget.stalled() => {
             shared.service.limits.accounts.count_unread_stream();
@@ -318,7 +321,8 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
             return refused.map(|body| ResponseBody::new(body, None));
         }
     };
-    let response = if is_grpc(request) {
+    let is_watch = routes::is_watch(request.uri().path());
+    let mut response = if is_grpc(request) {
         routes::grpc(inbound).await
     } else if call.shared.settings.has_gateway
         && request.uri().path().starts_with("/v3")
@@ -329,6 +333,10 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     } else {
         Box::pin(plain::respond(inbound.call, inbound.request)).await
     };
+    // A closing connection waits for a watch, which reports its progress and then ends.
+    if !is_watch && response.extensions().get::<IsStream>().is_some() {
+        response.extensions_mut().insert(LongLived);
+    }
     ResponseBody::of(response, load)
 }
 

@@ -50,6 +50,11 @@ pub(crate) fn is_for_operators(path: &str) -> bool {
     })
 }
 
+/// Whether a gRPC or JSON path opens a watch stream.
+pub(crate) fn is_watch(path: &str) -> bool {
+    matches!(path, "/etcdserverpb.Watch/Watch" | "/v3/watch" | "/v3beta/watch")
+}
+
 /// Handles a gRPC request.
 pub(crate) async fn grpc(inbound: Box<CallRequest>) -> Response<Body> {
     let path = inbound.request.uri().path();

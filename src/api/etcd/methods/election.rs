@@ -66,18 +66,19 @@ pub(crate) async fn leader(call: Call, request: pb::LeaderRequest) -> Result<pb:
 
 /// Streams the current leader of an election, and every later leader and value.
 pub(crate) async fn observe(
-    call: Call,
+    mut call: Call,
     mut requests: Requests<pb::LeaderRequest>,
     responses: Responses<pb::LeaderResponse>,
 ) -> Result<()> {
     let queue = Queue::of(&requests.only().await?.name);
     loop {
         responses.wait_for_capacity().await;
+        call.refresh_auth()?;
         let (leader, at) = find(&call.with_new_deadline(), &queue).await?;
         let Some(leader) = leader else {
             let keys = queue.keys();
-            next_events(&call, &mut subscribe(&call, keys, at.next(), ChangeKinds::Puts).await?)
-                .await?;
+            let mut puts = subscribe(&call, keys, at.next(), ChangeKinds::Puts).await?;
+            next_events(&mut call, &mut puts).await?;
             continue;
         };
         let keys = KeyRange::key(&leader.key);
@@ -93,7 +94,7 @@ pub(crate) async fn observe(
                 break;
             }
             responses.wait_for_capacity().await;
-            let events = next_events(&call, &mut changes).await?;
+            let events = next_events(&mut call, &mut changes).await?;
             values.extend(events.into_iter().filter_map(|event| event.kv));
             // Only a deleted key has version 0. Later events belong to a different leader.
             if let Some(end) = values.iter().position(|kv| kv.version == 0) {

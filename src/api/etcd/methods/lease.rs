@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
-use crate::api::etcd::call::{StreamCatchUp, User};
+use crate::api::etcd::call::StreamCatchUp;
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
@@ -158,13 +158,11 @@ pub(crate) async fn keep_alive(
     let mut catch_up = StreamCatchUp::default();
     while let Some(batch) = requests.batch(call.caller.stream_memory()).await? {
         call.reset_deadline();
-        call.confirm_auth().await?;
-        call.auth_is_current = true;
-        call.recheck_auth()?;
-        if let Ok(Some(User { token: Some(token), .. })) = &call.user {
-            // As in etcd, a keep-alive extends the auth token: some clients never reauthenticate.
-            call.shared.tokens.refresh(token);
+        if !std::mem::replace(&mut call.auth_is_current, true) {
+            Box::pin(call.catch_up_all()).await?;
         }
+        call.refresh_auth()?;
+        call.refresh_token();
         // Boxed, so that an idle stream does not retain the memory of this future.
         Box::pin(renew(&call, &batch.requests, &mut catch_up, &responses)).await?;
     }

@@ -142,7 +142,10 @@ impl QueueEntry {
             self.is_waiting = true;
             let keys = KeyRange::key(&before);
             let mut end = subscribe(&self.call, keys, at.next(), ChangeKinds::Deletes).await?;
-            next_events(&self.call, &mut end).await?;
+            next_events(&mut self.call, &mut end).await?;
+            let accesses =
+                [Access::range(Verb::Read, self.queue.keys()), Access::key(Verb::Write, &self.key)];
+            self.call.caller.authorize(&accesses).map_err(errors::of_read)?;
             has_waited = true;
         }
         if !has_waited {
@@ -277,11 +280,13 @@ pub(crate) async fn subscribe(
 ) -> Result<Subscription> {
     let watch = Watch { keys, from: Some(from.0), previous: false, kinds };
     let started = Subscription::start(call.service(), &call.caller, &watch).await;
-    started.map_err(errors::of_read)
+    let mut subscription = started.map_err(errors::of_read)?;
+    subscription.watching.watcher.ignore_compactions_after(from);
+    Ok(subscription)
 }
 
 /// Waits for the next changes. The result is never empty.
-pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
+pub(crate) async fn next_events(call: &mut Call, keys: &mut Subscription) -> Result<Vec<Event>> {
     loop {
         let events: Vec<Event> = match keys.read(call.service(), &call.caller, |news, _| {
             news.changes.iter().map(event).collect::<Result<_>>()
@@ -298,11 +303,16 @@ pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<
             Err(refusal) => return Err(errors::of_read(refusal)),
         };
         // Recheck permissions after the read, so that no event newer than a revocation is sent.
-        call.recheck_auth()?;
+        call.refresh_auth()?;
+        let accesses = [Access::range(Verb::Read, keys.watching.watcher.keys())];
+        call.caller.authorize(&accesses).map_err(errors::of_read)?;
         if !events.is_empty() {
             return Ok(events);
         }
-        keys.changed().await;
+        // Watches are woken only once when the leader is lost, which may have preceded the read.
+        if call.service().read_changes().is_ok() {
+            keys.changed().await;
+        }
     }
 }
 

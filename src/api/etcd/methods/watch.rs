@@ -6,6 +6,10 @@
 //!
 //! - Rejecting a watch does not affect the stream or its other watches. Lack of memory closes the
 //!   stream instead, because clients resume a closed stream, but never a rejected watch.
+//! - Some clients never resume a watch, so a stream stays open wherever etcd's would, unless its
+//!   login is withdrawn. A watch that loses its permission is canceled alone.
+//! - Before a stream is closed for its client to resume, each watch reports its progress. A client
+//!   would otherwise resume after its last event, which may have been compacted.
 //! - Events are still sent after the client has half-closed the stream.
 //! - A progress response follows all events up to its revision and precedes all later ones. Its
 //!   revision is at least that of every response this node sent before the progress request.
@@ -42,11 +46,11 @@ use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
-use crate::server::{ActiveWatch, Reservation};
+use crate::server::{ActiveWatch, Reservation, WatchOutage};
 use crate::store::{Change, Reader};
 use crate::watch::{ChangeBatch, Notifier};
 
-/// Serves a watch stream until the client disconnects or this node has no leader.
+/// Serves a watch stream until the client disconnects or must resume its watches elsewhere.
 pub(crate) async fn watch(
     call: Call,
     mut requests: Requests<pb::WatchRequest>,
@@ -56,6 +60,7 @@ pub(crate) async fn watch(
     let mut ticks = interval_at(Instant::now() + every, every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let notifier = Arc::<Notifier>::default();
+    let connection = Arc::clone(&call.budget);
     let mut stream = Stream {
         call,
         responses,
@@ -67,7 +72,16 @@ pub(crate) async fn watch(
     };
     let mut has_requests = true;
     loop {
+        match stream.call.service().watch_outage() {
+            // etcd would have exited.
+            Some(WatchOutage::Full) => return stream.close(errors::TIMED_OUT).await,
+            _ if !stream.call.requires_leader => {}
+            Some(WatchOutage::Stalled) => return stream.close(errors::TIMED_OUT).await,
+            Some(WatchOutage::NoLeader) => return Err(errors::NO_LEADER.into()),
+            None => {}
+        }
         tokio::select! {
+            _ = connection.closing.wait() => return stream.close(errors::STOPPED).await,
             batch = requests.batch(stream.call.caller.stream_memory()), if has_requests => {
                 match batch? {
                     // Boxed, so that an idle stream does not retain the memory of this future.
@@ -102,6 +116,19 @@ struct Stream {
 }
 
 impl Stream {
+    /// Reports the progress of each watch, and returns the error that closes the stream.
+    async fn close(&self, reason: impl Into<Status>) -> Result<()> {
+        for (id, watch) in &self.watches {
+            let ActiveWatch { watcher, from, .. } = &watch.watching;
+            let next = watcher.next_revision();
+            // A client would take the response for the last fragment of an incomplete revision.
+            if next > *from && !watcher.is_mid_revision() {
+                self.responses.send(self.response(Revision(next.0 - 1), *id)).await;
+            }
+        }
+        Err(reason.into())
+    }
+
     async fn on_batch(&mut self, mut batch: Batch<pb::WatchRequest>) -> Result<()> {
         let first = batch.requests.iter().position(needs_current_revision);
         for (index, request) in batch.requests.drain(..).enumerate() {
@@ -117,7 +144,10 @@ impl Stream {
         self.call.caller.load.add(Load::request(false, request.encoded_len()));
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                wait_for_memory(&self.call).await?;
+                let admitted = wait_for_memory(&self.call).await;
+                if let Err(reason) = admitted.and_then(|()| self.call.refresh_auth()) {
+                    return self.close(reason).await;
+                }
                 self.create(request).await
             }
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
@@ -128,8 +158,7 @@ impl Stream {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
         self.call.count_request(&request.key, false, &request);
-        // The user may have gained permissions since the stream was opened.
-        self.call.recheck_auth()?;
+        self.call.refresh_token();
         let id = match request.watch_id {
             0 => self.free_id(),
             id if self.watches.contains_key(&id) => {
@@ -137,17 +166,18 @@ impl Stream {
             }
             id => id,
         };
-        let latest = self.latest()?;
-        let watch = match SingleWatch::start(&self.call, &request, id, &self.notifier, latest).await
-        {
-            Ok(watch) => watch,
-            Err(reason) => {
-                if request.watch_id == 0 {
-                    self.next_id = id;
+        let (oldest, latest) = self.view().map(|it| (it.reader.oldest(), it.reader.latest()))?;
+        let mut watch =
+            match SingleWatch::start(&self.call, &request, id, &self.notifier, latest).await {
+                Ok(watch) => watch,
+                Err(reason) => {
+                    if request.watch_id == 0 {
+                        self.next_id = id;
+                    }
+                    return self.reject(&reason).await;
                 }
-                return self.reject(&reason).await;
-            }
-        };
+            };
+        watch.watching.watcher.ignore_compactions_after(oldest);
         let created = pb::WatchResponse { created: true, ..self.response(latest, id) };
         self.watches.insert(id, Box::new(watch));
         self.ready.push_back(id);
@@ -224,10 +254,13 @@ impl Stream {
 
     /// Reads one batch. Returns true if it ends mid-revision, so the rest must be sent next.
     async fn read_batch(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
-        let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
-        let view = self.call.read_changes()?;
+        let view = self.view()?;
         // Recheck permissions after taking the view, so that no event after a revocation is sent.
-        self.call.recheck_auth()?;
+        if let Err(reason) = self.call.refresh_auth() {
+            drop(view);
+            return self.close(reason).await.map(|()| false);
+        }
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
         if let Err(refusal) = watch.watching.authorize(&self.call.caller, &view) {
             let latest = view.at;
             drop(view);
@@ -307,12 +340,13 @@ impl Stream {
         (watch.until, watch.has_sent) = (last, true);
         self.ready.push_back(id);
         let (is_reported, has_previous) = (watch.watching.watcher.filter(), watch.has_previous);
+        let oldest = watch.watching.watcher.oldest();
         let service = Arc::clone(&self.call.shared.service);
         let unread = Arc::clone(&self.call.budget.events);
         let load = Arc::clone(&self.call.caller.load);
         let message = large_responses::run(0, move |output| async move {
             // Both passes use this iterator, so a compaction cannot remove values between them.
-            let changes = view.reader.changes_until(first, last);
+            let changes = view.reader.retained_changes(first, last, oldest);
             let changes = changes.ok_or(errors::RESPONSE_INTERRUPTED)?;
             let (mut length, mut read_bytes) = (head.len(), 0);
             for change in changes.clone().filter(&is_reported) {
@@ -357,8 +391,11 @@ impl Stream {
 
     /// The latest revision that any read on this node may have returned.
     fn latest(&self) -> Result<Revision> {
-        let view = self.call.read_changes()?;
-        Ok(view.reader.latest())
+        Ok(self.view()?.reader.latest())
+    }
+
+    fn view(&self) -> Result<ReadView> {
+        self.call.service().published_view().ok_or_else(|| errors::STOPPED.into())
     }
 
     fn response(&self, revision: Revision, watch_id: i64) -> pb::WatchResponse {

@@ -13,13 +13,14 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::responses;
 use crate::api::etcd::errors::{self, Result};
-use crate::api::http2::{self, LongLived};
+use crate::api::http2;
 use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
 use crate::server::{Account, Awaited, Caller, ClientLoad, Service};
@@ -36,6 +37,8 @@ pub(crate) struct ConnectionBudget {
     pub(crate) events: Arc<Meter>,
     /// The number of times that response bytes were sent, used to detect a stalled client.
     sends: AtomicUsize,
+    /// Set when the connection starts to close gracefully.
+    pub(crate) closing: SetOnce<()>,
     /// The counters of the client, for requests without an etcd user.
     load: Arc<ClientLoad>,
     /// The connection's first etcd user and its counters. Few connections have a second user.
@@ -58,6 +61,7 @@ impl ConnectionBudget {
             replies,
             events,
             sends,
+            closing: SetOnce::new(),
             load,
             first_user,
         })
@@ -159,17 +163,11 @@ pub(crate) struct Chunk {
 
 impl ResponseBody {
     /// Wraps a response body, so that its request stays counted until the body has been sent.
-    pub(crate) fn of(
-        mut response: Response<Body>,
-        mut open: OpenRequest,
-    ) -> Response<ResponseBody> {
+    pub(crate) fn of(response: Response<Body>, mut open: OpenRequest) -> Response<ResponseBody> {
         let stream = response.extensions().get::<IsStream>();
         open.is_stream = stream.is_some();
         let has_lines = stream.is_some_and(|stream| stream.of_lines);
         let chunk_bytes_max = if has_lines { usize::MAX } else { CHUNK_BYTES };
-        if open.is_stream {
-            response.extensions_mut().insert(LongLived);
-        }
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
         open.memory_charge = (bytes > 0).then(|| open.meter().track(bytes));
