@@ -28,8 +28,6 @@ pub struct Meter {
     freed: AtomicUsize,
     /// The single permit that lets one connection keep reading although the memory limit is hit.
     overdraft: Arc<Semaphore>,
-    /// Notified when bytes are added while the meter is overloaded.
-    overload: Notify,
 }
 
 impl Meter {
@@ -52,7 +50,6 @@ impl Meter {
             waiting: AtomicUsize::new(0),
             freed: AtomicUsize::new(0),
             overdraft: Arc::new(Semaphore::new(1)),
-            overload: Notify::new(),
         }
     }
 
@@ -80,10 +77,8 @@ impl Meter {
     /// Counts `bytes` of buffered data against the limits of this meter and its ancestors.
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        match &self.parent {
-            Some(parent) => parent.add(bytes),
-            None if self.is_overloaded() => self.overload.notify_waiters(),
-            None => {}
+        if let Some(parent) = &self.parent {
+            parent.add(bytes);
         }
     }
 
@@ -135,18 +130,9 @@ impl Meter {
     }
 
     /// Whether the root meter is so far over its limit that all callers must wait to buffer more.
-    pub fn is_overloaded(&self) -> bool {
+    fn is_overloaded(&self) -> bool {
         let root = self.root();
         root.bytes() >= root.bytes_max().saturating_mul(OVERLOAD_FACTOR)
-    }
-
-    /// Waits until the root meter is overloaded.
-    pub async fn overloaded(&self) {
-        let mut notified = std::pin::pin!(self.root().overload.notified());
-        notified.as_mut().enable();
-        if !self.is_overloaded() {
-            notified.await;
-        }
     }
 
     fn root(&self) -> &Meter {
@@ -175,6 +161,18 @@ impl Meter {
             let mut notified = std::pin::pin!(full.capacity_freed.notified());
             notified.as_mut().enable();
             if !self.is_full() {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Waits for a condition, which is checked whenever this meter has freed capacity.
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
+        let _waiting = WaiterGuard::new(&self.waiting);
+        loop {
+            let notified = self.capacity_freed.notified();
+            if condition() {
                 return;
             }
             notified.await;
@@ -279,16 +277,7 @@ mod tests {
         let modest = Meter::child_of(&principal, 1_000_000);
         greedy.add(799);
         assert!(!modest.is_full() && !modest.is_overloaded());
-        let overloaded = tokio::spawn({
-            let modest = Arc::clone(&modest);
-            async move { modest.overloaded().await }
-        });
-        tokio::task::yield_now().await;
         greedy.add(1);
-        timeout(Duration::from_secs(5), overloaded)
-            .await
-            .expect("it is notified")
-            .expect("it ends");
         assert!(modest.is_full() && modest.is_overloaded());
         let waiting = tokio::spawn({
             let modest = Arc::clone(&modest);

@@ -60,6 +60,7 @@ pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
 pub use limits::client_memory::ClientMemory;
 pub use limits::handshakes::Handshakes;
+pub use limits::responses::{ResponseKind, UnreadResponses};
 pub use limits::slow_work::{SlowWork, WorkClass, WorkPermit};
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};

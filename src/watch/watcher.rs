@@ -156,6 +156,20 @@ impl Watcher {
         self.is_mid_revision = false;
     }
 
+    /// The last revision up to `at` that can be read within this many bytes; `None` if the next
+    /// revision with changes to report is larger.
+    pub fn last_within(&self, reader: &Reader, at: Revision, bytes_max: usize) -> Option<Revision> {
+        let (next, is_reported, mut bytes) = (self.next_revision(), self.filter(), 0);
+        let changes = (next <= at).then(|| reader.retained_changes(next, at, self.oldest));
+        for (step, change) in changes.flatten().into_iter().flatten().enumerate() {
+            bytes += if is_reported(&change) { self.bytes(&change) } else { 0 };
+            if bytes > bytes_max || step == STEPS_MAX {
+                return (change.revision() > next).then(|| Revision(change.revision().0 - 1));
+            }
+        }
+        Some(at)
+    }
+
     /// The number and approximate encoded size of the changes to report for these revisions.
     pub fn measure(&self, reader: &Reader, revisions: RangeInclusive<Revision>) -> (usize, usize) {
         let changes = reader.retained_changes(*revisions.start(), *revisions.end(), self.oldest);

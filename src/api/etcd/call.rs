@@ -143,7 +143,6 @@ impl Call {
         let view =
             retry_until(self.deadline, || self.service().read(&self.caller, accesses, consistency));
         let view = view.await.map_err(errors::of_read)?;
-        self.wait_for_memory().await?;
         // The view may hold newer users and roles than those that authorized this request.
         self.check_auth(&view.users)?;
         Ok(view)
@@ -250,8 +249,6 @@ impl Call {
         };
         let done = TxnOutcome { revision: Revision(revision), has_changed };
         let view = self.wait_for_revision(done.revision).await?;
-        // The transaction was applied, so report an unknown outcome instead of a rejection.
-        self.wait_for_memory().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
         let Op::Transact(txn) = op else { unreachable!("the operation must be a transaction") };
         Ok(Ok((txn, view, done)))
     }
@@ -430,22 +427,6 @@ impl Call {
     pub(super) async fn change_users(&self, op: MetadataOp) -> Result<Arc<ClusterMetadata>> {
         self.apply_without_revision(&Op::Users(op)).await?;
         self.local_users()
-    }
-
-    /// Waits until the client has read enough earlier responses for a large response to fit in the
-    /// connection's memory budget. Small responses do not have to wait.
-    pub(super) async fn wait_for_capacity(&self) -> Result<()> {
-        let ready = timeout_at(self.deadline, self.budget.replies.wait_for_capacity()).await;
-        ready.map_err(|_| errors::TOO_MANY_REQUESTS.into())
-    }
-
-    /// Waits while unread responses exhaust the node-wide memory limit for responses.
-    async fn wait_for_memory(&self) -> Result<()> {
-        if self.budget.replies.is_overloaded() {
-            Box::pin(self.wait_for_capacity()).await
-        } else {
-            Ok(())
-        }
     }
 
     /// Waits until the local store has reached an acknowledged revision.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::Call;
 use super::errors::{self, Result};
@@ -22,7 +22,7 @@ use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
 use super::wire::rows::RowMessage;
 use crate::proto::usage::Load;
-use crate::server::{Reservation, Service};
+use crate::server::{Reservation, ResponseKind, Service, UnreadResponses};
 use crate::task;
 
 /// The destination of one response.
@@ -64,10 +64,11 @@ impl Output {
         self,
         call: &Call,
         message: &RowMessage<'_>,
-        _reservation: Reservation,
+        reservation: Reservation,
         sort_bytes: usize,
     ) -> Result<Bytes> {
-        wait_to_send(call, message).await?;
+        let holds_memory = reservation.is_held() || self.request_bytes > CHUNK_BYTES;
+        wait_for_space(call, message.bytes(), holds_memory).await?;
         if message.bytes() <= WHOLE_BYTES_MAX {
             return message.frame();
         }
@@ -77,7 +78,7 @@ impl Output {
         call.caller.load.add(Load::response(message.bytes()));
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
         let held_bytes = 2 * CHUNK_BYTES + message.read_bytes() + self.request_bytes;
-        let _memory_charge = call.budget.replies.track(held_bytes);
+        let _memory_charge = call.budget.unread.track(ResponseKind::Unary, held_bytes);
         let mut chunks = self.start(message.bytes(), service, stall_timeout).await?;
         message.stream(&mut chunks).await.map(|()| Bytes::new())
     }
@@ -100,21 +101,29 @@ impl Output {
     }
 }
 
-/// Waits until there is memory to send `message`.
-///
-/// # Errors
-/// As [`Output::send`].
-pub(super) async fn wait_to_send(call: &Call, message: &RowMessage<'_>) -> Result<()> {
-    responses::frame_length(message.bytes())?;
-    wait_for_space(call, message.bytes()).await
+/// Whether a response of this size can be built without waiting.
+pub(super) fn has_space(call: &Call, bytes: usize) -> bool {
+    bytes <= UnreadResponses::SMALL_BYTES || call.budget.unread.has_capacity(ResponseKind::Unary)
 }
 
-/// Waits until the client has read enough earlier responses for one of this size.
+/// Waits until there is memory for a response of this size, or the client cancels the call.
 ///
 /// # Errors
-/// If the call's deadline passes first.
-pub(super) async fn wait_for_space(call: &Call, bytes: usize) -> Result<()> {
-    if bytes > WHOLE_BYTES_MAX { call.wait_for_capacity().await } else { Ok(()) }
+/// If the response exceeds the maximum size, the node needs the memory of the call's reader, or the
+/// call's deadline passes while it `holds_memory` for which other requests may be waiting.
+pub(super) async fn wait_for_space(call: &Call, bytes: usize, holds_memory: bool) -> Result<()> {
+    responses::frame_length(bytes)?;
+    while !has_space(call, bytes) {
+        if holds_memory && Instant::now() >= call.deadline {
+            return Err(errors::TOO_MANY_REQUESTS.into());
+        }
+        if call.service().must_release_reader(false) {
+            return Err(errors::RESPONSE_INTERRUPTED.into());
+        }
+        let capacity = call.budget.unread.wait_for_capacity(ResponseKind::Unary);
+        let _ = Box::pin(timeout(Duration::from_secs(1), capacity)).await;
+    }
+    Ok(())
 }
 
 /// Waits until `reservation` covers `bytes` of working memory. A request that already holds some
@@ -159,7 +168,7 @@ impl AsRef<[u8]> for ReservedFrame {
     }
 }
 
-/// A response up to this size is encoded whole, and does not wait for earlier responses to be read.
+/// A response up to this size is encoded whole.
 pub(super) const WHOLE_BYTES_MAX: usize = 256 << 10;
 /// The memory of a row's field names and numbers in JSON, in a buffer that grows by doubling.
 const JSON_ROW_BYTES: usize = 256;

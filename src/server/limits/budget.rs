@@ -40,8 +40,6 @@ pub struct Accounts {
     pub counts: LimitCounters,
     /// The load of each client, which outlives its account.
     pub loads: ClientLoads,
-    /// Bytes of unread responses across all principals.
-    pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
     pub(crate) deferred: Arc<Meter>,
     pub etcd: Arc<ClientMemory>,
@@ -97,7 +95,6 @@ impl Accounts {
         Accounts {
             counts: LimitCounters::default(),
             loads: ClientLoads::default(),
-            replies: Meter::new(memory.response_bytes()),
             partial_frames: Meter::new(memory.partial_request_bytes()),
             deferred: Meter::new(memory.deferred_read_bytes()),
             etcd: ClientMemory::new(memory, u64::MAX),
@@ -128,7 +125,7 @@ impl Accounts {
         let memory = self.memory;
         let window_bytes = memory.window_bytes() / 2;
         let account = Arc::new(Account {
-            replies: Meter::child_of(&self.replies, memory.response_bytes() / 4),
+            replies: Meter::child_of(&self.etcd.native_responses, memory.response_bytes() / 4),
             partial_frames: Meter::child_of(
                 &self.partial_frames,
                 memory.partial_request_bytes() / 2,
@@ -180,7 +177,8 @@ impl Accounts {
                 meter.notify();
             }
         }
-        for meter in [&self.replies, &self.partial_frames, &self.deferred] {
+        let ClientMemory { responses, native_responses, .. } = &*self.etcd;
+        for meter in [responses, native_responses, &self.partial_frames, &self.deferred] {
             meter.notify();
         }
     }

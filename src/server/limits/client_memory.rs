@@ -1,4 +1,4 @@
-//! The memory for the connections, streams and watches of etcd clients.
+//! The memory for the connections, streams, watches and unread responses of etcd clients.
 //!
 //! Clients have a guaranteed share of the budget, and borrow the part of the store's share that the
 //! store does not use. The store takes precedence, because committed entries cannot be rejected: as
@@ -18,6 +18,12 @@ use crate::server::MemoryBudget;
 
 pub struct ClientMemory {
     pub(super) meter: Arc<Meter>,
+    /// The unread responses within `meter`. Its limit is what they may use even if `meter` is full.
+    pub(super) responses: Arc<Meter>,
+    /// The unread responses of native clients, which reduce the limit of `meter`.
+    pub(super) native_responses: Arc<Meter>,
+    /// The connections that were closed because their clients did not read.
+    pub(crate) stalled_connections: AtomicU64,
     pub(super) budget: MemoryBudget,
     /// Notified when connections must be closed.
     pub(super) overcommitted: Notify,
@@ -31,7 +37,17 @@ impl ClientMemory {
     pub fn new(budget: MemoryBudget, store_bytes: u64) -> Arc<ClientMemory> {
         let (overcommitted, for_memory, for_descriptors, log) = Default::default();
         let meter = Meter::new(budget.client_bytes(store_bytes));
-        Arc::new(ClientMemory { meter, budget, overcommitted, for_memory, for_descriptors, log })
+        Arc::new(ClientMemory {
+            responses: Meter::child_of(&meter, 4 * budget.response_bytes()),
+            native_responses: Meter::new(budget.response_bytes()),
+            stalled_connections: AtomicU64::new(0),
+            meter,
+            budget,
+            overcommitted,
+            for_memory,
+            for_descriptors,
+            log,
+        })
     }
 
     /// The lowest limit that admits these connections and watches, in addition to `other_bytes`.
@@ -40,9 +56,10 @@ impl ClientMemory {
         (connections * CONNECTION_BYTES + watch_bytes + other_bytes) / WATCHES_PERCENT * 100
     }
 
-    /// Adapts the limit to the memory that the store uses.
+    /// Adapts the limit to the memory that the store and native responses use.
     pub(crate) fn set_store_bytes(&self, bytes: u64) {
-        self.meter.set_bytes_max(self.budget.client_bytes(bytes));
+        let native = self.native_responses.bytes().min(8 * self.budget.response_bytes());
+        self.meter.set_bytes_max(self.budget.client_bytes(bytes) - native);
         self.check_commitment();
     }
 
@@ -58,7 +75,7 @@ impl ClientMemory {
 
     /// Whether [`ClientMemory::borrow`] can succeed once other borrowers have finished.
     pub(super) fn can_lend(&self, bytes: usize) -> bool {
-        bytes <= (self.meter.bytes_max() - self.guaranteed_bytes()) / 2
+        bytes <= self.meter.bytes_max().saturating_sub(self.guaranteed_bytes()) / 2
     }
 
     /// Lends up to half of the store's unused share to one request.
@@ -67,11 +84,30 @@ impl ClientMemory {
         (bytes <= self.meter.bytes_max().saturating_sub(used) / 2).then(|| self.meter.track(bytes))
     }
 
+    /// The unread responses of all clients.
+    pub(crate) fn response_bytes(&self) -> usize {
+        self.responses.bytes() + self.native_responses.bytes()
+    }
+
+    /// The size of the unread responses from which large ones wait. It is half of the free memory,
+    /// because a response that has started also fills the buffers of its connection.
+    pub(super) fn response_bytes_max(&self) -> usize {
+        let other = self.meter.bytes().saturating_sub(self.responses.bytes());
+        let free = (self.meter.bytes_max() / 100 * WATCHES_PERCENT).saturating_sub(other);
+        (free / 2).max(self.responses.bytes_max())
+    }
+
+    /// The unread responses that must be freed before large ones can continue, with a margin.
+    pub(super) fn missing_response_bytes(&self) -> usize {
+        let max = self.response_bytes_max();
+        self.responses.bytes().saturating_sub(max - max / 8)
+    }
+
     /// The memory that closing connections must free. A store that leaves its share unused also
     /// leaves 25% more that is meant for its compaction, which covers the tolerance.
     pub(super) fn excess_bytes(&self) -> usize {
         let max = self.meter.bytes_max();
-        self.meter.bytes().saturating_sub(max + (max / 8).max(self.guaranteed_bytes()))
+        self.meter.bytes().saturating_sub(max + (max / 8).max(self.guaranteed_bytes() / 2))
     }
 
     pub(super) fn check_commitment(&self) {

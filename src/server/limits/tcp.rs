@@ -8,6 +8,7 @@
 //! An overflow connection that sends a request trades places with the longest idle admitted
 //! connection, which stays open. If none is idle, it serves only monitoring and backups.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::budget::Account;
 use super::client_memory::{CONNECTION_BYTES, ClientMemory};
+use super::responses::UnreadResponses;
 use crate::lock::Mutex;
 use crate::quic::{Descriptor, DescriptorBudget, Meter};
 
@@ -60,9 +62,10 @@ struct State {
     is_admitted: AtomicBool,
     evicted: Notify,
     closed: Notify,
-    /// The memory that is charged for the connection and its buffers.
+    /// The memory that is charged for the connection and its input buffers.
     bytes: AtomicUsize,
     watches: OnceLock<Arc<Meter>>,
+    responses: OnceLock<Arc<UnreadResponses>>,
     /// The client's account, once it has presented a certificate.
     account: OnceLock<Arc<Account>>,
 }
@@ -138,24 +141,37 @@ impl TcpLimiter {
                 .is_some_and(|memory| memory.is_over_share(account.client_bytes()))
     }
 
-    /// Closes connections whenever clients hold memory that the store needs. The largest go first,
-    /// and among similar ones the newest, whose memory is contiguous.
+    /// Closes connections whenever they hold memory that the store or other clients need.
     pub async fn reclaim_memory(self: Arc<TcpLimiter>) {
         let Some(memory) = &self.memory else { return };
         loop {
             memory.overcommitted.notified().await;
-            let mut states: Vec<_> = self.connections.lock().admitted.values().cloned().collect();
-            states.sort_by_cached_key(|state| state.estimated_bytes().checked_ilog2());
-            let mut excess = memory.excess_bytes();
-            while excess > 0
-                && let Some(state) = states.pop()
-            {
-                excess = excess.saturating_sub(state.estimated_bytes());
-                state.evicted.notify_one();
-                memory.on_memory_rejection();
-            }
+            self.close_for_memory(memory);
             sleep(RECLAIM_INTERVAL).await;
             memory.check_commitment();
+        }
+    }
+
+    /// Closes first the connections that have read nothing for the longest time. If the store still
+    /// lacks memory, the largest follow, and among similar ones the newest, whose memory is
+    /// contiguous.
+    fn close_for_memory(&self, memory: &ClientMemory) {
+        let mut states: Vec<_> = self.connections.lock().admitted.values().cloned().collect();
+        states.sort_by_cached_key(|state| {
+            (state.stalled_since().map(Reverse), state.estimated_bytes().checked_ilog2())
+        });
+        let (mut excess, mut missing) = (memory.excess_bytes(), memory.missing_response_bytes());
+        for state in states.into_iter().rev() {
+            if missing > 0 && state.stalled_since().is_some() {
+                memory.stalled_connections.fetch_add(1, Ordering::Relaxed);
+            } else if excess > 0 {
+                memory.on_memory_rejection();
+            } else {
+                break;
+            }
+            excess = excess.saturating_sub(state.estimated_bytes());
+            missing = missing.saturating_sub(state.response_bytes());
+            state.evicted.notify_one();
         }
     }
 
@@ -188,6 +204,7 @@ impl TcpLimiter {
             closed: Notify::new(),
             bytes: CONNECTION_BYTES.into(),
             watches: OnceLock::new(),
+            responses: OnceLock::new(),
             account: OnceLock::new(),
         });
         self.memory.iter().for_each(|memory| memory.meter.add(CONNECTION_BYTES));
@@ -208,7 +225,16 @@ impl TcpLimiter {
 impl State {
     fn estimated_bytes(&self) -> usize {
         let watches = self.watches.get().map_or(0, |meter| meter.bytes());
-        self.bytes.load(Ordering::Relaxed) + watches + self.usage.lock().open * REQUEST_BYTES
+        let requests = self.usage.lock().open * REQUEST_BYTES;
+        self.bytes.load(Ordering::Relaxed) + watches + requests + self.response_bytes()
+    }
+
+    fn response_bytes(&self) -> usize {
+        self.responses.get().map_or(0, |responses| responses.bytes())
+    }
+
+    fn stalled_since(&self) -> Option<Instant> {
+        self.responses.get()?.stalled_since()
     }
 }
 
@@ -268,14 +294,14 @@ impl TcpPermit {
         }
     }
 
-    /// Charges the buffers for this much input, and those that a blocked write has filled.
-    pub fn charge_buffers(&self, input_bytes: usize, is_blocked: bool) {
+    /// Charges the buffers for this much input.
+    pub fn charge_input(&self, input_bytes: usize) {
         // HTTP/2 accounts for its own input, so only a TLS record remains.
         let is_http2 = self.is_http2.load(Ordering::Relaxed);
         let input_max = if is_http2 { TLS_RECORD_BYTES } else { BUFFER_BYTES_MAX };
         // Buffers grow by doubling.
         let input = (2 * input_bytes.saturating_sub(SHORT_INPUT_BYTES)).min(input_max);
-        self.set_charge(CONNECTION_BYTES + input + if is_blocked { BUFFER_BYTES_MAX } else { 0 });
+        self.set_charge(CONNECTION_BYTES + input);
     }
 
     fn set_charge(&self, bytes: usize) {
@@ -289,6 +315,12 @@ impl TcpPermit {
     pub fn watch_memory(&self, account: &Account) -> Arc<Meter> {
         let new = || Meter::child_of(&account.etcd_watches, usize::MAX);
         Arc::clone(self.state.watches.get_or_init(new))
+    }
+
+    /// The unread responses of a connection on the etcd port.
+    pub fn responses(&self) -> &Arc<UnreadResponses> {
+        let memory = self.limiter.memory.as_ref().expect("the etcd port has a memory limit");
+        self.state.responses.get_or_init(|| UnreadResponses::new(memory))
     }
 
     /// Marks the connection as busy with a request.
@@ -390,7 +422,7 @@ impl Drop for RequestGuard {
 /// The input for which every connection has buffers.
 const SHORT_INPUT_BYTES: usize = 4 << 10;
 const TLS_RECORD_BYTES: usize = 16 << 10;
-/// The size of a connection's full buffers in one direction.
+/// The size of a connection's full input buffers.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// The typical memory of an open request.
 const REQUEST_BYTES: usize = 8 << 10;
@@ -414,7 +446,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::server::{Accounts, ConnectionGuard, MemoryBudget};
+    use crate::server::{Accounts, ConnectionGuard, MemoryBudget, ResponseKind};
 
     #[tokio::test]
     async fn the_kernel_buffers_little_for_a_client_that_does_not_read() {
@@ -485,10 +517,28 @@ mod tests {
         largest.evicted().await;
         drop((largest, watches));
         for (permit, _) in permits {
-            permit.charge_buffers(1 << 20, true);
+            permit.charge_input(1 << 20);
             assert!(timeout(Duration::from_secs(60), permit.evicted()).await.is_err());
         }
         assert_eq!(accounts.etcd.meter.bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_connection_is_closed_only_for_a_response_that_needs_its_memory() {
+        let (accounts, limiter, permits) = connected().await;
+        tokio::spawn(limiter.reclaim_memory());
+        let [stalled, slow, other] = [0, 1, 2].map(|index| &permits[index].0);
+        let half = accounts.etcd.response_bytes_max() / 2 + 1;
+        let unread = stalled.responses().track(ResponseKind::Stream, half);
+        assert!(other.responses().has_capacity(ResponseKind::Unary));
+        let _in_progress = slow.responses().track(ResponseKind::Unary, half);
+        assert!(timeout(Duration::from_secs(60), stalled.evicted()).await.is_err());
+        slow.responses().on_progress();
+        tokio::join!(other.responses().wait_for_capacity(ResponseKind::Unary), async {
+            stalled.evicted().await;
+            drop(unread);
+        });
+        assert!(!is_evicted(slow).await && !is_evicted(other).await);
     }
 
     async fn is_evicted(permit: &TcpPermit) -> bool {

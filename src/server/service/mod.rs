@@ -679,10 +679,11 @@ impl Service {
         FrontendStats {
             client: self.limits.gates.client.stats(),
             peer: self.limits.gates.peer.stats(),
-            reply_bytes: self.limits.accounts.replies.bytes() as u64,
+            reply_bytes: self.limits.accounts.etcd.response_bytes() as u64,
             half_frame_bytes: self.limits.accounts.partial_frames.bytes() as u64,
             held_reads: count(&counts.deferred_reads),
-            not_taken: count(&counts.unread_streams),
+            not_taken: count(&counts.unread_streams)
+                + count(&self.limits.accounts.etcd.stalled_connections),
             half_frames: count(&counts.frame_timeouts),
             busy: count(&counts.busy) + self.inbox.busy(),
         }

@@ -48,10 +48,12 @@ impl MemoryBudget {
         (self.total / 5 * 4).max(store_bytes + store_bytes / 16)
     }
 
-    /// Connections, streams and watches of etcd clients, while the store uses this much memory.
+    /// Unread responses, and the connections, streams and watches of etcd clients, while the store
+    /// uses this much memory.
     pub fn client_bytes(&self, used_store_bytes: u64) -> usize {
         let unused = self.store_bytes().saturating_sub(used_store_bytes);
-        self.stream_bytes() + (self.connections() as u64 * CONNECTION_BYTES + unused) as usize
+        let buffers = self.stream_bytes() + 8 * self.response_bytes();
+        buffers + (self.connections() as u64 * CONNECTION_BYTES + unused) as usize
     }
 
     /// Connections on the native port. etcd clients are guaranteed the same amount of memory.
@@ -69,7 +71,7 @@ impl MemoryBudget {
         self.log_index_bytes() / LOG_ENTRY_BYTES
     }
 
-    /// Unread responses. Clients with few unread responses may continue up to 8 times this limit.
+    /// Unread responses of native clients. Those with few may continue up to 8 times this limit.
     pub fn response_bytes(&self) -> usize {
         self.scaled(64 << 20)
     }
@@ -207,7 +209,7 @@ mod tests {
             assert!(cells.contains(&format!("| {} |", limits.join(" | "))), "{name}: {limits:?}");
         };
         row("Store (default `store_max`), MiB", |budget| budget.store_bytes() >> 20);
-        row("Unread responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
+        row("Unread native responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
         row("Working memory, MiB", |budget| budget.working_bytes() as u64 >> 20);
         row("Incomplete requests, MiB", |budget| budget.partial_request_bytes() as u64 >> 20);
         row("etcd clients with a full store, MiB", |it| it.client_bytes(u64::MAX) as u64 >> 20);

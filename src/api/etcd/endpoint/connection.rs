@@ -1,8 +1,7 @@
 //! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
-//! A connection is closed if it does not start speaking HTTP in time, if its certificate becomes
-//! invalid, or if it reads no responses while response memory is exhausted. A connection is
-//! drained when the node shuts down, and some time after its certificate has been renewed.
+//! A connection is closed if it does not start speaking HTTP in time, or if its certificate becomes
+//! invalid. It is drained when the node shuts down, and some time after its certificate's renewal.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -144,7 +143,7 @@ async fn serve_http(
     let _open = scopeguard::guard(&shared.calls.connections, |count| {
         count.fetch_sub(1, Ordering::AcqRel);
     });
-    let budget = ConnectionBudget::new(&shared.service, &caller);
+    let budget = ConnectionBudget::new(&shared.service, &caller, permit);
     let quota = quota(&shared.service, &caller, permit);
     caller.watch_memory = Some(permit.watch_memory(&caller.account));
     let from = caller.remote().and_then(|remote| remote.address).map(|address| address.ip());
@@ -195,10 +194,6 @@ async fn serve_http(
         biased;
         never = announce_close => never,
         ended = served => ended,
-        () = budget.stalled() => {
-            shared.service.limits.accounts.count_unread_stream();
-            Err(io::ErrorKind::TimedOut.into())
-        }
     }
 }
 

@@ -235,7 +235,7 @@ where
         }
     };
     (call.is_stream, call.requires_leader) = (true, requires_leader(headers));
-    let (responses, sent) = responses::channel(Arc::clone(&call.budget.events));
+    let (responses, sent) = responses::channel(Arc::clone(&call.budget.unread));
     let metrics = &recorder.calls.methods[recorder.method];
     let responses =
         responses.counted_in(Arc::clone(&call.caller.load), Arc::clone(&metrics.stream_sent));

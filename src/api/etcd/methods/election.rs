@@ -3,7 +3,7 @@
 use tonic::{Code, Status};
 
 use super::queue::{QueueEntry, entries, lease_or_new, next_events, subscribe, write_if};
-use super::{Call, Requests, Responses, Result, keys};
+use super::{Call, Requests, Responses, Result, keys, large_responses};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::api::etcd::messages::v3electionpb as pb;
 use crate::auth::{Access, Verb};
@@ -110,6 +110,8 @@ async fn find(call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, Revision)
     let view = call.read_view(&[Access::range(Verb::Read, queue.keys())], false).await?;
     let all = entries(queue, &view.reader, view.at);
     let first = all.min_by_key(|entry| entry.create_revision);
+    let bytes = first.map_or(0, |entry| entry.value.len());
+    large_responses::wait_for_space(call, bytes, false).await?;
     Ok((first.as_ref().map(keys::row).transpose()?, view.at))
 }
 

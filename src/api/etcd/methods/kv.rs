@@ -9,7 +9,7 @@ use tonic::Status;
 use super::results::{self, Encode, Steps};
 use super::{Call, Result, errors, health, keys, large_responses, lease, long_reads, pb};
 use crate::api::etcd::call::revision;
-use crate::api::etcd::large_responses::WHOLE_BYTES_MAX;
+use crate::api::etcd::large_responses::{WHOLE_BYTES_MAX, has_space};
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::api::etcd::wire::rows::{self, RANGE_ROWS, RowList, RowMessage};
@@ -37,7 +37,8 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
     let header = call.shared.header(view.at);
     if query.keys.to == End::One && query.mode == ScanMode::Rows && query.filter == Filter::ANY {
         let row = view.reader.row(query.keys.from, at);
-        if !request.keys_only && row.is_none_or(|row| row.value.len() <= WHOLE_BYTES_MAX) {
+        let bytes = row.map_or(0, |row| row.value.len());
+        if !request.keys_only && bytes <= WHOLE_BYTES_MAX && has_space(&call, bytes) {
             let frame = rows::frame_one(header, row)?;
             call.count_response(&request.key, frame.len());
             return Ok(UnaryResponse::Whole(frame));

@@ -120,7 +120,7 @@ pub(crate) async fn leases(call: Call, _: pb::LeaseLeasesRequest) -> Result<Unar
     };
     all.sort_by_key(|lease| lease.left_ms);
     let leases = all.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 as i64 }).collect();
-    large_responses::wait_for_space(&call, bytes).await?;
+    large_responses::wait_for_space(&call, bytes, reservation.is_held()).await?;
     let response = pb::LeaseLeasesResponse { header, leases };
     Ok(whole(&call, responses::frame(&response)?, reservation))
 }
@@ -226,7 +226,8 @@ async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> R
         };
         visit_keys(call, id, Verb::Read, collect).await?;
         if bytes <= bytes_max {
-            return large_responses::wait_for_space(call, bytes).await.map(|()| keys);
+            large_responses::wait_for_space(call, bytes, reservation.is_held()).await?;
+            return Ok(keys);
         }
         drop(keys);
         *reservation = Reservation::default();

@@ -34,6 +34,9 @@ pub(crate) async fn range_stream(
     let mut view = call.read_view(&accesses, request.serializable).await?;
     let at = revision(&view, request.revision)?;
     let latest = view.at;
+    if !responses.has_capacity() {
+        view = wait_for_client(&call, responses.wait_for_capacity(), view, at).await?;
+    }
     let mut chunk = pb::RangeResponse::default();
     let mut last = Vec::new();
     let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
@@ -72,7 +75,11 @@ pub(crate) async fn range_stream(
         last = chunk.kvs.last().map_or_else(Vec::new, |kv| kv.key.to_vec());
         sort(&mut chunk.kvs, property, query.mode);
         let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut chunk)) };
-        view = send(&call, &responses, sent, view, at).await?;
+        let sending = async {
+            responses.send(sent).await;
+            responses.wait_for_capacity().await;
+        };
+        view = wait_for_client(&call, sending, view, at).await?;
     }
     let count = || view.reader.range(query.keys, at).count();
     let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
@@ -86,12 +93,10 @@ pub(crate) async fn range_stream(
     Ok(())
 }
 
-/// Sends a chunk and returns a read view for the next chunk. If the client stalls, the view is
-/// dropped and reacquired later, so that it does not keep obsolete store memory allocated.
-async fn send(
+/// Awaits `waiting`, and returns a view for revision `at`. A slow client does not retain `view`.
+async fn wait_for_client(
     call: &Call,
-    responses: &Responses<pb::RangeStreamResponse>,
-    chunk: pb::RangeStreamResponse,
+    waiting: impl Future<Output = ()>,
     view: ReadView,
     at: Revision,
 ) -> Result<ReadView> {
@@ -101,8 +106,7 @@ async fn send(
         let is_soon = timeout(READER_TIMEOUT, sent).await.is_ok();
         is_soon.then_some(view)
     });
-    responses.send(chunk).await;
-    responses.wait_for_capacity().await;
+    waiting.await;
     drop(sending);
     if let Ok(Some(view)) = holder.await
         && !call.service().must_release_reader(true)

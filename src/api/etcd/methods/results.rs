@@ -76,7 +76,7 @@ pub(super) async fn reserve_before_write(
         let measured = measure(call, txn, request, (&view, unchanged), &mut reservation).await?;
         // Without a message, the transaction reads a compacted revision and will be rejected.
         if let Some((message, _)) = measured {
-            large_responses::wait_to_send(call, &message).await?;
+            large_responses::wait_for_space(call, message.bytes(), true).await?;
         }
     }
     Ok(reservation)

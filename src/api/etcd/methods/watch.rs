@@ -46,7 +46,7 @@ use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
-use crate::server::{ActiveWatch, Reservation, WatchOutage};
+use crate::server::{ActiveWatch, Reservation, ResponseKind, UnreadResponses, WatchOutage};
 use crate::store::{Change, Reader};
 use crate::watch::{ChangeBatch, Notifier};
 
@@ -68,6 +68,7 @@ pub(crate) async fn watch(
         watches: BTreeMap::new(),
         next_id: 0,
         ready: VecDeque::new(),
+        deferred: VecDeque::new(),
         catch_up: StreamCatchUp::default(),
     };
     let mut has_requests = true;
@@ -93,7 +94,12 @@ pub(crate) async fn watch(
                 stream.ready.extend(numbers.into_iter().map(|id| id as i64));
             }
             _ = ticks.tick() => stream.notify_progress().await,
-            () = stream.responses.wait_for_capacity(), if !stream.ready.is_empty() => {
+            () = stream.responses.wait_for_capacity(), if !stream.deferred.is_empty() => {
+                if let Some(id) = stream.deferred.pop_front() {
+                    stream.read(id, None).await?;
+                }
+            }
+            () = stream.responses.wait_until_consumed(), if !stream.ready.is_empty() => {
                 if let Some(id) = stream.ready.pop_front() {
                     stream.read(id, None).await?;
                 }
@@ -112,6 +118,8 @@ struct Stream {
     next_id: i64,
     /// The IDs of watches that may have new events. Some may have been cancelled since.
     ready: VecDeque<i64>,
+    /// The IDs of watches whose next events are not small, and wait for memory.
+    deferred: VecDeque<i64>,
     catch_up: StreamCatchUp,
 }
 
@@ -216,10 +224,11 @@ impl Stream {
         }
         let lagging = self.watches.iter().filter(|(_, watch)| watch.until < latest);
         let lagging: BTreeSet<i64> = lagging.map(|(id, _)| *id).collect();
-        // Remove lagging watches from the ready queue: reading them below requeues them if needed.
+        // Remove lagging watches from the queues: reading them below requeues them if needed.
         self.ready.retain(|id| !lagging.contains(id));
+        self.deferred.retain(|id| !lagging.contains(id));
         for id in lagging {
-            self.responses.wait_for_capacity().await;
+            self.responses.wait_until_consumed().await;
             self.read(id, Some(latest)).await?;
         }
         if !self.watches.is_empty() && self.watches.values().all(|watch| watch.until >= latest) {
@@ -242,7 +251,18 @@ impl Stream {
     }
 
     /// Reads a watch and sends its next events, up to revision `last` if given.
-    async fn read(&mut self, id: i64, last: Option<Revision>) -> Result<()> {
+    async fn read(&mut self, id: i64, mut last: Option<Revision>) -> Result<()> {
+        if !self.responses.has_capacity()
+            && let Some(watch) = self.watches.get(&id)
+        {
+            let reader = self.view()?.reader;
+            let at = last.unwrap_or_else(|| reader.latest());
+            last = watch.watching.watcher.last_within(&reader, at, UnreadResponses::SMALL_BYTES);
+            if last.is_none() {
+                self.deferred.push_back(id);
+                return Ok(());
+            }
+        }
         while self.read_batch(id, last).await? {
             // A revision with reserved memory is completed at once, to release that memory.
             if self.watches.get(&id).is_none_or(|watch| watch.large.is_none()) {
@@ -318,7 +338,7 @@ impl Stream {
             let mut reservation = Reservation::default();
             let working = &self.call.service().limits.working;
             working.reserve(&mut reservation, bytes).await.map_err(errors::of_exceeded_pool)?;
-            if !self.call.budget.events.is_full() {
+            if self.responses.has_capacity() {
                 let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
                 watch.large = Some((revision, Box::new(reservation)));
                 return Ok(true);
@@ -342,7 +362,7 @@ impl Stream {
         let (is_reported, has_previous) = (watch.watching.watcher.filter(), watch.has_previous);
         let oldest = watch.watching.watcher.oldest();
         let service = Arc::clone(&self.call.shared.service);
-        let unread = Arc::clone(&self.call.budget.events);
+        let unread = Arc::clone(&self.call.budget.unread);
         let load = Arc::clone(&self.call.caller.load);
         let message = large_responses::run(0, move |output| async move {
             // Both passes use this iterator, so a compaction cannot remove values between them.
@@ -355,7 +375,7 @@ impl Stream {
                 read_bytes = event.read_bytes().max(read_bytes);
             }
             load.add(Load::response(length));
-            let _memory_charge = unread.track(2 * CHUNK_BYTES + read_bytes);
+            let _memory_charge = unread.track(ResponseKind::Stream, 2 * CHUNK_BYTES + read_bytes);
             let mut chunks = output.start(length, service, STALL_TIMEOUT).await?;
             chunks.write(&head).await?;
             for change in changes {

@@ -5,7 +5,6 @@
 
 use std::fmt::Display;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -23,20 +22,16 @@ use crate::api::etcd::errors::{self, Result};
 use crate::api::http2;
 use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
-use crate::server::{Account, Awaited, Caller, ClientLoad, Service};
+use crate::server::{
+    Account, Awaited, Caller, ClientLoad, ResponseKind, Service, TcpPermit, UnreadResponses,
+};
 
-/// The memory budget of a connection. Its usage also counts against the limit of its principal (the
-/// certificate name), but a connection that uses little memory may proceed beyond that limit.
+/// The memory accounting that the requests of a connection share.
 pub(crate) struct ConnectionBudget {
     service: Arc<Service>,
     client: Identity,
     account: Arc<Account>,
-    /// Bytes of unary responses that the client has not read.
-    pub(crate) replies: Arc<Meter>,
-    /// Bytes of unread streaming responses. Counted apart, so that unary ones cannot block them.
-    pub(crate) events: Arc<Meter>,
-    /// The number of times that response bytes were sent, used to detect a stalled client.
-    sends: AtomicUsize,
+    pub(crate) unread: Arc<UnreadResponses>,
     /// Set when the connection starts to close gracefully.
     pub(crate) closing: SetOnce<()>,
     /// The counters of the client, for requests without an etcd user.
@@ -46,21 +41,21 @@ pub(crate) struct ConnectionBudget {
 }
 
 impl ConnectionBudget {
-    pub(crate) fn new(service: &Arc<Service>, caller: &Caller) -> Arc<ConnectionBudget> {
+    pub(crate) fn new(
+        service: &Arc<Service>,
+        caller: &Caller,
+        permit: &TcpPermit,
+    ) -> Arc<ConnectionBudget> {
         let service = Arc::clone(service);
         let client = caller.identity.clone();
         let account = Arc::clone(&caller.account);
-        let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
-        let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
-        let sends = AtomicUsize::new(0);
+        let unread = Arc::clone(permit.responses());
         let (load, first_user) = (Arc::clone(&caller.load), OnceLock::new());
         Arc::new(ConnectionBudget {
             service,
             client,
             account,
-            replies,
-            events,
-            sends,
+            unread,
             closing: SetOnce::new(),
             load,
             first_user,
@@ -72,21 +67,6 @@ impl ConnectionBudget {
         let find = || self.service.limits.accounts.loads.of(&self.load.name().client, Some(user));
         let (first, load) = self.first_user.get_or_init(|| (user.to_owned(), find()));
         if first == user { Arc::clone(load) } else { find() }
-    }
-
-    /// Completes when the connection should be closed to free memory: unread responses have reached
-    /// the node-wide limit, and this client is not reading.
-    pub(crate) async fn stalled(&self) {
-        loop {
-            self.replies.overloaded().await;
-            let sends = self.sends.load(Ordering::Relaxed);
-            sleep(STALL_TIMEOUT).await;
-            let is_stalled = self.sends.load(Ordering::Relaxed) == sends;
-            let bytes = self.replies.bytes() + self.events.bytes();
-            if is_stalled && bytes >= CHUNK_BYTES && self.replies.is_overloaded() {
-                return;
-            }
-        }
     }
 
     /// Counts a decompressed message against the limit on partial requests. Its size is not known
@@ -140,8 +120,9 @@ impl OpenRequest {
         OpenRequest { budget: Arc::clone(budget), is_stream: false, memory_charge: None }
     }
 
-    fn meter(&self) -> &Arc<Meter> {
-        if self.is_stream { &self.budget.events } else { &self.budget.replies }
+    fn track(&self, bytes: usize) -> MeterGuard {
+        let kind = if self.is_stream { ResponseKind::Stream } else { ResponseKind::Unary };
+        self.budget.unread.track(kind, bytes)
     }
 }
 
@@ -170,7 +151,7 @@ impl ResponseBody {
         let chunk_bytes_max = if has_lines { usize::MAX } else { CHUNK_BYTES };
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
-        open.memory_charge = (bytes > 0).then(|| open.meter().track(bytes));
+        open.memory_charge = (bytes > 0).then(|| open.track(bytes));
         response.map(|body| ResponseBody {
             chunk_bytes_max,
             ..ResponseBody::new(body, Some(Arc::new(open)))
@@ -184,7 +165,9 @@ impl ResponseBody {
     /// Counts a streamed message against the memory budget until sent. Skips unary responses.
     fn counted(&self, message: Bytes) -> Bytes {
         match &self.open {
-            Some(open) if open.memory_charge.is_none() => responses::counted(message, open.meter()),
+            Some(open) if open.memory_charge.is_none() => {
+                responses::counted(message, |bytes| open.track(bytes))
+            }
             Some(_) | None => message,
         }
     }
@@ -239,7 +222,7 @@ impl Buf for Chunk {
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
         let Some(open) = &self.open else { return };
-        open.budget.sends.fetch_add(1, Ordering::Relaxed);
+        open.budget.unread.on_progress();
         if let Some(created) = self.created.filter(|_| self.bytes.is_empty()) {
             open.budget.waited(Awaited::Response, created.elapsed());
         }
@@ -328,9 +311,5 @@ impl<B> Drop for PartialBody<B> {
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 /// How far decompressed messages may fill the meter of partial requests.
 const INFLATED_PERCENT_MAX: usize = 400;
-/// How long a client may read nothing while other clients are waiting for response memory.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client may take to send a request body, from its start or its last wait for memory.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Per-connection limit on unread responses. One message may exceed it.
-const CONNECTION_BYTES_MAX: usize = 16 << 20;

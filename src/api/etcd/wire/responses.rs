@@ -24,8 +24,8 @@ use crate::api::etcd::errors::{self, Result};
 use crate::lock::Mutex;
 use crate::metrics::Counter;
 use crate::proto::usage::Load;
-use crate::quic::{Meter, MeterGuard};
-use crate::server::ClientLoad;
+use crate::quic::MeterGuard;
+use crate::server::{ClientLoad, ResponseKind, UnreadResponses};
 
 /// The framed message of a unary response.
 pub(crate) enum UnaryResponse {
@@ -191,13 +191,13 @@ struct Encoded {
     _memory_charge: MeterGuard,
 }
 
-/// Counts a large message against the memory budget `unread` until it has been sent. Keeping it
+/// Counts a large message with `track` until it has been sent. Keeping it
 /// counted until the next message would let an idle stream block the other streams indefinitely.
-pub(crate) fn counted(message: Bytes, unread: &Arc<Meter>) -> Bytes {
+pub(crate) fn counted(message: Bytes, track: impl FnOnce(usize) -> MeterGuard) -> Bytes {
     if message.len() <= SHORT_BYTES {
         return message;
     }
-    let memory_charge = unread.track(message.len());
+    let memory_charge = track(message.len());
     Bytes::from_owner(Encoded { message, _memory_charge: memory_charge })
 }
 
@@ -213,7 +213,7 @@ impl AsRef<[u8]> for Encoded {
 /// therefore needs no waker: that task polls it whenever it needs the next message.
 pub(crate) struct Responses<A> {
     next: Outlet,
-    unread: Arc<Meter>,
+    unread: Arc<UnreadResponses>,
     counters: Option<(Arc<ClientLoad>, Arc<Counter>)>,
     message_type: PhantomData<fn(A)>,
 }
@@ -227,7 +227,7 @@ pub(crate) struct Outgoing {
 }
 
 /// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
-pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet) {
+pub(crate) fn channel<A>(unread: Arc<UnreadResponses>) -> (Responses<A>, Outlet) {
     let next = Outlet::default();
     (Responses { next: Arc::clone(&next), unread, counters: None, message_type: PhantomData }, next)
 }
@@ -250,7 +250,8 @@ impl<A: Message> Responses<A> {
             sent.add_shared(1);
             load.add(Load::response(bytes));
         }
-        let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
+        let memory_charge =
+            (bytes > SHORT_BYTES).then(|| self.unread.track(ResponseKind::Stream, bytes));
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         self.wait_until_consumed().await;
@@ -267,15 +268,19 @@ impl<A: Message> Responses<A> {
         *self.next.lock() = Some(Outgoing { message: Ok(message), _memory_charge: None });
     }
 
-    /// Waits until the client has read enough from the connection's streams for a large message to
-    /// fit in the connection's memory budget.
+    /// Whether there is memory for a large message.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.unread.has_capacity(ResponseKind::Stream)
+    }
+
+    /// Waits until a large message can be sent.
     pub(crate) async fn wait_for_capacity(&self) {
         self.wait_until_consumed().await;
-        self.unread.wait_for_capacity().await;
+        self.unread.wait_for_capacity(ResponseKind::Stream).await;
     }
 
     /// Waits until the connection has picked up the previous message.
-    async fn wait_until_consumed(&self) {
+    pub(crate) async fn wait_until_consumed(&self) {
         poll_fn(|_| if self.next.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 }
@@ -290,7 +295,11 @@ mod tests {
     use super::*;
     use crate::api::etcd::messages::etcdserverpb::LeaseGrantRequest as Sent;
     use crate::api::etcd::wire::responses;
-    use crate::quic::Meter;
+    use crate::server::Accounts;
+
+    fn unread() -> Arc<UnreadResponses> {
+        UnreadResponses::new(&Accounts::new().etcd)
+    }
 
     fn sent(ttl: i64) -> Sent {
         Sent { ttl, id: 7 }
@@ -298,7 +307,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_with_its_handlers_status_even_if_the_sender_is_dropped() {
-        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let (sending, responses) = responses::channel::<Sent>(unread());
         let work = async move {
             drop(sending);
             tokio::task::yield_now().await;
@@ -310,7 +319,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_interrupted_message_is_the_last_one_of_its_stream() {
-        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let (sending, responses) = responses::channel::<Sent>(unread());
         let work = async move {
             for ended in [Ok(()), Err(errors::RESPONSE_INTERRUPTED.into()), Ok(())] {
                 let frames = [Ok(Frame::data(Bytes::from_static(b"x"))), trailers(ended)];
@@ -326,7 +335,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_stream_yields_to_other_tasks() {
-        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let (sending, responses) = responses::channel::<Sent>(unread());
         let work = async move {
             for ttl in 0..1000 {
                 sending.send(sent(ttl)).await;
