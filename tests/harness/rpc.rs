@@ -32,6 +32,8 @@ pub struct Connection {
     pub token: Option<String>,
     /// The `grpc-timeout` header of each call, such as `50m` for 50 milliseconds.
     pub timeout: Option<String>,
+    /// Whether calls fail while the member has no leader (`hasleader`).
+    pub requires_leader: bool,
     /// Whether requests are compressed with gzip.
     pub is_compressed: bool,
     /// Remaining lease TTLs in responses are rounded up to a multiple of this many seconds.
@@ -64,6 +66,7 @@ impl Connection {
             authority: "localhost".to_owned(),
             token: None,
             timeout: None,
+            requires_leader: false,
             is_compressed: false,
             ttl_step_s: 10,
         }
@@ -133,6 +136,9 @@ impl Connection {
             if let Some(value) = value {
                 request = request.header(name, value);
             }
+        }
+        if self.requires_leader {
+            request = request.header("hasleader", "true");
         }
         if self.is_compressed {
             request = request.header("grpc-encoding", "gzip");

@@ -8,12 +8,6 @@ use crate::{Result, ensure};
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Check {
-    /// Revisions have at most 14 digits after a restore or a forced cluster
-    ShortRevisions,
-    /// A member without a leader keeps its watch streams open
-    WatchWithoutLeader,
-    /// Watchers that stop reading do not make the reads of other clients fail
-    ReadWithStalledWatchers,
     /// A client that stops reading a list does not keep a disk full
     ReclaimWithStalledReader,
     /// A store that has filled its disks can be restored onto them

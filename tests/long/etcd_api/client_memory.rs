@@ -1,9 +1,13 @@
 //! etcd clients are limited by the memory that they use, not by fixed counts.
 
-use harness::binary;
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, text};
+use harness::{WAIT_TIMEOUT, binary};
+use hyper::client::conn::http2::Builder;
+use hyper_util::rt::TokioExecutor;
 use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 #[tokio::test]
 async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_full() {
@@ -25,7 +29,7 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
         streams.push(stream);
     }
 
-    let mut greedy = watch(&"k".repeat(4000), 500).await;
+    let mut greedy = watch(&"k".repeat(4000), 5000).await;
     while let Some(response) = greedy.next().await.unwrap() {
         assert!(!text(&response).contains("canceled"));
     }
@@ -37,6 +41,38 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
         assert!(text(&stream.next().await.unwrap().unwrap()).contains("events"));
     }
     member.until_status(&["-o", "json"], |it| it.stdout.contains("client memory is full")).await;
+}
+
+#[tokio::test]
+async fn watchers_that_fill_the_memory_without_reading_fail_no_other_client() {
+    let mut member = DropIn::new("n1");
+    member.env.push(("QUICRAFT_MEMORY_MAX", "64MiB".to_owned()));
+    member.start(binary());
+    member.put("small", "1").await;
+    let mut http = Builder::new(TokioExecutor::new());
+    http.initial_stream_window_size(1024);
+    let watch = "create_request { key: \"large\" }";
+    let mut stalled = Vec::new();
+    for _ in 0..120 {
+        let socket = TcpStream::connect(member.client).await.unwrap();
+        let mut client = Connection::with_settings(&http, socket).await;
+        let mut stream = client.open_stream("Watch/Watch", watch).await.unwrap();
+        stream.next().await.unwrap();
+        stalled.push(stream);
+    }
+    let mut client = Connection::open(member.client).await;
+    let value = "v".repeat(200_000);
+    member.put("large", &value).await;
+    for (method, request, expected) in [
+        ("KV/Range", "key: \"small\"", "count:1"),
+        ("KV/Txn", "success { request_put { key: \"small\" prev_kv: true } }", "prev_kv"),
+        ("Watch/Watch", "2 create_request { key: \"small\" start_revision: 2 }", "events"),
+        ("KV/Range", "key: \"large\"", &value),
+        ("Watch/Watch", "2 create_request { key: \"large\" start_revision: 2 }", &value),
+    ] {
+        let response = timeout(WAIT_TIMEOUT, client.call(method, request)).await.unwrap().unwrap();
+        assert!(response.contains(expected), "{method} {request}: {response:.200}");
+    }
 }
 
 #[tokio::test]

@@ -14,3 +14,4 @@ mod permissions;
 mod restart;
 mod stale;
 mod usage;
+mod watch_lifetime;

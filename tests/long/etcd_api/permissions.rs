@@ -9,7 +9,7 @@ use harness::{Cluster, until};
 use tokio::net::TcpStream;
 
 /// Starts a server with auth enabled. `eve` may write `a`, and read and write the range `b` to `d`.
-async fn start_with_auth() -> (Server, Connection) {
+pub(super) async fn start_with_auth() -> (Server, Connection) {
     let server = Server::start().await;
     let root = enable_auth(server.address).await;
     (server, root)
@@ -189,6 +189,23 @@ async fn a_password_change_closes_the_streams_of_its_user() {
         assert!(!response.contains("error"), "{method}: {response}");
     }
     assert_eq!(stream.next().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_token_stays_revoked_when_its_user_logs_in_again() {
+    let (server, mut root) = start_with_auth().await;
+    root.call("Auth/Authenticate", r#"name: "root" password: "r""#).await.unwrap();
+    let account = r#"name: "eve" password: "e""#;
+    let mut old = Connection::open(server.address).await;
+    old.call("Auth/Authenticate", account).await.unwrap();
+    let mut new = old.share();
+    new.call("Auth/Authenticate", account).await.unwrap();
+    assert_ne!(old.token, new.token);
+    assert!(old.call("KV/Put", "key: \"b\"").await.unwrap().starts_with("PutResponse"));
+    root.call("Auth/UserChangePassword", account).await.unwrap();
+    new.call("Auth/Authenticate", account).await.unwrap();
+    assert!(new.call("KV/Put", "key: \"b\"").await.unwrap().starts_with("PutResponse"));
+    assert!(old.call("KV/Put", "key: \"b\"").await.unwrap().contains("invalid auth token"));
 }
 
 #[tokio::test]

@@ -10,7 +10,6 @@ use std::ops::{Range, RangeInclusive};
 
 use super::messages::{KeyValue, PutRequest};
 use super::writes::{Write, WriteId, Writes};
-use crate::known_faults::Check;
 use crate::{Result, ensure};
 
 pub(crate) type Revision = i64;
@@ -184,11 +183,7 @@ impl History {
         revision: Revision,
     ) -> Result {
         ensure!(revision >= floor, "a read got revision {revision} after revision {floor}");
-        if revision >= REVISION_LIMIT {
-            let violation = format!("revision {revision} has more than 14 digits");
-            ensure!(self.epoch() > 0, "{violation}");
-            Check::ShortRevisions.fail(violation)?;
-        }
+        ensure!(revision < REVISION_LIMIT, "revision {revision} has more than 14 digits");
         self.current().latest = self.latest().max(revision);
         self.on_state(self.epoch(), prefix, rows, revision)
     }

@@ -8,7 +8,6 @@ use super::grpc::{Connection, REQUEST_TIMEOUT, Responses};
 use super::messages::*;
 use super::workload::QUIET_KEY;
 use crate::Result;
-use crate::known_faults::Check;
 use crate::plan::machine_set::MachineId;
 
 /// The flow-control window. The rest of a response stays at the member.
@@ -51,7 +50,7 @@ impl Clients {
         match self.read(&connection.with_long_timeout(), QUIET_KEY).await {
             Err(error) if error.to_string() == "etcdserver: too many requests" => {
                 let violation = format!("a read fails because other clients do not read: {error}");
-                self.report(connection.machine, Check::ReadWithStalledWatchers.fail(violation));
+                self.report(connection.machine, Err(violation.into()));
                 Ok(())
             }
             result => result.map(drop),

@@ -11,7 +11,6 @@ use super::grpc::Connection;
 use super::history::Revision;
 use super::messages::*;
 use super::workload::{HOT, QUIET_KEY};
-use crate::known_faults::Check;
 use crate::plan::machine_set::MachineId;
 use crate::{Result, ensure};
 
@@ -66,11 +65,7 @@ impl WatchStream {
         };
         if self.machine.take().is_some() && !clients.tolerance.get().disrupted.contains(machine) {
             let violation = format!("a watch stream has ended without a reason: {error}");
-            let verdict = match &*error.to_string() {
-                "etcdserver: request timed out" => Check::WatchWithoutLeader.fail(violation),
-                _ => Err(violation.into()),
-            };
-            clients.report(machine, verdict);
+            clients.report(machine, Err(violation.into()));
         }
         Ok(())
     }

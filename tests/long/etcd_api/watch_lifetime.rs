@@ -1,0 +1,110 @@
+//! What ends an etcd watch, and what does not.
+//!
+//! Modes: `node.toml`. The system test and `tests/compat` cover etcd's flags.
+
+use harness::drop_in::DropIn;
+use harness::rpc::{Connection, ResponseStream, call_when_available, text};
+use harness::web::free_address;
+use harness::{Cluster, WAIT_TIMEOUT, binary, until};
+use rustix::process::Signal;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::permissions::start_with_auth;
+
+/// Opens a stream with one watch per key.
+async fn watch(client: &mut Connection, keys: &[&str]) -> ResponseStream {
+    let create = |key| format!("create_request {{ key: {key:?} prev_kv: true }}");
+    let requests = Vec::from_iter(keys.iter().map(create)).join("; ");
+    let mut stream = client.open_stream("Watch/Watch", &requests).await.unwrap();
+    for _ in keys {
+        expect(&mut stream, "created:true").await;
+    }
+    stream
+}
+
+/// The next response, or the error that has closed the stream.
+async fn next(stream: &mut ResponseStream) -> String {
+    let response = timeout(WAIT_TIMEOUT, stream.next()).await.unwrap().unwrap();
+    response.map_or_else(|| stream.error(), |response| text(&response))
+}
+
+async fn expect(stream: &mut ResponseStream, part: &str) -> String {
+    let response = next(stream).await;
+    assert!(response.contains(part), "expected {part}: {response}");
+    response
+}
+
+async fn succeed(client: &mut Connection, method: &str, request: &str) {
+    let response = client.call(method, request).await.unwrap();
+    assert!(!response.contains("error"), "{method} {request}: {response}");
+}
+
+#[tokio::test]
+async fn only_a_watch_that_requires_a_leader_ends_in_a_partition_with_a_compaction() {
+    let mut cluster = Cluster::builder().size(3).relay().start().await;
+    let addresses = [free_address(), free_address()];
+    for (i, address) in addresses.into_iter().enumerate() {
+        cluster.kill9(i);
+        cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
+        until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
+    }
+    call_when_available(addresses[1], "KV/Put", r#"key: "busy" value: "first""#).await;
+    let mut client = Connection::open(addresses[1]).await;
+    let mut quiet = watch(&mut client, &["quiet"]).await;
+    let mut busy = watch(&mut client, &["busy"]).await;
+    client.requires_leader = true;
+    let mut strict = watch(&mut client, &["quiet"]).await;
+
+    let relay = cluster.relay.as_ref().unwrap();
+    relay.isolate(1, true);
+    expect(&mut strict, "no leader").await;
+    let call = |method, request| call_when_available(addresses[0], method, request);
+    call("KV/Put", r#"key: "busy" value: "second""#).await;
+    for _ in 0..8 {
+        call("KV/Put", r#"key: "other""#).await;
+    }
+    assert!(call("KV/Compact", "revision: 10").await.starts_with("CompactionResponse"));
+    call("KV/Put", r#"key: "quiet" value: "later""#).await;
+    relay.isolate(1, false);
+    assert!(expect(&mut busy, "second").await.contains("first"));
+    expect(&mut quiet, "later").await;
+}
+
+#[tokio::test]
+async fn a_change_of_permissions_cancels_only_the_watches_that_lose_access() {
+    let (server, mut root) = start_with_auth().await;
+    succeed(&mut root, "Auth/Authenticate", r#"name: "root" password: "r""#).await;
+    let grant = |key| format!("name: \"some\" perm {{ permType: READ key: {key:?} }}");
+    succeed(&mut root, "Auth/RoleGrantPermission", &grant("x")).await;
+    let mut eve = Connection::open(server.address).await;
+    succeed(&mut eve, "Auth/Authenticate", r#"name: "eve" password: "e""#).await;
+    let mut stream = watch(&mut eve, &["b", "x"]).await;
+
+    succeed(&mut root, "Auth/RoleGrantPermission", &grant("y")).await;
+    succeed(&mut root, "Auth/UserAdd", r#"name: "other" password: "o""#).await;
+    succeed(&mut root, "KV/Put", r#"key: "x" value: "visible""#).await;
+    expect(&mut stream, "visible").await;
+
+    succeed(&mut root, "Auth/RoleRevokePermission", r#"role: "some" key: "x""#).await;
+    succeed(&mut root, "KV/Put", r#"key: "x" value: "hidden""#).await;
+    assert!(expect(&mut stream, "permission denied").await.contains("watch_id:1,canceled:true"));
+    succeed(&mut root, "KV/Put", r#"key: "b" value: "kept""#).await;
+    expect(&mut stream, "kept").await;
+
+    succeed(&mut root, "Auth/UserDelete", r#"name: "eve""#).await;
+    assert!(!expect(&mut stream, "revision:6").await.contains("events"));
+    expect(&mut stream, "error 14").await;
+}
+
+#[tokio::test]
+async fn a_quiet_watch_reports_its_progress_before_a_shutdown() {
+    let mut member = DropIn::new("n1");
+    member.start(binary());
+    member.put("other", "").await;
+    let mut stream = watch(&mut Connection::open(member.client).await, &["quiet"]).await;
+    let revision = member.put("other", "").await;
+    member.signal(Signal::TERM);
+    expect(&mut stream, &format!("revision:{revision}")).await;
+    expect(&mut stream, "error 14: etcdserver: server stopped").await;
+}
