@@ -21,11 +21,22 @@ pub struct UnreadResponses {
     meters: [Arc<Meter>; 2],
     /// The bytes in the buffers of a blocked socket.
     socket_bytes: AtomicUsize,
-    /// When a response was last started, or part of one was sent.
-    progress: Mutex<Instant>,
+    progress: Mutex<Progress>,
 }
 
-#[derive(Clone, Copy)]
+/// When the client last made progress, and the bytes that it has accepted since.
+struct Progress {
+    at: Instant,
+    bytes: usize,
+}
+
+impl Progress {
+    fn now() -> Progress {
+        Progress { at: Instant::now(), bytes: 0 }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ResponseKind {
     Unary,
     Stream,
@@ -40,37 +51,42 @@ impl UnreadResponses {
             memory: Arc::clone(memory),
             meters: [(); 2].map(|()| Meter::child_of(&memory.responses, CONNECTION_BYTES_MAX)),
             socket_bytes: AtomicUsize::new(0),
-            progress: Mutex::new(Instant::now()),
+            progress: Mutex::new(Progress::now()),
         })
     }
 
     /// Charges a response until the guard is dropped.
     pub fn track(&self, kind: ResponseKind, bytes: usize) -> MeterGuard {
-        if self.bytes() == 0 {
-            self.on_progress();
-        }
+        self.on_sent(0);
         self.meters[kind as usize].track(bytes)
     }
 
     /// Charges the buffers of the socket, or releases them.
     pub fn set_socket_bytes(&self, bytes: usize) {
-        self.on_progress();
+        self.on_sent(0);
         self.memory.responses.add(bytes);
         self.memory.responses.remove(self.socket_bytes.swap(bytes, Ordering::Relaxed));
         self.memory.check_commitment();
     }
 
-    /// Records that the client has accepted data.
-    pub fn on_progress(&self) {
-        *self.progress.lock() = Instant::now();
+    /// Records that the client has accepted data. Only 1/32 of its unread bytes counts as progress,
+    /// so that keep-alives do not hide a stream that is stuck.
+    pub fn on_sent(&self, bytes: usize) {
+        let mut progress = self.progress.lock();
+        progress.bytes += bytes;
+        if progress.bytes >= self.bytes() / 32 {
+            *progress = Progress::now();
+        }
     }
 
     /// Whether a response that is not small can be built now.
     pub fn has_capacity(&self, kind: ResponseKind) -> bool {
         let own = self.meters[kind as usize].bytes();
+        let max = self.memory.response_bytes_max();
+        // Reads have deadlines, and must not queue behind one event for thousands of watchers.
+        let max = if kind == ResponseKind::Unary { max + max / 4 } else { max };
         // Counting its own bytes twice limits a connection to half of what other ones leave.
-        own < CONNECTION_BYTES_MAX
-            && self.memory.responses.bytes() + own < self.memory.response_bytes_max()
+        own < CONNECTION_BYTES_MAX && self.memory.responses.bytes() + own < max
     }
 
     /// Waits until [`UnreadResponses::has_capacity`].
@@ -93,14 +109,13 @@ impl UnreadResponses {
         unary.bytes() + stream.bytes() + self.socket_bytes.load(Ordering::Relaxed)
     }
 
-    /// The time of the last progress, if the client has stopped reading.
-    pub(super) fn stalled_since(&self) -> Option<Instant> {
-        let since = (self.bytes() > 0).then(|| *self.progress.lock());
-        since.filter(|since| since.elapsed() >= STALL_TIMEOUT)
+    /// Whether the client has stopped reading.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.bytes() > 0 && self.progress.lock().at.elapsed() >= STALL_TIMEOUT
     }
 }
 
 /// The limit on a connection's unread responses of one kind. One message may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
-/// How long a client may read nothing while other clients are waiting for memory.
+/// How long a client may make no progress while other clients are waiting for memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);

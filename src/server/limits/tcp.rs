@@ -8,7 +8,6 @@
 //! An overflow connection that sends a request trades places with the longest idle admitted
 //! connection, which stays open. If none is idle, it serves only monitoring and backups.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -152,17 +151,16 @@ impl TcpLimiter {
         }
     }
 
-    /// Closes first the connections that have read nothing for the longest time. If the store still
-    /// lacks memory, the largest follow, and among similar ones the newest, whose memory is
-    /// contiguous.
+    /// Closes connections that have stopped reading, and others only for the store. The largest go
+    /// first, and among similar ones the newest, whose memory is contiguous.
     fn close_for_memory(&self, memory: &ClientMemory) {
         let mut states: Vec<_> = self.connections.lock().admitted.values().cloned().collect();
         states.sort_by_cached_key(|state| {
-            (state.stalled_since().map(Reverse), state.estimated_bytes().checked_ilog2())
+            (state.is_stalled(), state.estimated_bytes().checked_ilog2())
         });
         let (mut excess, mut missing) = (memory.excess_bytes(), memory.missing_response_bytes());
         for state in states.into_iter().rev() {
-            if missing > 0 && state.stalled_since().is_some() {
+            if missing > 0 && state.is_stalled() {
                 memory.stalled_connections.fetch_add(1, Ordering::Relaxed);
             } else if excess > 0 {
                 memory.on_memory_rejection();
@@ -233,8 +231,8 @@ impl State {
         self.responses.get().map_or(0, |responses| responses.bytes())
     }
 
-    fn stalled_since(&self) -> Option<Instant> {
-        self.responses.get()?.stalled_since()
+    fn is_stalled(&self) -> bool {
+        self.responses.get().is_some_and(|responses| responses.is_stalled())
     }
 }
 
@@ -533,8 +531,9 @@ mod tests {
         assert!(other.responses().has_capacity(ResponseKind::Unary));
         let _in_progress = slow.responses().track(ResponseKind::Unary, half);
         assert!(timeout(Duration::from_secs(60), stalled.evicted()).await.is_err());
-        slow.responses().on_progress();
-        tokio::join!(other.responses().wait_for_capacity(ResponseKind::Unary), async {
+        slow.responses().on_sent(half / 16);
+        stalled.responses().on_sent(100);
+        tokio::join!(other.responses().wait_for_capacity(ResponseKind::Stream), async {
             stalled.evicted().await;
             drop(unread);
         });

@@ -72,7 +72,7 @@ pub(crate) async fn observe(
 ) -> Result<()> {
     let queue = Queue::of(&requests.only().await?.name);
     loop {
-        responses.wait_for_capacity().await;
+        responses.wait_until_consumed().await;
         call.refresh_auth()?;
         let (leader, at) = find(&call.with_new_deadline(), &queue).await?;
         let Some(leader) = leader else {
@@ -93,7 +93,7 @@ pub(crate) async fn observe(
             if !is_leader {
                 break;
             }
-            responses.wait_for_capacity().await;
+            responses.wait_until_consumed().await;
             let events = next_events(&mut call, &mut changes).await?;
             values.extend(events.into_iter().filter_map(|event| event.kv));
             // Only a deleted key has version 0. Later events belong to a different leader.

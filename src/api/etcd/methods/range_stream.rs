@@ -93,7 +93,8 @@ pub(crate) async fn range_stream(
     Ok(())
 }
 
-/// Awaits `waiting`, and returns a view for revision `at`. A slow client does not retain `view`.
+/// Awaits `waiting`, and returns a read view for the next chunk. If the client stalls, the view is
+/// dropped and reacquired later, so that it does not keep obsolete store memory allocated.
 async fn wait_for_client(
     call: &Call,
     waiting: impl Future<Output = ()>,

@@ -222,7 +222,7 @@ impl Buf for Chunk {
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
         let Some(open) = &self.open else { return };
-        open.budget.unread.on_progress();
+        open.budget.unread.on_sent(count);
         if let Some(created) = self.created.filter(|_| self.bytes.is_empty()) {
             open.budget.waited(Awaited::Response, created.elapsed());
         }
