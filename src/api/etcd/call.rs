@@ -15,6 +15,7 @@ use super::tokens::TokenDigests;
 use super::wire::open_requests::ConnectionBudget;
 use crate::auth::{Access, Verb, accesses};
 use crate::node::{ReadView, permissions_of};
+use crate::pki::token_digest;
 use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
@@ -51,24 +52,47 @@ pub(super) struct Call {
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) name: String,
-    /// The auth token that identified the user.
-    pub(super) token: Option<TokenDigests>,
+    proof: Proof,
+    /// The auth revision at which the call was authenticated.
+    login_revision: u64,
     /// The auth revision from which the user's permissions were computed.
     auth_revision: u64,
-    /// The password hash at that revision, if a token identified the user.
-    password: Option<Secret>,
+}
+
+/// What has identified a user.
+#[derive(Clone)]
+pub(super) enum Proof {
+    Certificate,
+    Token(TokenDigests),
+    /// A JWT, and the user's password hash at the time of the call.
+    Jwt(String, Option<Secret>),
 }
 
 impl User {
-    pub(super) fn of(users: &ClusterMetadata, name: String, token: Option<TokenDigests>) -> User {
-        let password = token.and_then(|_| users.users.get(&name)?.password.clone());
-        User { name, token, auth_revision: users.revision, password }
+    pub(super) fn of(users: &ClusterMetadata, name: String, proof: Proof) -> User {
+        User { name, proof, login_revision: users.revision, auth_revision: users.revision }
     }
 
-    /// Whether the password with which the user has logged in is still valid.
+    /// Whether the login is not revoked, as it is by a password change.
     fn is_logged_in(&self, users: &ClusterMetadata) -> bool {
-        let password = users.users.get(&self.name).and_then(|user| user.password.as_ref());
-        self.token.is_none() || password == self.password.as_ref()
+        match &self.proof {
+            Proof::Certificate => true,
+            Proof::Token(digests) => users.user_of(&digests.id) == Some(&*self.name),
+            Proof::Jwt(_, hash) => {
+                users.users.get(&self.name).is_some_and(|it| it.password == *hash)
+            }
+        }
+    }
+
+    /// What the leader needs to authorize the user's requests.
+    fn login(&self) -> Login {
+        let token = match &self.proof {
+            Proof::Certificate => None,
+            Proof::Token(digests) => Some(digests.id),
+            // This digest is not replicated, so the leader rejects it at any later auth revision.
+            Proof::Jwt(token, _) => Some(token_digest(token)),
+        };
+        Login::User { name: self.name.clone(), token, auth_revision: self.auth_revision }
     }
 }
 
@@ -351,13 +375,8 @@ impl Call {
     /// Gives the call the permissions that `user` has in `users`.
     pub(super) fn act_as(&mut self, mut user: User, users: &ClusterMetadata) {
         user.auth_revision = users.revision;
-        let (name, token) = (user.name.clone(), user.token.map(|token| token.id));
-        let permissions = users.is_enabled.then(|| Arc::new(permissions_of(users, &name)));
-        let login = if users.is_enabled {
-            Login::User { name, token, auth_revision: users.revision }
-        } else {
-            Login::Anonymous
-        };
+        let permissions = users.is_enabled.then(|| Arc::new(permissions_of(users, &user.name)));
+        let login = if users.is_enabled { user.login() } else { Login::Anonymous };
         let mut caller = self.caller.on_behalf_of(login, permissions);
         caller.load = self.budget.load_of_user(&user.name);
         (self.caller, self.user) = (Arc::new(caller), Ok(Some(user)));
@@ -377,7 +396,7 @@ impl Call {
             }
             Ok(None) if is_toggled => {
                 let name = self.caller.certificate_user.as_deref();
-                name.map(|name| User::of(&users, name.to_owned(), None))
+                name.map(|name| User::of(&users, name.to_owned(), Proof::Certificate))
             }
             Ok(_) | Err(_) => return Ok(()),
         };
@@ -385,10 +404,16 @@ impl Call {
         Ok(())
     }
 
-    /// Counts a request on a stream as a use of its auth token, as etcd does.
-    pub(super) fn refresh_token(&self) {
-        if let Ok(Some(User { token: Some(token), .. })) = &self.user {
-            self.shared.tokens.refresh(token);
+    /// Counts a request on a stream as a use of its auth token, as etcd does. Returns false if
+    /// the token has expired, and the stream may have permissions that the token never had.
+    pub(super) fn refresh_token(&self) -> bool {
+        let Ok(Some(user)) = &self.user else { return true };
+        let is_unchanged =
+            user.auth_revision == user.login_revision || self.caller.user().is_none();
+        match (&user.proof, &self.shared.jwt) {
+            (Proof::Token(digests), _) => self.shared.tokens.refresh(digests) || is_unchanged,
+            (Proof::Jwt(token, _), Some(jwt)) => is_unchanged || jwt.verify(token).is_ok(),
+            _ => true,
         }
     }
 

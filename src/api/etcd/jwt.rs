@@ -65,13 +65,18 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    /// Whether no change to the users and roles has invalidated the token. An administrator can
-    /// make several changes with one token, as in etcd, but only until its own password changes.
+    /// Whether no change to the users and roles has invalidated the token. As in etcd, an outdated
+    /// token still serves an administrator and renews leases, but only until its password changes.
     /// `users` must be up to date if the token has a later revision.
-    pub(super) fn is_current(&self, users: &ClusterMetadata, jwt: &Jwt) -> bool {
+    pub(super) fn is_current(
+        &self,
+        users: &ClusterMetadata,
+        jwt: &Jwt,
+        accesses_keys: bool,
+    ) -> bool {
         let has_password = || self.login.is_some() && self.login == login(users, &self.username);
         match self.revision.cmp(&users.revision) {
-            Ordering::Less => users.is_root(&self.username) && has_password(),
+            Ordering::Less => (!accesses_keys || users.is_root(&self.username)) && has_password(),
             // A restored cluster can reach the same revision with other users.
             Ordering::Equal => self.login.is_none() || has_password(),
             // The token predates a restore, unless its issuer cannot know the revision.

@@ -10,14 +10,15 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::time::timeout_at;
 
-use super::call::{Call, User};
+use super::call::{Call, Proof, User};
 use super::errors::{self, Result};
 use super::tokens::TokenDigests;
 use crate::proto::users::Login;
 use crate::store::ClusterMetadata;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
-pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
+/// As in etcd, only a method that `accesses_keys` rejects a JWT from an earlier auth revision.
+pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap, accesses_keys: bool) {
     // Load the flag before the users and roles, so that stale ones are never marked as up to date.
     call.auth_is_current = call.service().auth_is_current.load(Ordering::Acquire);
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
@@ -32,7 +33,7 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         Some(users) => Ok(users),
         None => Err(errors::NO_LEADER.into()),
     };
-    match Box::pin(find(call, headers, users)).await {
+    match Box::pin(find(call, headers, users, accesses_keys)).await {
         Ok((user, users)) => call.act_as(user, &users),
         Err(status) => {
             // The call has no permissions that could be withdrawn.
@@ -46,35 +47,38 @@ async fn find(
     call: &Call,
     headers: &HeaderMap,
     users: Result<Arc<ClusterMetadata>>,
+    accesses_keys: bool,
 ) -> Result<(User, Arc<ClusterMetadata>)> {
     let mut users = users?;
-    let token = token(headers).map(|token| (token, TokenDigests::of(token)));
-    let name = match (token, &call.shared.jwt) {
-        (Some((token, _)), Some(jwt)) => {
+    let (name, proof) = match (token(headers), &call.shared.jwt) {
+        (Some(token), Some(jwt)) => {
             let claims = jwt.verify(token)?;
             if claims.revision > users.revision {
                 // This node may lag behind the node that has issued the token.
                 users = call.users().await?;
             }
-            if !claims.is_current(&users, jwt) {
+            if !claims.is_current(&users, jwt, accesses_keys) {
                 return Err(errors::AUTH_OLD_REVISION.into());
             }
-            claims.username
+            let hash = users.users.get(&claims.username).and_then(|user| user.password.clone());
+            (claims.username, Proof::Jwt(token.to_owned(), hash))
         }
-        (Some((token, digests)), None) => {
+        (Some(token), None) => {
+            let digests = TokenDigests::of(token);
             if users.user_of(&digests.id).is_none() {
                 // This node may not yet have applied a token that another node has issued.
                 users = call.users().await?;
             }
             let name = users.user_of(&digests.id);
             let name = name.filter(|_| call.shared.tokens.touch(token, &digests));
-            name.ok_or(errors::INVALID_TOKEN)?.to_owned()
+            (name.ok_or(errors::INVALID_TOKEN)?.to_owned(), Proof::Token(digests))
         }
-        (None, _) => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
+        (None, _) => {
+            let name = call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?;
+            (name.to_owned(), Proof::Certificate)
+        }
     };
-    // The digest of a JWT is not replicated, so the leader rejects it at any later auth revision.
-    let token = token.map(|(_, digests)| digests);
-    Ok((User::of(&users, name, token), users))
+    Ok((User::of(&users, name, proof), users))
 }
 
 /// Waits for WAL replay to restore etcd's users and roles. Returns false on timeout.

@@ -82,7 +82,7 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
         CallRecorder::of(call, index).finish(Code::Unavailable);
         return Status::unavailable(NOT_SENT).into_http();
     }
-    login::authenticate(call, request.headers()).await;
+    login::authenticate(call, request.headers(), accesses_keys(method)).await;
     let mut admitted = check_user(call, method)
         .inspect_err(|status| record_unauthenticated(call, method.name, status));
     if admitted.is_ok() && !call.service().has_caught_up() && reports_revision(method) {
@@ -100,6 +100,10 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
 /// Whether the response carries a revision, which must not regress across a restart.
 fn reports_revision(method: &Method) -> bool {
     ![HEALTH, CLUSTER].contains(&method.service) && method.name != "Snapshot"
+}
+
+fn accesses_keys(method: &Method) -> bool {
+    [KV, WATCH, LOCK, ELECTION].contains(&method.service)
 }
 
 /// Checks that the call is authenticated, if the method requires a user.

@@ -124,7 +124,7 @@ impl QueueEntry {
         let lease = self.has_new_lease.then_some(self.lease);
         let first = tokio::select! {
             first = self.wait() => first?,
-            never = renew_lease(&call, lease) => match never {},
+            never = renew_lease(call.clone(), lease) => match never {},
         };
         self.is_waiting = false;
         Ok(first.inspect(|_| call.shared.waiters.record_grant(self.created)))
@@ -224,10 +224,12 @@ pub(crate) fn entries<'r>(
 }
 
 /// Renews the lease, if there is one, while its client waits. Never returns.
-async fn renew_lease(call: &Call, lease: Option<i64>) -> Infallible {
+async fn renew_lease(mut call: Call, lease: Option<i64>) -> Infallible {
     loop {
         sleep(Duration::from_secs(LEASE_TTL_S as u64 / 3)).await;
-        if let Some(lease) = lease {
+        if let Some(lease) = lease
+            && call.refresh_auth().is_ok()
+        {
             let id = LeaseId(lease as u64);
             let until = call.with_new_deadline().deadline;
             // Ignore a failed renewal: the next one, a third of the TTL later, is still in time.

@@ -48,6 +48,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
 use crate::server::{ActiveWatch, Reservation, ResponseKind, UnreadResponses, WatchOutage};
 use crate::store::{Change, Reader};
+use crate::task::Boxed;
 use crate::watch::{ChangeBatch, Notifier};
 
 /// Serves a watch stream until the client disconnects or must resume its watches elsewhere.
@@ -125,16 +126,20 @@ struct Stream {
 
 impl Stream {
     /// Reports the progress of each watch, and returns the error that closes the stream.
-    async fn close(&self, reason: impl Into<Status>) -> Result<()> {
-        for (id, watch) in &self.watches {
-            let ActiveWatch { watcher, from, .. } = &watch.watching;
-            let next = watcher.next_revision();
-            // A client would take the response for the last fragment of an incomplete revision.
-            if next > *from && !watcher.is_mid_revision() {
-                self.responses.send(self.response(Revision(next.0 - 1), *id)).await;
+    fn close(&self, reason: impl Into<Status>) -> Boxed<'_, Result<()>> {
+        let reason = reason.into();
+        // Boxed, so that closing does not enlarge the future of every stream.
+        Box::pin(async move {
+            for (id, watch) in &self.watches {
+                let ActiveWatch { watcher, from, .. } = &watch.watching;
+                let next = watcher.next_revision();
+                // A client would take the response for the last fragment of an incomplete revision.
+                if next > *from && !watcher.is_mid_revision() {
+                    self.responses.send(self.response(Revision(next.0 - 1), *id)).await;
+                }
             }
-        }
-        Err(reason.into())
+            Err(reason)
+        })
     }
 
     async fn on_batch(&mut self, mut batch: Batch<pb::WatchRequest>) -> Result<()> {
@@ -166,7 +171,9 @@ impl Stream {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
         self.call.count_request(&request.key, false, &request);
-        self.call.refresh_token();
+        if !self.call.refresh_token() {
+            return self.reject(&errors::as_text(&errors::INVALID_TOKEN.into())).await;
+        }
         let id = match request.watch_id {
             0 => self.free_id(),
             id if self.watches.contains_key(&id) => {
@@ -292,7 +299,14 @@ impl Stream {
             return Ok(false);
         }
         let last = last.unwrap_or_else(|| view.reader.latest());
-        match watch.read(&self.call, id, &view.reader, last)? {
+        let result = watch.read(&self.call, id, &view.reader, last);
+        match result.unwrap_or_else(ReadResult::Failed) {
+            ReadResult::Failed(reason) => {
+                drop(view);
+                // The watch has passed events that it could not send, and must report no progress.
+                self.watches.remove(&id);
+                self.close(reason).await.map(|()| false)
+            }
             ReadResult::Large { revisions, events, bytes } => {
                 if let Some(bytes) = working_bytes(&self.call, events, bytes) {
                     drop(view);
@@ -458,6 +472,8 @@ enum ReadResult {
     Large { revisions: RangeInclusive<Revision>, events: usize, bytes: usize },
     /// The watch needs a compacted revision. Holds the oldest available revision.
     Compacted(Revision),
+    /// A value could not be read.
+    Failed(Status),
 }
 
 impl SingleWatch {
