@@ -26,7 +26,7 @@ use crate::datadir;
 use crate::migration::ImportSummary;
 use crate::node::{self, State};
 use crate::proto::command::Revision;
-use crate::proto::revision_clock::first_revision;
+use crate::proto::revision_clock::{first_revision, is_long};
 use crate::server::{self, Settings};
 use crate::store::snapshot::Preview;
 use crate::store::{Rebase, Recovery};
@@ -147,11 +147,14 @@ pub fn init_from_backup(
 /// Creates the data of one initial member, independently of the other members.
 fn into_member(settings: &Settings, backup: Backup, gap: RevisionGap) -> Result<Revision> {
     let (options, members) = (server::load_options(settings)?, initial_members(settings));
-    let first = first_revision(backup.highest_revision, unix_us(SystemTime::now()));
     Ok(match gap {
         RevisionGap::Exactly(skipped) => node::restore(&options, members, backup.state, skipped)?,
         RevisionGap::AtLeast(skipped) => {
             let lowest = Revision(backup.about.revision.0.saturating_add(skipped));
+            // A long minimum selects the long clock, for a backup from before a cluster's jump.
+            let known =
+                backup.highest_revision.max(if is_long(lowest) { lowest } else { Revision(0) });
+            let first = first_revision(known, unix_us(SystemTime::now()));
             node::restore_at(&options, members, backup.state, first.max(lowest))?
         }
     })
