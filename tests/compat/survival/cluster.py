@@ -126,7 +126,11 @@ class Cluster:
                     program + bootstrap_flags(member) + flags, stderr=log, group=GROUP_BASE + member
                 )
         for member in members:
-            self.version("busy", at=member)
+            self.catch_up(member)
+
+    def catch_up(self, member: int) -> None:
+        """Waits until a member serves a linearizable read."""
+        self.call("kv/range", member, key=encode("busy"))
 
     def stop(self, member: int, how: signal.Signals) -> None:
         self.processes[member].send_signal(how)
@@ -168,7 +172,7 @@ class Cluster:
     def attach(self, key: str, lease: int) -> None:
         self.call("kv/put", key=encode(key), lease=str(lease), done="lease not found")
 
-    def version(self, key: str, at: int = 3, revision: int = 0) -> int:
+    def version(self, key: str, revision: int = 0) -> int:
         """Returns the version of a key, which is the number of writes to it."""
-        response = self.call("kv/range", at, key=encode(key), revision=str(revision))
-        return int(response["kvs"][0]["version"]) if "kvs" in response else 0
+        response = self.call("kv/range", key=encode(key), revision=str(revision))
+        return int(response["kvs"][0]["version"])

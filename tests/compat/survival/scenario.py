@@ -35,7 +35,7 @@ class Scenario:
                 if step.compacts:
                     self.compact()
                 step.action(self.cluster)
-                self.cluster.version("busy", at=1)
+                self.cluster.catch_up(1)
                 self.await_keep_alives()
                 self.await_progress(*WATCHES, "login")
                 assert writer.is_alive(), "the busy key is no longer written"
@@ -71,6 +71,7 @@ class Scenario:
         revision = self.cluster.put("busy")
         self.await_progress("busy")
         self.cluster.call("kv/compaction", revision=str(revision), done="has been compacted")
+        self.cluster.catch_up(1)
 
     def await_progress(self, *keys: str) -> None:
         """Waits until each watch has received a new event, and each login has made a new write."""
