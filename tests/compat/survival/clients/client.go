@@ -45,11 +45,14 @@ func holdLease(client *clientv3.Client, ttl int64) {
 	fmt.Println("lease", id)
 	for range must(client.KeepAlive(client.Ctx(), id)) {
 	}
+	log.Println("the library has stopped renewing lease", id)
 }
 
 func main() {
 	client := must(clientv3.New(clientv3.Config{
 		Endpoints: []string{"127.0.0.1:2379"}, Username: "app", Password: "secret",
+		// Also limits the wait for the first keep-alive response, which is otherwise 5 seconds.
+		DialTimeout: time.Minute,
 	}))
 	revision := must(strconv.ParseInt(os.Args[1], 10, 64))
 	go watch(client, "quiet", revision)
