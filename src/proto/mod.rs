@@ -86,9 +86,31 @@ pub struct Malformed(pub &'static str);
 
 /// Appends the postcard encoding of `value` to `buffer`.
 pub fn encode<T: Serialize>(value: &T, buffer: &mut Vec<u8>) {
-    let taken = std::mem::take(buffer);
-    *buffer =
-        postcard::to_extend(value, taken).expect("serializing these types into a Vec cannot fail");
+    postcard::serialize_with_flavor(value, Appender(buffer))
+        .expect("serializing these types into a Vec cannot fail");
+}
+
+/// Appends whole slices, which `postcard::to_extend` would copy byte by byte.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }
 
 /// Decodes one value that occupies all of `bytes`.

@@ -169,9 +169,16 @@ impl Codec {
 
     /// XORs a record body with the segment's 64-byte mask. Applying it twice restores the body.
     pub(super) fn mask(&self, body: &mut [u8]) {
-        for chunk in body.chunks_mut(BLOCK_BYTES) {
-            chunk.iter_mut().zip(&self.pad).for_each(|(byte, pad)| *byte ^= pad);
+        let (blocks, rest) = body.as_chunks_mut::<BLOCK_BYTES>();
+        for block in blocks {
+            // An iterator is several times slower in the unoptimized builds that tests run.
+            let mut index = 0;
+            while index < BLOCK_BYTES {
+                block[index] ^= self.pad[index];
+                index += 1;
+            }
         }
+        rest.iter_mut().zip(&self.pad).for_each(|(byte, pad)| *byte ^= pad);
     }
 
     /// Returns the first `bytes` bytes of an on-disk record body, with the XOR mask removed.

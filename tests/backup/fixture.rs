@@ -75,7 +75,6 @@ impl Cluster {
         self.now_ms += 10;
         let owner = if command.is_internal() { Principal::CLUSTER } else { Principal(7) };
         let mut body = owner.to_bytes().to_vec();
-        // `proto::encode` copies a value byte by byte in an unoptimized build.
         body.append(&mut postcard::to_allocvec(command).unwrap());
         let mut author = Vec::new();
         let name = format!("client-{}", self.index() % 3);

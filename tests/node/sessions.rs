@@ -23,7 +23,6 @@ impl Cluster {
         owner: Principal,
         command: &Command<'_>,
     ) -> u64 {
-        // `proto::encode` copies a value byte by byte in an unoptimized build.
         let bytes = postcard::to_allocvec(command).unwrap();
         self.send(
             node,
