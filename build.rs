@@ -70,7 +70,7 @@ fn git(args: &[&str]) -> Option<String> {
 }
 
 /// The files and directories from which the binary is built.
-const SOURCE: &[&str] = &["src", "node.toml", "Cargo.toml", "Cargo.lock"];
+const SOURCE: &[&str] = &["src", "docs/settings.md", "Cargo.toml", "Cargo.lock"];
 /// Changes whenever a page is added or removed. The pages themselves are not watched, because that
 /// would recompile the library after each edit.
 const CONTENTS: &str = "docs/SUMMARY.md";

@@ -125,3 +125,11 @@ fn node_help_lists_exit_codes_and_environment_variables() {
         assert!(help.contains(part), "{part} is not in {help}");
     }
 }
+
+#[test]
+fn the_short_help_of_a_node_fits_on_one_screen() {
+    let mut node = definition().find_subcommand("node").unwrap().clone().term_width(100);
+    let (short, long) = (node.render_help().to_string(), node.render_long_help().to_string());
+    assert!(short.lines().count() <= 40 && short.contains("--peer-listen"), "{short}");
+    assert!(KEYS.iter().all(|key| long.contains(&format!("--{} <", key.flag()))), "{long}");
+}

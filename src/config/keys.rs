@@ -1,5 +1,5 @@
 //! The table of scalar configuration keys. It drives file parsing, environment variables, flags and
-//! error messages. A key's comment in `node.toml` is the long help of its flag.
+//! error messages. A key's section in `docs/settings.md` is the long help of its flag.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -42,14 +42,17 @@ impl Key {
         self.name.replace('_', "-")
     }
 
-    /// The long help text, which is the comment above the key in the sample file.
+    /// The heading of the key's group in the manual, and the paragraph that describes the key.
     ///
     /// # Panics
-    /// If the sample lacks the key, which a test rules out.
-    pub fn about(&self) -> String {
-        let entry = SAMPLE.split_once(&format!("\n{} = ", self.name));
-        let comment = entry.and_then(|(before, _)| before.rsplit_once("\n\n# "));
-        comment.expect("node.toml documents every key").1.replace("\n# ", " ")
+    /// If the manual lacks the key, which a test rules out.
+    pub fn documentation(&self) -> (&'static str, String) {
+        let section = REFERENCE.split_once(&format!("\n### `{}`\n\n", self.name));
+        let found = section.and_then(|(before, after)| {
+            let group = before.rsplit_once("\n## ")?.1.lines().next()?;
+            Some((group, after.split_once("\n\n")?.0.replace('\n', " ")))
+        });
+        found.expect("docs/settings.md documents every key")
     }
 
     pub(super) fn find(name: &str) -> Option<&'static Key> {
@@ -92,8 +95,8 @@ impl<F: ValueFormat> Field for FieldAccessor<F> {
     }
 }
 
-/// The sample `node.toml`, which documents every key.
-pub(super) const SAMPLE: &str = include_str!("../../node.toml");
+/// The page of the manual that documents every key.
+pub(super) const REFERENCE: &str = include_str!("../../docs/settings.md");
 
 /// Builds the table of keys. Each row has the name, the value placeholder, the field with its
 /// format, and the help text.
@@ -108,7 +111,7 @@ macro_rules! keys {
     };
 }
 
-/// All scalar keys, in the order of the sample file.
+/// All scalar keys, in the order of `--print-config`.
 pub static KEYS: [Key; 50] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";

@@ -25,16 +25,17 @@ fn values(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>)
 }
 
 #[test]
-fn the_sample_explains_all_keys_and_has_their_defaults() {
-    let of_sample = parse(keys::SAMPLE).unwrap();
+fn the_sample_and_the_manual_have_the_defaults() {
+    let sample = include_str!("../../node.toml");
     let defaults = parse("").unwrap();
-    assert_eq!(values(&of_sample), values(&defaults));
+    assert_eq!(values(&parse(sample).unwrap()), values(&defaults));
+    assert!(sample.lines().count() <= 40);
+    let page = keys::REFERENCE.replace('\n', " ");
     for key in &KEYS {
-        let about = key.about();
-        let value = file::toml(&key.field.show(&defaults));
-        assert!(about.ends_with('.') && !about.contains(['\n', '#']), "{about}");
-        let entry = format!("\n{} = {value}\n", key.name);
-        assert!(keys::SAMPLE.contains(&entry), "the sample lacks {entry}");
+        let (_, about) = key.documentation();
+        assert!(about.ends_with('.') && !about.contains("]("), "{about}");
+        let entry = format!("{about}  Default: `{}`.", file::toml(&key.field.show(&defaults)));
+        assert!(page.contains(&entry), "the manual lacks {entry}");
     }
 }
 

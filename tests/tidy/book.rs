@@ -86,20 +86,6 @@ fn each_nonzero_exit_code_has_a_section() {
     assert_eq!(listed, codes_after("## Exit code ", ':'));
 }
 
-#[test]
-fn the_configuration_page_lists_each_setting_with_its_default() {
-    let page = fs::read_to_string("docs/settings.md").unwrap();
-    let file = fs::read_to_string("node.toml").unwrap();
-    let lines = file.lines().take_while(|line| *line != "[[members]]");
-    let lines = lines.filter(|line| !line.starts_with('#'));
-    let settings = lines.filter_map(|line| line.split_once(" = "));
-    let rows = settings.map(|(name, default)| format!("| `{name}` | `{default}` |"));
-    assert_no_violations(
-        "docs/settings.md has this row",
-        rows.filter(|row| !page.contains(row.as_str())).collect(),
-    );
-}
-
 /// `…` in a heading matches the variable part of a message.
 #[test]
 fn documented_messages_exist_in_the_source() {

@@ -34,14 +34,15 @@ struct Keys(Vec<(&'static str, String)>);
 impl Args for Keys {
     fn augment_args(command: Command) -> Command {
         let arg = |key: &crate::config::Key| {
+            let (group, about) = key.documentation();
             Arg::new(key.name)
                 .long(key.flag())
                 .env(key.variable())
                 .hide_env_values(true)
                 .value_name(key.value_name)
                 .help(key.help)
-                .long_help(key.about())
-                .help_heading("Configuration")
+                .long_help(about)
+                .help_heading(group)
         };
         command.args(KEYS.iter().map(arg))
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::{Arc, OnceLock};
 
-use clap::Args;
+use clap::{Arg, Args};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
@@ -49,9 +49,8 @@ const FILES_MIN: usize = 32;
 ///
 /// A node does not exit on corrupt data: it repairs it from its peers, or rejoins as a new member.
 #[derive(Args, Clone, Debug)]
+#[command(mut_args(arrange_help))]
 pub(crate) struct NodeArgs {
-    #[command(flatten)]
-    keys: NodeFlags,
     /// Initialize the data directory of a new cluster's initial member, then exit
     #[arg(long)]
     init: bool,
@@ -117,6 +116,19 @@ pub(crate) struct NodeArgs {
     /// Shut down gracefully when standard input closes, so that the node exits with its supervisor
     #[arg(long, hide = true)]
     stop_on_stdin_eof: bool,
+    #[command(flatten)]
+    keys: NodeFlags,
+}
+
+/// Limits `-h` to the flags of a first deployment, and groups the other flags in `--help`.
+fn arrange_help(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "init" | "new" | "host" | "join" | "token" | "check" | "config" => arg,
+        "name" | "data" | "certs" | "peer_listen" | "client_listen" => arg,
+        "init_or_join" | "members_from" | "print_config" => arg.hide_short_help(true),
+        _ if arg.get_help_heading().is_some() => arg.hide_short_help(true),
+        _ => arg.hide_short_help(true).help_heading("Recovery"),
+    }
 }
 
 impl NodeArgs {
