@@ -14,7 +14,7 @@ use serde_json::json;
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
-use super::console::{Failure, Format, Output, Result, eprint_line, terminal_text};
+use super::console::{Failure, Format, Output, Result, ValueSyntax, eprint_line, terminal_text};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
@@ -197,6 +197,8 @@ pub(super) struct AppendArgs {
     /// Data to append; @FILE reads a file, - reads standard input, and @@ escapes a leading @
     #[arg(allow_negative_numbers = true, value_name = "VALUE|@FILE|-")]
     value: OsString,
+    #[command(flatten)]
+    syntax: ValueSyntax,
 }
 
 /// Arguments of `quicraft get`.
@@ -279,8 +281,8 @@ impl DataCommand {
         Box::pin(async move {
             match self {
                 DataCommand::Put(args) => put::run(args, client, output).await,
-                DataCommand::Append(AppendArgs { key, value }) => {
-                    let value = put::read_argument(&value, !output.in_shell)?;
+                DataCommand::Append(AppendArgs { key, value, syntax }) => {
+                    let value = syntax.read(&value, !output.in_shell)?;
                     output.revision(client.append(key.into_vec(), value).await?)
                 }
                 DataCommand::Get(args) => get(args, client, output).await,

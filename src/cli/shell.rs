@@ -163,7 +163,7 @@ async fn run_command(
         DataCommand::Txn(args) if args.is_stdin() => args,
         other => return other.run(client, output).await,
     };
-    let mut script = Script::new();
+    let mut script = Script::new(args.syntax);
     let mut first_error = None;
     loop {
         let line = input.next_line().await?;
@@ -249,9 +249,11 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
                     let command = match command {
-                        DataCommand::Txn(args) if args.is_stdin() => prompt_txn(&editor)
-                            .await
-                            .map(|txn| DataCommand::Txn(args.with_txn(txn))),
+                        DataCommand::Txn(args) if args.is_stdin() => {
+                            prompt_txn(&editor, Script::new(args.syntax))
+                                .await
+                                .map(|txn| DataCommand::Txn(args.with_txn(txn)))
+                        }
                         other => Some(other),
                     };
                     if let Some(command) = command {
@@ -280,9 +282,8 @@ async fn prompt_line(editor: &Terminal, prompt: &'static str) -> rustyline::Resu
 }
 
 /// Prompts for the lines of a transaction up to `commit`. Returns `None` if the user aborts.
-async fn prompt_txn(editor: &Terminal) -> Option<Txn> {
+async fn prompt_txn(editor: &Terminal, mut script: Script) -> Option<Txn> {
     eprint_line("type `commit` to send the transaction, or `abort` to discard it");
-    let mut script = Script::new();
     loop {
         match prompt_line(editor, "txn> ").await.as_deref().map(str::trim) {
             Ok("commit") => return Some(script.finish()),

@@ -226,3 +226,25 @@ async fn assert_serving(cluster: &Cluster) {
     until("a write", async || client.put("serves", "yes").await.ok()).await;
     assert_eq!(&client.get("serves").await.unwrap().unwrap().bytes[..], b"yes");
 }
+
+#[tokio::test]
+async fn literal_values_are_never_read_from_a_file_or_standard_input() {
+    let cluster = Cluster::start(1).await;
+    for value in ["-", "@n1.toml", "@@"] {
+        let txn = format!("if value k = {value}\nthen append k {value}\n");
+        fs::write(cluster.path("txn"), &txn).unwrap();
+        let lines = format!(
+            "put --literal k {value} --if-value {value}{value}\ntxn --literal\n{txn}commit\n\
+             txn\nappend --literal k {value}\ncommit\nappend --literal k {value}\n"
+        );
+        fs::write(cluster.path("lines"), lines).unwrap();
+        for line in [&format!("put --literal -- k {value}"), "txn --literal txn", "shell"] {
+            let input = fs::File::open(cluster.path("lines")).unwrap();
+            let mut command = cluster.command();
+            command.arg("--timeout=60s").args(line.split(' ')).stdin(input);
+            let output = command.output().unwrap();
+            assert!(output.status.success(), "{line}: {output:?}");
+        }
+        assert_eq!(cluster.cli(&["get", "k"]).stdout, value.repeat(4).as_bytes());
+    }
+}

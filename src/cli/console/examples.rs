@@ -27,6 +27,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft cert revoke app  # after its private key was compromised",
     "quicraft cert show",
     "quicraft put greeting hello",
+    "quicraft put --literal -- \"$key\" \"$value\"  # in a script: stores any text",
     "quicraft put note @note.txt",
     "date | quicraft put today -",
     "quicraft put owner ann --if-absent",

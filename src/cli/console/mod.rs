@@ -46,5 +46,5 @@ pub(super) use self::table::{Column, table, terminal_width, wrap};
 pub(super) use self::target::{Target, write_text};
 pub(super) use self::tasks::{next_result, runtime};
 pub(super) use self::timestamp::HistoryPoint;
-pub(super) use self::value::read_value;
+pub(super) use self::value::ValueSyntax;
 pub(super) use self::writer::{Writer, write_rows};

@@ -1,30 +1,53 @@
 //! Resolves a value argument to its bytes.
 //!
 //! `@FILE` reads a file, `-` reads standard input, and `@@` escapes a leading `@`. Anything else is
-//! a literal. Reading stops one byte past the maximum value size.
+//! a literal, as is every value with `--literal`. Reading stops one byte past the maximum size.
 
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use clap::Args;
+
 use super::failure::{Failure, Result};
 use super::source;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
-/// Returns the bytes that `argument` refers to. `stdin` says whether `-` is allowed.
-pub(crate) fn read_value(argument: &OsStr, stdin: bool) -> Result<Vec<u8>> {
-    match argument.as_bytes() {
-        b"-" if !stdin => Err(Failure::usage(
-            "'-' is standard input, which is already used for commands: use @FILE instead",
-        )),
-        b"-" => read_all(io::stdin().lock(), Path::new("standard input")),
-        [b'@', b'@', ..] => Ok(argument.as_bytes()[1..].to_vec()),
-        [b'@', path @ ..] => {
-            let path = Path::new(OsStr::from_bytes(path));
-            read_all(source::open(path).map_err(Failure::io("read", path))?, path)
+/// The flag that selects how a command interprets its values.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct ValueSyntax {
+    /// Take values as they are, without interpreting @FILE, @@ or -; use this for variables in
+    /// scripts
+    #[arg(long)]
+    literal: bool,
+}
+
+impl ValueSyntax {
+    /// Combines the flag of an operation with the flag of its transaction.
+    pub(crate) fn within(self, outer: ValueSyntax) -> ValueSyntax {
+        ValueSyntax { literal: self.literal || outer.literal }
+    }
+
+    /// Returns the bytes that `argument` refers to. `stdin` says whether `-` is allowed.
+    pub(crate) fn read(self, argument: &OsStr, stdin: bool) -> Result<Vec<u8>> {
+        match argument.as_bytes() {
+            text if self.literal => Ok(text.to_vec()),
+            b"-" if !stdin => Err(Failure::usage(
+                "'-' is standard input, which is already used for commands: use @FILE instead, or \
+                 --literal for the text",
+            )),
+            b"-" => read_all(io::stdin().lock(), Path::new("standard input")),
+            [b'@', b'@', ..] => Ok(argument.as_bytes()[1..].to_vec()),
+            [b'@', path @ ..] => {
+                let path = Path::new(OsStr::from_bytes(path));
+                let file = source::open(path).map_err(Failure::io("read", path));
+                file.and_then(|file| read_all(file, path)).map_err(|failure| {
+                    Failure::usage(format!("{failure}; for a leading @, use --literal or write @@"))
+                })
+            }
+            text => Ok(text.to_vec()),
         }
-        text => Ok(text.to_vec()),
     }
 }
 
@@ -46,7 +69,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Vec<u8>> {
-        read_value(OsStr::new(text), false)
+        ValueSyntax::default().read(OsStr::new(text), false)
     }
 
     #[test]

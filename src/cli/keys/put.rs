@@ -3,7 +3,7 @@
 //! Prints the revision, or the previous value with `--prev`. `--ttl` creates a dedicated lease that
 //! is revoked when the key is deleted.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::lease::parse_id;
-use crate::cli::console::{Failure, Output, Result, json_value, print_line, read_value};
+use crate::cli::console::{Failure, Output, Result, ValueSyntax, json_value, print_line};
 use crate::client::{Client, LeaseId, Write};
 use crate::config::{LEASE_TTL, REVISION};
 
@@ -43,11 +43,13 @@ pub(crate) struct PutArgs {
     /// Print the previous value instead of the revision
     #[arg(long)]
     prev: bool,
+    #[command(flatten)]
+    syntax: ValueSyntax,
 }
 
 pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Result {
-    let PutArgs { key, value, if_absent, if_revision, if_value, ttl, lease, prev } = args;
-    let value = read_argument(&value, !output.in_shell)?;
+    let PutArgs { key, value, if_absent, if_revision, if_value, ttl, lease, prev, syntax } = args;
+    let value = syntax.read(&value, !output.in_shell)?;
     let key = key.into_vec();
     let has_condition = if_absent || if_revision.is_some() || if_value.is_some();
     if !has_condition && !prev && ttl.is_none() && lease.is_none() {
@@ -56,7 +58,7 @@ pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Resu
     let write = client.write(key);
     let write = if if_absent { write.if_absent() } else { write };
     let write = if_revision.into_iter().fold(write, Write::if_revision);
-    let if_value = if_value.map(|value| read_argument(&value, false)).transpose()?;
+    let if_value = if_value.map(|value| syntax.read(&value, false)).transpose()?;
     let write = if_value.into_iter().fold(write, Write::if_value);
     let write = if prev { write.previous() } else { write };
     let write = ttl.into_iter().fold(write, Write::ttl);
@@ -78,12 +80,4 @@ pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Resu
         None if prev => Ok(()),
         None => output.revision(written.revision),
     }
-}
-
-/// Like [`read_value`], but mentions `@@` if `@FILE` fails, because it may be meant literally.
-pub(crate) fn read_argument(argument: &OsStr, stdin: bool) -> Result<Vec<u8>> {
-    read_value(argument, stdin).map_err(|failure| match argument.as_encoded_bytes() {
-        [b'@', ..] => Failure::usage(format!("{failure}; for a literal leading @, write @@")),
-        _ => failure,
-    })
 }

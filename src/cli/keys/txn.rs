@@ -18,7 +18,8 @@ use serde_json::{Value as Json, json};
 use super::scan::{json_row, write_row};
 use super::undo;
 use crate::cli::console::{
-    Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source, terminal_text,
+    Failure, Output, Result, ValueSyntax, eprint_line, keys, print_bytes, print_line, source,
+    terminal_text,
 };
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
@@ -38,6 +39,8 @@ pub(crate) struct TxnArgs {
     /// Show what the transaction would do, without changing anything
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    pub(crate) syntax: ValueSyntax,
     /// The transaction entered in the shell, if any.
     #[arg(skip)]
     typed: Option<Txn>,
@@ -67,7 +70,7 @@ impl TxnArgs {
 pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Result {
     let txn = match args.typed {
         Some(txn) => txn,
-        None => read(&args.file)?,
+        None => read(&args.file, args.syntax)?,
     };
     if args.dry_run {
         return dry_run(&txn, client, output).await;
@@ -109,7 +112,7 @@ fn deleted_ranges<'a>(steps: &'a [Action], results: &[StepResult]) -> Vec<&'a Ke
     each.filter(|keys| keys.one().is_none()).collect()
 }
 
-fn read(path: &Path) -> Result<Txn> {
+fn read(path: &Path, syntax: ValueSyntax) -> Result<Txn> {
     let is_stdin = source::is_stdin(path);
     if is_stdin && io::stdin().is_terminal() {
         eprint_line(
@@ -128,7 +131,7 @@ fn read(path: &Path) -> Result<Txn> {
     };
     let parsed = match text.trim_ascii_start().first() {
         Some(b'{') => json::parse(&text),
-        _ => Script::parse(&text),
+        _ => Script::new(syntax).parse(&text),
     };
     let name = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
     parsed.map_err(|reason| Failure::usage(format!("{name}, {reason}")))

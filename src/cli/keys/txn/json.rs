@@ -264,7 +264,7 @@ mod tests {
         let lines = "if value stock = 5\nand missing --prefix order/\nthen put stock 4 --lease 1f\n\
                      if\nthen del --from a --to b --prev\nend\n\
                      else scan --from stock --limit 3 --sort created";
-        assert_eq!(parse(json.as_bytes()), Script::parse(lines.as_bytes()));
+        assert_eq!(parse(json.as_bytes()), Script::new(Default::default()).parse(lines.as_bytes()));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 
-use crate::cli::console::{one_line, read_value, shell_words};
+use crate::cli::console::{ValueSyntax, one_line, shell_words};
 use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{ScanArgs, named_keys};
 use crate::client::{
@@ -34,6 +34,7 @@ use crate::proto::limits::TXN_DEPTH_MAX;
 pub(crate) struct Script {
     /// Stack of unfinished transactions, from the outermost to the innermost.
     open: Vec<Block>,
+    syntax: ValueSyntax,
 }
 
 struct Block {
@@ -63,6 +64,8 @@ enum Step {
         key: OsString,
         #[arg(allow_negative_numbers = true)]
         value: OsString,
+        #[command(flatten)]
+        syntax: ValueSyntax,
         #[arg(long, value_name = "ID", value_parser = parse_id)]
         lease: Option<LeaseId>,
         #[arg(long, value_name = "TIME", value_parser = LEASE_TTL, conflicts_with = "lease")]
@@ -77,6 +80,8 @@ enum Step {
         key: OsString,
         #[arg(allow_negative_numbers = true)]
         value: OsString,
+        #[command(flatten)]
+        syntax: ValueSyntax,
         #[arg(long)]
         prev: bool,
     },
@@ -117,17 +122,16 @@ struct KeysArgs {
 }
 
 impl Script {
-    pub(crate) fn new() -> Script {
-        Script { open: vec![Block { txn: Txn::new(), section: Section::Then }] }
+    pub(crate) fn new(syntax: ValueSyntax) -> Script {
+        Script { open: vec![Block { txn: Txn::new(), section: Section::Then }], syntax }
     }
 
     /// Parses a complete transaction. An error includes the line number.
-    pub(super) fn parse(text: &[u8]) -> Result<Txn, String> {
-        let mut script = Script::new();
+    pub(super) fn parse(mut self, text: &[u8]) -> Result<Txn, String> {
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-            script.push_line(line).map_err(|reason| format!("line {number}: {reason}"))?;
+            self.push_line(line).map_err(|reason| format!("line {number}: {reason}"))?;
         }
-        Ok(script.finish())
+        Ok(self.finish())
     }
 
     /// Parses the next line. On a syntax error, the line has no effect.
@@ -153,11 +157,13 @@ impl Script {
             b"if" => {
                 let txn = match rest() {
                     words if words.is_empty() => Txn::new(),
-                    words => Txn::new().when(condition(words)?),
+                    words => Txn::new().when(condition(words, self.syntax)?),
                 };
                 self.open.push(Block { txn, section: Section::Conditions });
             }
-            b"and" if section == Section::Conditions => self.add_condition(condition(rest())?),
+            b"and" if section == Section::Conditions => {
+                self.add_condition(condition(rest(), self.syntax)?)
+            }
             b"then" if section == Section::Conditions => {
                 self.start_branch(Section::Then, rest())?
             }
@@ -169,8 +175,10 @@ impl Script {
             b"and" | b"then" | b"else" | b"end" => {
                 return Err(format!("`{}` needs an `if` before it", first.to_string_lossy()));
             }
-            _ if section == Section::Conditions => self.add_condition(condition(words)?),
-            _ => self.add_step(step(words)?),
+            _ if section == Section::Conditions => {
+                self.add_condition(condition(words, self.syntax)?)
+            }
+            _ => self.add_step(step(words, self.syntax)?),
         }
         Ok(())
     }
@@ -226,7 +234,7 @@ impl Script {
 }
 
 /// Parses a condition: `exists KEY`, `missing KEY`, or `PROPERTY KEY OPERATOR OPERAND`.
-fn condition(words: Vec<OsString>) -> Result<Condition, String> {
+fn condition(words: Vec<OsString>, syntax: ValueSyntax) -> Result<Condition, String> {
     let mut words = words.into_iter();
     let mut next = |what: &str| words.next().ok_or_else(|| format!("the condition needs {what}"));
     let property = next("a property")?;
@@ -246,7 +254,7 @@ fn condition(words: Vec<OsString>) -> Result<Condition, String> {
                 number.ok_or_else(|| format!("{} is not a number", operand.to_string_lossy()))
             };
             match property {
-                b"value" => keys.value(relation, read(&operand)?),
+                b"value" => keys.value(relation, read(&operand, syntax)?),
                 b"version" => keys.version(relation, number()?),
                 b"created" => keys.create_revision(relation, number()?),
                 b"revision" => keys.revision(relation, number()?),
@@ -278,21 +286,21 @@ pub(super) fn relation(word: &str) -> Result<Relation, String> {
     })
 }
 
-fn read(value: &OsString) -> Result<Vec<u8>, String> {
-    read_value(value, false).map_err(|error| error.to_string())
+fn read(value: &OsString, syntax: ValueSyntax) -> Result<Vec<u8>, String> {
+    syntax.read(value, false).map_err(|error| error.to_string())
 }
 
-fn step(mut words: Vec<OsString>) -> Result<Action, String> {
+fn step(mut words: Vec<OsString>, outer: ValueSyntax) -> Result<Action, String> {
     words[0].make_ascii_lowercase();
     let (put, prev) = match Step::try_parse_from(words).map_err(|error| one_line(&error))? {
-        Step::Put { key: name, value, lease, ttl, keep_lease, prev } => {
-            let put = key(name.into_vec()).put(read(&value)?);
+        Step::Put { key: name, value, syntax, lease, ttl, keep_lease, prev } => {
+            let put = key(name.into_vec()).put(read(&value, syntax.within(outer))?);
             let put = if keep_lease { put.keep_lease() } else { put };
             let put = ttl.into_iter().fold(put, Put::ttl);
             (lease.into_iter().fold(put, Put::lease), prev)
         }
-        Step::Append { key: name, value, prev } => {
-            (key(name.into_vec()).append(read(&value)?), prev)
+        Step::Append { key: name, value, syntax, prev } => {
+            (key(name.into_vec()).append(read(&value, syntax.within(outer))?), prev)
         }
         Step::Touch { key: name, lease, prev } => {
             (lease.into_iter().fold(key(name.into_vec()).touch(), Put::lease), prev)

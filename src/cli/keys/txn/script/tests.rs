@@ -3,7 +3,7 @@
 use super::*;
 
 fn parse(lines: &str) -> Txn {
-    Script::parse(lines.as_bytes()).unwrap()
+    Script::new(ValueSyntax::default()).parse(lines.as_bytes()).unwrap()
 }
 
 #[test]
@@ -68,9 +68,11 @@ fn errors_include_the_line_number() {
         ("get a --limit 3", "line 1: unexpected argument"),
         ("put a -", "line 1: '-' is standard input"),
     ] {
-        let error = Script::parse(text.as_bytes()).unwrap_err();
+        let error = Script::new(ValueSyntax::default()).parse(text.as_bytes()).unwrap_err();
         assert!(error.starts_with(reason) && error.lines().count() == 1, "{text}: {error}");
     }
     let deep = "if exists a\nthen\n".repeat(99);
-    assert!(Script::parse(deep.as_bytes()).unwrap_err().contains("deep"));
+    assert!(
+        Script::new(ValueSyntax::default()).parse(deep.as_bytes()).unwrap_err().contains("deep")
+    );
 }
