@@ -291,6 +291,12 @@ impl Client {
         *self.inner.routes.leader.borrow()
     }
 
+    /// The addresses of the open connections.
+    #[cfg(feature = "server")]
+    pub(crate) fn connected_addresses(&self) -> Vec<String> {
+        self.inner.routes.links().iter().map(|link| link.address.clone()).collect()
+    }
+
     /// Whether the client connects through the etcd port.
     #[cfg(feature = "server")]
     pub(crate) fn uses_etcd_port(&self) -> bool {

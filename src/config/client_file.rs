@@ -1,4 +1,9 @@
 //! `client.toml`: the list of cluster endpoints, stored next to the client's certificate.
+//!
+//! A generated file follows the cluster's members, but never loses an address that a user entered,
+//! such as a tunnel or a load balancer. Its first line has a checksum of the endpoints if they all
+//! came from the cluster, and only such endpoints are ever removed. The checksum is in a comment,
+//! because older versions reject unknown keys.
 
 use std::fs::File;
 use std::io;
@@ -7,9 +12,13 @@ use std::path::Path;
 use serde::Deserialize;
 
 use crate::client::{MemberInfo, Options};
+use crate::proto::address::check_address;
 use crate::{disk, text_input};
 
 const NAME: &str = "client.toml";
+const HEADER: &str = "# Quicraft adds new members to this list unless you remove this line.";
+/// The first line of a file that an older version generated.
+const FORMER_HEADER: &str = "# Where the nodes listen for clients.";
 
 /// `client.toml` is invalid, or cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -36,18 +45,32 @@ pub(crate) fn read(certs: &Path) -> Result<Vec<String>> {
     };
     let file: ClientFile = toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count() + 1);
-        Error(format!("{}, line {line}: {}", path.display(), error.message()))
+        let example = r#"endpoints = ["10.0.0.1:7001", "10.0.0.2:7001"]"#;
+        let (path, why) = (path.display(), error.message());
+        Error(format!("{path}, line {line}: {why}; the file has one setting, such as {example}"))
     })?;
-    if file.endpoints.is_empty() {
+    // Accept the same list as `--endpoints` does.
+    let items = file.endpoints.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let endpoints: Vec<_> = items.filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    if endpoints.is_empty() {
         return Err(Error(format!("{}: endpoints is empty", path.display())));
     }
-    Ok(file.endpoints)
+    Ok(endpoints)
 }
 
-/// Writes `client.toml` with these endpoints to the directory `certs`.
+/// Writes `client.toml` with the members' addresses to the directory `certs`.
 pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
+    save(certs, &text(&checksummed_header(endpoints), endpoints))
+}
+
+/// Like [`write()`], and also keeps the addresses that a user has `entered`, in their order.
+pub(crate) fn write_with(certs: &Path, entered: &[String], members: &[String]) -> Result {
+    save(certs, &merged_text(entered, members))
+}
+
+fn save(certs: &Path, text: &str) -> Result {
     let path = certs.join(NAME);
-    disk::write_new(&path, 0o644, true, text(endpoints).as_bytes())
+    disk::write_new(&path, 0o644, true, text.as_bytes())
         .map_err(|error| Error(format!("cannot write {}: {error}", path.display())))
 }
 
@@ -66,14 +89,30 @@ pub(crate) fn peers_of(certs: &Path, own: &str) -> Vec<String> {
     if own.is_empty() { Vec::new() } else { others }
 }
 
-/// Updates `client.toml` to the current members, unless the file has been edited by hand.
-pub(crate) fn refresh(certs: &Path, members: &[MemberInfo]) {
+/// Updates a generated `client.toml` to the current members. An endpoint to which the caller is
+/// `connected` stays, even if no member advertises it any longer.
+pub(crate) fn refresh(certs: &Path, members: &[MemberInfo], connected: &[String]) {
     let Ok(old) = read_text(&certs.join(NAME)) else { return };
-    let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
+    let Ok(ClientFile { endpoints }) = toml::from_str(&old) else { return };
+    let header = old.lines().next().unwrap_or_default();
+    let is_generated = header.starts_with(HEADER) || header == FORMER_HEADER;
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
-    if old == text(&known.endpoints) && current != known.endpoints && !current.is_empty() {
+    let is_dialable = !current.is_empty() && current.iter().all(|it| check_address(it).is_ok());
+    if !is_generated || old != text(header, &endpoints) || !is_dialable {
+        return;
+    }
+    let new = if header == checksummed_header(&endpoints) {
+        let all = union(&current, endpoints.iter().filter(|it| connected.contains(it)));
+        text(&checksummed_header(&all), &all)
+    } else if endpoints.iter().any(|it| current.contains(it)) {
+        merged_text(&endpoints, &current)
+    } else {
+        // The user has replaced all advertised addresses, so they are of no use on this machine.
+        return;
+    };
+    if new != old {
         // Ignore a write error: the old endpoints may still work, and the next command retries.
-        let _ = write(certs, &current);
+        let _ = save(certs, &new);
     }
 }
 
@@ -85,9 +124,24 @@ fn read_text(path: &Path) -> io::Result<String> {
     text_input::read_settings(File::open(path)?)
 }
 
-fn text(endpoints: &[String]) -> String {
-    let endpoints = toml::Value::from(endpoints.to_vec());
-    format!("# Where the nodes listen for clients.\nendpoints = {endpoints}\n")
+fn merged_text(entered: &[String], members: &[String]) -> String {
+    if entered.iter().all(|it| members.contains(it)) {
+        text(&checksummed_header(members), members)
+    } else {
+        text(HEADER, &union(entered, members.iter()))
+    }
+}
+
+fn union<'a>(first: &'a [String], more: impl Iterator<Item = &'a String>) -> Vec<String> {
+    first.iter().chain(more.filter(|it| !first.contains(it))).cloned().collect()
+}
+
+fn checksummed_header(endpoints: &[String]) -> String {
+    format!("{HEADER} ({:08x})", crc32fast::hash(endpoints.join(",").as_bytes()))
+}
+
+fn text(header: &str, endpoints: &[String]) -> String {
+    format!("{header}\nendpoints = {}\n", toml::Value::from(endpoints.to_vec()))
 }
 
 #[cfg(test)]
@@ -109,25 +163,50 @@ mod tests {
         assert!(error.contains("client.toml, line 2: unknown field"), "{error}");
     }
 
-    #[test]
-    fn the_file_tracks_the_members_until_it_is_edited() {
-        let dir = tempfile::tempdir().unwrap();
-        let member = |id: u64, address: &str| MemberInfo {
+    fn list(addresses: &str) -> Vec<String> {
+        addresses.split_whitespace().map(str::to_owned).collect()
+    }
+
+    /// Refreshes the file, and returns its endpoints.
+    fn refreshed(certs: &Path, members: &str, connected: &str) -> String {
+        let member = |(id, client_address)| MemberInfo {
             id,
             name: format!("n{id}"),
             peer_address: String::new(),
-            client_address: address.to_owned(),
+            client_address,
             kind: MemberKind::Voter,
         };
-        write(dir.path(), &["a:1".to_owned()]).unwrap();
-        refresh(dir.path(), &[member(1, "a:1"), member(2, "b:1")]);
-        let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
-        assert!(
-            text.ends_with("\nendpoints = [\"a:1\", \"b:1\"]\n"),
-            "the format must stay readable by older versions: {text}"
-        );
-        fs::write(dir.path().join(NAME), "endpoints = [\"balancer:1\"]\n").unwrap();
-        refresh(dir.path(), &[member(1, "a:1")]);
-        assert_eq!(read(dir.path()).unwrap(), ["balancer:1"]);
+        refresh(certs, &Vec::from_iter((1..).zip(list(members)).map(member)), &list(connected));
+        read(certs).unwrap().join(" ")
+    }
+
+    #[test]
+    fn a_generated_file_follows_the_members_but_keeps_a_working_address() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(NAME), text(FORMER_HEADER, &list("a:1"))).unwrap();
+        assert_eq!(refreshed(dir.path(), "a:1 b:1", "a:1"), "a:1 b:1");
+        assert_eq!(refreshed(dir.path(), "c:1", "a:1"), "c:1 a:1");
+        assert_eq!(refreshed(dir.path(), "c:1", "c:1"), "c:1");
+        assert_eq!(refreshed(dir.path(), "0.0.0.0:1", ""), "c:1");
+    }
+
+    #[test]
+    fn an_address_that_a_user_entered_stays_even_while_it_is_down() {
+        let dir = tempfile::tempdir().unwrap();
+        let generated = checksummed_header(&list("a:1"));
+        for (header, entered, expected) in [
+            (&*generated, "tunnel:1", "tunnel:1"),
+            (&generated, "tunnel:1 a:1", "tunnel:1 a:1 b:1"),
+            (FORMER_HEADER, "tunnel:1", "tunnel:1"),
+            (FORMER_HEADER, "a:1 tunnel:1", "a:1 tunnel:1 b:1"),
+            ("# Mine.", "a:1", "a:1"),
+        ] {
+            fs::write(dir.path().join(NAME), text(header, &list(entered))).unwrap();
+            for _ in 0..2 {
+                assert_eq!(refreshed(dir.path(), "a:1 b:1", ""), expected);
+            }
+        }
+        write_with(dir.path(), &list("tunnel:1"), &list("a:1")).unwrap();
+        assert_eq!(refreshed(dir.path(), "a:1 b:1", "a:1"), "tunnel:1 a:1 b:1");
     }
 }

@@ -124,7 +124,7 @@ async fn follow_endpoints(certs: PathBuf, overview: Arc<Overview>) {
             known.clone_from(&members);
             let certs = certs.clone();
             // The task fails only while the process exits.
-            let _ = task::spawn_blocking(move || client_file::refresh(&certs, &members)).await;
+            let _ = task::spawn_blocking(move || client_file::refresh(&certs, &members, &[])).await;
         }
     }
 }

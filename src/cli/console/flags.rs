@@ -139,7 +139,7 @@ impl ClientFlags {
     async fn open(&self, builder: Builder) -> Result<Client> {
         let client = Client::open(builder).await?;
         if self.explicit_endpoints().next().is_none() && !client.uses_etcd_port() {
-            client_file::refresh(&self.certs, &client.members());
+            client_file::refresh(&self.certs, &client.members(), &client.connected_addresses());
         }
         Ok(client)
     }
