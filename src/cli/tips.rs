@@ -30,6 +30,20 @@ fn command_tip(error: &clap::Error, words: &[OsString]) -> Option<&'static str> 
             "create a CA with `quicraft cert init`, then issue certificates with `quicraft cert \
              node NAME --host HOST` and `quicraft cert client`",
         ),
+        (
+            "client" | "kv" | "key" | "keys",
+            Some("put" | "set" | "get" | "scan" | "del" | "delete"),
+        ) => {
+            Some("`put`, `get`, `scan` and `del` are top-level commands: omit the word before them")
+        }
+        ("restore" | "recover", _) => Some(
+            "to restore a backup, see `quicraft manual restore.md`; for deleted keys, use \
+             `undelete`",
+        ),
+        ("join", _) => Some("to add a node, see `quicraft manual membership.md`"),
+        ("config" | "check" | "validate", _) => {
+            Some("to validate node.toml, use `node --check`; see `quicraft manual settings.md`")
+        }
         _ => None,
     }
 }

@@ -184,7 +184,9 @@ pub(super) fn check_list(config: &Config) -> Result<(), Error> {
         for fact in facts.into_iter().take(if is_doubled { 3 } else { 4 }) {
             let first = seen.insert(fact.clone(), origin);
             refuse(first.is_some(), origin.clone(), || {
-                format!("{fact} appears twice in the member list; it must be unique")
+                let advice = " (a node that joined after the bootstrap can have any unused id)";
+                let advice = if fact.starts_with("id ") { advice } else { "" };
+                format!("{fact} appears twice in the member list; it must be unique{advice}")
             })?;
         }
     }

@@ -15,18 +15,24 @@ use crate::server::Member;
 /// Applies a file's keys and members to the configuration.
 pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), Error> {
     let reader = ConfigSource { path, text };
-    let document = DeTable::parse(text).map_err(|error| Error::Syntax {
-        origin: reader.origin(error.span().unwrap_or(0..0)),
-        reason: error.message().lines().collect::<Vec<_>>().join("; "),
-    })?;
+    let document = DeTable::parse(text).map_err(|error| reader.syntax_error(&error))?;
     for (key, value) in reader.in_order(document.get_ref()) {
         let name = key.get_ref();
         let origin = reader.origin(key.span());
         if name == "members" {
             let members = reader.members(value)?.into_iter();
             (config.settings.members, config.member_origins) = members.unzip();
+        } else if value.get_ref().is_table() {
+            let reason = format!(
+                "{name} is a table; the only section is [[members]], and all settings go above it"
+            );
+            return Err(Error::Syntax { origin, reason });
         } else {
             let key = Key::named(name, &origin)?;
+            if let Some(first) = config.origins.get(key.name) {
+                let reason = format!("duplicate key: {} is already set at {first}", key.name);
+                return Err(Error::Syntax { origin, reason });
+            }
             config.set(key, &reader.scalar(name, value)?, origin)?;
         }
     }
@@ -46,6 +52,22 @@ impl ConfigSource<'_> {
         Origin::File { path: self.path.to_owned(), line }
     }
 
+    /// Adds advice to the parser's message, which for an unquoted address is about numbers.
+    fn syntax_error(&self, error: &toml::de::Error) -> Error {
+        let span = error.span().unwrap_or(0..0);
+        let before = self.text.get(..span.start).unwrap_or_default();
+        let line = self.text.lines().nth(before.matches('\n').count()).unwrap_or_default();
+        let message = error.message().lines().collect::<Vec<_>>().join("; ");
+        let advice = if line.trim_start().starts_with('[') || message.starts_with("duplicate") {
+            "settings come first, and each member starts with the line [[members]]"
+        } else if line.is_ascii() {
+            "write key = \"value\" with the quotes, and start a comment with #"
+        } else {
+            "replace any typographic quotes or non-breaking spaces in this line"
+        };
+        Error::Syntax { origin: self.origin(span), reason: format!("{message} ({advice})") }
+    }
+
     /// The table's entries in file order, so that the topmost error is reported first.
     fn in_order<'t, 'i>(
         &self,
@@ -56,18 +78,20 @@ impl ConfigSource<'_> {
         entries
     }
 
-    /// Converts a string, decimal integer or boolean to text.
+    /// Converts a string, decimal number or boolean to text.
     fn scalar(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, Error> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),
             DeValue::Boolean(truth) => Ok(truth.to_string()),
             DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().to_owned()),
-            other => Err(Error::Syntax {
+            DeValue::Float(number) => Ok(number.as_str().to_owned()),
+            DeValue::Array(_) => Err(Error::Syntax {
                 origin: self.origin(value.span()),
-                reason: format!(
-                    "{key} is {}; expected a quoted string, a decimal number, true or false",
-                    article(other.type_str())
-                ),
+                reason: format!("{key} is an array; expected one string, with commas for a list"),
+            }),
+            _ => Err(Error::Syntax {
+                origin: self.origin(value.span()),
+                reason: format!("{key} must be a quoted string, a decimal number, true or false"),
             }),
         }
     }
@@ -98,7 +122,7 @@ impl ConfigSource<'_> {
                 return Err(Error::UnknownKey {
                     origin: self.origin(key.span()),
                     key: format!("members.{}", key.get_ref()),
-                    allowed: MEMBER_KEYS.to_owned(),
+                    advice: format!("valid keys are {MEMBER_KEYS}"),
                 });
             }
         }
@@ -131,11 +155,6 @@ impl ConfigSource<'_> {
             allowed: form.allowed(),
         })
     }
-}
-
-fn article(kind: &str) -> String {
-    let vowel = kind.starts_with(['a', 'e', 'i', 'o', 'u']);
-    format!("{} {kind}", if vowel { "an" } else { "a" })
 }
 
 impl Config {

@@ -233,21 +233,25 @@ pub fn parse_time(text: &str) -> Option<Duration> {
     sum.checked_add(humantime::parse_duration(&text[start..]).ok()?)
 }
 
-/// Parses a size such as `"64MiB"`, `"512 KiB"` or `"4096"`; `None` if it is invalid or overflows
-/// 64 bits.
+/// Parses a size such as `"64MiB"`, `"10 MB"`, `"1.5g"` or `"4096"`; `None` if it is invalid or
+/// overflows 64 bits. As in PostgreSQL and systemd, every unit is a power of 1,024.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let text = text.trim().to_ascii_lowercase();
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let shift = match unit.trim_start() {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
+    let shift = match unit.strip_suffix('b').unwrap_or(unit).trim_start() {
+        "" => return number.parse().ok(),
+        "k" | "ki" => 10,
+        "m" | "mi" => 20,
+        "g" | "gi" => 30,
+        "t" | "ti" => 40,
         _ => return None,
     };
-    number.parse::<u64>().ok()?.checked_mul(1 << shift)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // With three digits, as in "1.024MB", the point may be a thousands separator.
+    let scale = [1, 10, 100].get(fraction.len())?;
+    let scaled = u128::from(format!("{whole}{fraction}").parse::<u64>().ok()?);
+    u64::try_from((scaled << shift) / scale).ok()
 }
 
 /// Formats `bytes` in the largest exact unit, so that [`parse_size`] can parse it back.

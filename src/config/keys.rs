@@ -55,18 +55,49 @@ impl Key {
         found.expect("docs/settings.md documents every key")
     }
 
+    /// Looks up a key by its name, which may be spelled like its flag or in upper case.
     pub(super) fn find(name: &str) -> Option<&'static Key> {
+        let name = normalize(name);
         KEYS.iter().find(|key| key.name == name)
     }
 
-    /// Looks up a key by name, or returns an error that lists the valid keys.
+    /// Like [`Key::find`], but returns an error that suggests the intended key.
     pub(super) fn named(name: &str, origin: &Origin) -> Result<&'static Key, Error> {
         Key::find(name).ok_or_else(|| {
-            let names = KEYS.iter().map(|key| key.name).chain(["[[members]]"]);
-            let allowed = names.collect::<Vec<_>>().join(", ");
-            Error::UnknownKey { origin: origin.clone(), key: name.to_owned(), allowed }
+            let advice = match intended_key(&normalize(name)) {
+                Some("members") => "IDs and advertised addresses belong in [[members]]".to_owned(),
+                Some(key) => format!("did you mean `{key}`?"),
+                None => "see `quicraft manual settings.md`".to_owned(),
+            };
+            Error::UnknownKey { origin: origin.clone(), key: name.to_owned(), advice }
         })
     }
+}
+
+fn normalize(name: &str) -> String {
+    name.to_ascii_lowercase().replace('-', "_")
+}
+
+/// The key that `name` misspells, or that has this name in other programs.
+fn intended_key(name: &str) -> Option<&'static str> {
+    const SIMILARITY_MIN: f64 = 0.85;
+    const SYNONYMS: [(&str, &str); 8] = [
+        ("members", "members nodes peers initial_cluster id node_id host peer client advertise"),
+        ("name", "node_name"),
+        ("data", "dir data_dir"),
+        ("certs", "cert_dir"),
+        ("peer_listen", "listen_peer_urls"),
+        ("client_listen", "listen bind port"),
+        ("etcd_listen", "listen_client_urls"),
+        ("store_max", "quota_backend_bytes"),
+    ];
+    let reversed = name.rsplit('_').collect::<Vec<_>>().join("_");
+    let synonyms = SYNONYMS.iter().flat_map(|(key, all)| all.split(' ').map(|word| (*key, word)));
+    let candidates = KEYS.iter().map(|key| (key.name, key.name)).chain(synonyms);
+    let similarity = |word| if word == reversed { 1.0 } else { strsim::jaro_winkler(word, name) };
+    let scored = candidates.map(|(key, word)| (key, similarity(word)));
+    let (key, score) = scored.max_by(|a, b| a.1.total_cmp(&b.1))?;
+    (score >= SIMILARITY_MIN).then_some(key)
 }
 
 /// A configuration field that can be set from text.

@@ -15,6 +15,7 @@
 //! - A returned `Config` has passed every rule in `check`.
 //! - Relative paths are relative to the current directory, not to the file.
 
+mod addresses;
 mod args;
 mod check;
 pub mod client_file;
@@ -23,6 +24,7 @@ mod file;
 mod forms;
 mod keys;
 mod machine;
+mod paths;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -75,6 +77,8 @@ pub struct Config {
     value_cache: Option<u64>,
     segment: Option<u64>,
     api_threads: Option<usize>,
+    /// The file that was read, if any.
+    file: Option<PathBuf>,
     /// The source of each key that was set explicitly.
     origins: BTreeMap<&'static str, Origin>,
     /// The source of each member, in the order of `settings.members`.
@@ -97,6 +101,7 @@ impl Config {
         let mut config = Self::blank();
         if let Some(path) = path {
             file::read(&mut config, path, &read(path)?)?;
+            config.file = Some(path.to_owned());
         }
         for key in &KEYS {
             let name = key.variable();
@@ -201,6 +206,7 @@ impl Config {
             value_cache: None,
             api_threads: None,
             segment: None,
+            file: None,
             origins: BTreeMap::new(),
             member_origins: Vec::new(),
         }
@@ -290,6 +296,10 @@ impl Config {
         }
         check::check(&self, machine)?;
         self.warnings = check::warnings(&self.settings, machine);
+        if self.settings.mode() == Mode::Native {
+            self.check_unexpanded_paths()?;
+            self.warnings.extend(self.address_warnings());
+        }
         Ok(self)
     }
 
@@ -335,8 +345,8 @@ pub enum Error {
     #[error("{origin}: {reason}")]
     Syntax { origin: Origin, reason: String },
     /// The key is unknown.
-    #[error("{origin}: unknown key `{key}`; valid keys are {allowed}")]
-    UnknownKey { origin: Origin, key: String, allowed: String },
+    #[error("{origin}: unknown key `{key}`; {advice}")]
+    UnknownKey { origin: Origin, key: String, advice: String },
     /// A required key is missing.
     #[error("{origin}: `{key}` is missing; expected {allowed}")]
     Missing { origin: Origin, key: String, allowed: String },

@@ -84,7 +84,19 @@ fn sizes_are_shown_so_that_they_read_back() {
     for bytes in [0, 1, 1023, 1024, 1536, 64 << 20, 3 << 30, 1 << 40, u64::MAX] {
         assert_eq!(parse_size(&show_size(bytes)), Some(bytes));
     }
-    for text in ["", "MiB", "-1", "1.5MiB", "1mb", "99999999999999999999", "99999999TiB"] {
+    for text in [
+        "",
+        "MiB",
+        "-1",
+        "1.5",
+        "1,5G",
+        "1.024M",
+        ".G",
+        "1..G",
+        "1iB",
+        "99999999999999999999",
+        "99999999TiB",
+    ] {
         assert_eq!(parse_size(text), None, "{text:?}");
     }
 }
@@ -92,7 +104,7 @@ fn sizes_are_shown_so_that_they_read_back() {
 #[test]
 fn an_unknown_key_names_line_and_what_is_allowed() {
     let message = refusal("name = \"n1\"\n\nheartbeet = \"1s\"\n");
-    assert!(message.starts_with("node.toml:3: unknown key `heartbeet`; valid keys are name, data"));
+    assert!(message.starts_with("node.toml:3: unknown key `heartbeet`; did you mean `heartbeat`?"));
     let message = refusal("[heartbeat]\nx = 1\n");
     assert!(message.contains("heartbeat is a table;"), "{message}");
     let text = member(1, "n1", "a:1", "a:2") + "port = 1\n";
@@ -200,8 +212,9 @@ fn numbers_keep_their_bounds() {
 #[test]
 fn unusual_cluster_sizes_cause_a_warning() {
     let of = |n: u64| {
-        let members =
-            (1..=n).map(|i| member(i, &format!("n{i}"), &format!("p{i}:1"), &format!("c{i}:1")));
+        let members = (1..=n).map(|i| {
+            member(i, &format!("n{i}"), &format!("127.0.0.{i}:7101"), &format!("127.0.0.{i}:7001"))
+        });
         parse(&members.collect::<String>()).unwrap().warnings.len()
     };
     assert_eq!((of(1), of(2), of(3), of(7), of(8)), (0, 1, 0, 0, 1));
@@ -363,5 +376,53 @@ fn contradictory_etcd_settings_are_rejected() {
     ] {
         let message = refusal(text);
         assert!(message.contains(part), "{message}");
+    }
+}
+
+#[test]
+fn common_spellings_of_keys_and_sizes_are_accepted() {
+    let usual = parse("value_max = \"1536KiB\"\netcd_tls_min = \"1.3\"").unwrap();
+    for size in ["1536k", "1536 KB", "1536Ki", "1.5M", "1.50mb", "1572864B"] {
+        let other = parse(&format!("value-max = {size:?}\nETCD_TLS_MIN = 1.3")).unwrap();
+        assert_eq!(values(&other), values(&usual), "{size}");
+    }
+}
+
+#[test]
+fn a_common_mistake_gets_its_correction() {
+    for (text, part) in [
+        ("data-dir = 'x'", "did you mean `data`?"),
+        ("max_memory = '1G'", "did you mean `memory_max`?"),
+        ("listen-peer-urls = 'x'", "did you mean `peer_listen`?"),
+        ("[[member]]", "belong in [[members]]"),
+        ("xyzzy = 1", "settings.md"),
+        ("[node]\nname = 'n1'", "the only section is [[members]]"),
+        ("txn_max = 1\ntxn-max = 2", "already set at node.toml:1"),
+        ("peer_listen = 0.0.0.0:7101", "with the quotes"),
+        ("name = “n1”", "typographic quotes"),
+        ("http_hosts = ['a', 'b']", "with commas"),
+        ("etcd_ca = '$HOME/ca.crt'", "$HOME is not expanded"),
+    ] {
+        assert!(refusal(text).contains(part), "{}", refusal(text));
+    }
+}
+
+#[test]
+fn listeners_that_contradict_the_members_cause_a_warning() {
+    let warnings = |listen: &str, peers: &str| {
+        let entry = |(id, peer)| member(id, &format!("n{id}"), peer, peer);
+        let members: String = (1..).zip(peers.split(' ')).map(entry).collect();
+        let text = format!("peer_listen = {listen:?}\nclient_listen = 'off'\n{members}");
+        parse(&text).unwrap().warnings.concat()
+    };
+    assert_eq!(warnings("0.0.0.0:1", "a:1 b:2 10.0.0.3:1"), "");
+    for (listen, peers, part) in [
+        ("127.0.0.1:1", "a:1", "node.toml:1: peer_listen is 127.0.0.1:1, but"),
+        ("0.0.0.0:1", "127.0.0.1:1", "node.toml:3: other machines cannot reach n1"),
+        ("0.0.0.0:1", "a:1 localhost:1", "node.toml:8: other machines cannot reach n2"),
+        ("0.0.0.0:1", "a:2", "the same port"),
+        ("0.0.0.0:1", "[fd00::1]:1", "\"[::]:1\""),
+    ] {
+        assert!(warnings(listen, peers).contains(part), "{}", warnings(listen, peers));
     }
 }

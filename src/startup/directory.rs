@@ -39,9 +39,10 @@ pub(super) fn decide(data: &Path, intent: &Intent) -> Result<Action> {
     }
 }
 
-/// Refuses to create the default data directory inside a data directory of etcd, whose clients
-/// would take the empty store for their data.
+/// Refuses to run in the wrong directory for the configuration's relative paths, or to create the
+/// default data directory inside one of etcd, whose clients would take the empty store for theirs.
 pub fn check_working_directory(config: &Config) -> Result {
+    config.check_relative_paths()?;
     let here = Path::new(".");
     let is_new = !config.is_given("data") && !config.settings.data.exists();
     if is_new && EtcdDir::new(here).database().exists() {

@@ -12,7 +12,7 @@ use std::{fs, io};
 use super::directory::{check_working_directory, preview};
 use super::error::{Error, Result};
 use super::first_start::{
-    JOINER_ID, TOKEN_SIGNER, certificate_hosts, check_host, first_config, host_name,
+    TOKEN_SIGNER, certificate_hosts, check_host, first_config, host_name, placeholder_id,
     remember_signer, write_config,
 };
 use super::plan::Intent;
@@ -71,7 +71,7 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
         }
     }
     let render = |name: &str, host: &str, model: &Listeners| {
-        first_config(&given, name, host, JOINER_ID, model)
+        first_config(&given, name, host, placeholder_id(name), model)
     };
     let (host_given, host) = (host, own_host(&given.settings, is_enrolled, host, via)?);
     let settings = if exists {

@@ -93,16 +93,24 @@ fn check_new(settings: &Settings) -> Result {
 
 /// Rejects a `--host` that differs from the node's address in the configuration file.
 pub(super) fn check_host(flags: &ConfigArgs, host: Option<&str>) -> Result {
-    let (Some(host), settings) = (host, flags.load()?.settings) else { return Ok(()) };
-    let own = settings.members.iter().find(|member| member.name == settings.name);
-    match own.map(|own| host_of(&own.peer_address)) {
-        Some(known) if known != host => Err(Error::Invalid(format!(
+    host_conflict(flags, &flags.load()?.settings, host).map_or(Ok(()), |it| Err(Error::Invalid(it)))
+}
+
+/// Describes how `--host` differs from the node's configured address, if it does.
+pub fn host_conflict(
+    flags: &ConfigArgs,
+    settings: &Settings,
+    host: Option<&str>,
+) -> Option<String> {
+    let own = settings.members.iter().find(|member| member.name == settings.name)?;
+    let (host, known) = (host?, host_of(&own.peer_address));
+    (known != host).then(|| {
+        format!(
             "--host is {host}, but {} gives this node's address as {known}: edit the file, or \
              omit --host",
             flags.file().0.display()
-        ))),
-        _ => Ok(()),
-    }
+        )
+    })
 }
 
 /// Creates the CA, the intermediate CA, this node's certificate and an admin client certificate.
@@ -197,11 +205,15 @@ pub fn certificate_hosts(host: &str) -> Vec<String> {
     [host.to_owned()].into_iter().chain(others).collect()
 }
 
+/// The ID in a joining node's configuration; the cluster assigns its real ID. It is never
+/// [`BOOTSTRAP_ID`], and depends on the name so that the entries of several nodes can be combined.
+pub(super) fn placeholder_id(name: &str) -> u64 {
+    u64::from(crc32fast::hash(name.as_bytes())).max(BOOTSTRAP_ID + 1)
+}
+
 /// The default cluster name, to which a random suffix is added.
 pub const CLUSTER_NAME: &str = "quicraft";
-/// The member ID of a node that bootstraps a cluster. A joining node's configuration holds
-/// `JOINER_ID` instead, so that it never bootstraps; the cluster assigns its real ID.
+/// The member ID of a node that bootstraps a cluster.
 const BOOTSTRAP_ID: u64 = 1;
-pub(super) const JOINER_ID: u64 = 2;
 /// The certificate of the intermediate CA that the node's latest join token pins.
 pub(super) const TOKEN_SIGNER: &str = "token-signer.der";

@@ -43,7 +43,9 @@ pub use self::directory::{check_unconfigured_restore, check_working_directory, p
 pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
 pub use self::error::{Error, Result};
 pub use self::etcd::{EtcdStart, Rollback, to_etcd};
-pub use self::first_start::{CLUSTER_NAME, certificate_hosts, create_first_node, with_port};
+pub use self::first_start::{
+    CLUSTER_NAME, certificate_hosts, create_first_node, host_conflict, with_port,
+};
 pub use self::force::{Forced, force_new_cluster};
 pub use self::listeners::listen_ip;
 pub use self::native::{check, prepare};

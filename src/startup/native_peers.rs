@@ -8,7 +8,7 @@ use super::error::{Error, Result};
 use super::local_member::{all_endpoints, is_foreign, member_id, other_endpoints};
 use super::retry::{RETRY_INTERVAL, retry};
 use crate::client::{Client, DetailedError, Error as ClientError, Manage, Options};
-use crate::proto::address::check_address;
+use crate::proto::address::{check_address, is_loopback};
 use crate::proto::inspect::{AdminRequest, CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::raft::Contact;
 use crate::server::{self, JoinListener, JoinResponse, Member, PathError, PathProbe, Settings};
@@ -93,6 +93,20 @@ pub(super) async fn reach_peers(
     for (name, address) in peers.iter().filter(|(_, address)| check_address(address).is_ok()) {
         let configured = settings.members.iter().find(|member| member.name == *name);
         let configured = configured.map(|it| it.peer_address.as_str()).filter(|it| it != address);
+        // This node would receive its own probe, and take it for the member's response.
+        let listen = settings.peer_listen;
+        let has_own_port = address.ends_with(&format!(":{}", listen.port()));
+        if configured.is_none()
+            && is_loopback(address)
+            && has_own_port
+            && listen.ip().is_unspecified()
+        {
+            let why = format!(
+                "{name} advertises the loopback address {address}: put the address of its machine \
+                 in its [[members]] entry, and restart {name}"
+            );
+            return Err(PathError { why, is_permanent: true });
+        }
         probe.reach(address, configured).await.map_err(|error| {
             let why = format!("this node cannot reach the peer port of {name}: {}", error.why);
             PathError { why, ..error }

@@ -42,6 +42,8 @@ fn the_syntax_of_other_tools_gets_one_tip() {
         ("cert generate", "`quicraft cert init`"),
         ("scan a z", "--from KEY --to KEY"),
         ("-o json ls a z", "--from KEY --to KEY"),
+        ("client put k v", "top-level commands"),
+        ("restore backup.snap", "restore.md"),
         ("statu", "'status'"),
     ] {
         let output = Command::new(binary()).args(line.split(' ')).output().unwrap();
@@ -55,7 +57,7 @@ fn the_syntax_of_other_tools_gets_one_tip() {
 fn a_bad_configuration_is_rejected_with_its_line_number() {
     let cluster = Cluster::builder().prepare();
     for (text, needles) in [
-        ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "valid keys are name, data"]),
+        ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "did you mean `name`?"]),
         ("\nheartbeat = 5", ["n1.toml:2: heartbeat = \"5\"", "expected a duration"]),
         ("\u{1}\u{2}", ["n1.toml:1: ", ""]),
         ("name = \"n7\"\n[[members]]", ["n1.toml:2: ", "missing"]),
@@ -247,4 +249,27 @@ async fn literal_values_are_never_read_from_a_file_or_standard_input() {
         }
         assert_eq!(cluster.cli(&["get", "k"]).stdout, value.repeat(4).as_bytes());
     }
+}
+
+#[test]
+fn mistaken_paths_and_addresses_are_reported_with_their_setting() {
+    let cluster = Cluster::builder().size(3).prepare();
+    fs::create_dir(cluster.path("elsewhere")).unwrap();
+    let run = |dir: &str, flags: &str, code: i32, expected: &str| {
+        let mut command = cluster.command();
+        command.current_dir(cluster.path(dir)).args(["node", "--check", "--config"]);
+        let output = command.args(flags.split(' ')).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{output:?}");
+    };
+    run("elsewhere", "../n1.toml", 2, "certs/ca.crt is in ..;");
+    run("elsewhere", "../n1.toml --certs ../certs --init", 2, "data/n1 is in ..;");
+    run("", "n1.toml --host db.example", 0, "ignoring a flag: --host is db.example");
+    run("", "n1.toml --data ~/n1", 2, "~ is not expanded");
+    // An older version may have created such a directory.
+    fs::rename(cluster.path("data"), cluster.path("~")).unwrap();
+    run("", "n1.toml --data ~/n1", 0, "");
+    let text = fs::read_to_string(cluster.path("n1.toml")).unwrap();
+    fs::write(cluster.path("n1.toml"), text.replace("peer = \"127.", "peer = \"10.")).unwrap();
+    run("", "n1.toml --data ~/n1", 2, "no other member can reach peer_listen 127.");
 }

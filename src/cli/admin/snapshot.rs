@@ -299,7 +299,9 @@ impl RestoreArgs {
 
 fn restore(args: &RestoreArgs) -> Result {
     let RestoreArgs { file, node, .. } = args;
-    let settings = node.config_args().load()?.settings;
+    let config = node.config_args().load()?;
+    config.check_relative_paths()?;
+    let settings = config.settings;
     let reserve = || Reservation::of_node(&settings.data);
     let init = |backup, gap| startup::init_from_backup(&settings, backup, file, gap);
     let explain = |error| restore_failure(error, file, &settings);

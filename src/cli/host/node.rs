@@ -173,7 +173,10 @@ fn serve(args: NodeArgs) -> Result {
     let runtime = new_runtime()?;
     let is_start = !(args.check || args.print_config || args.report.is_some());
     let mut is_first = is_start && runtime.block_on(first_start(&args))?;
-    let config = args.keys.config_args().load()?;
+    let flags = args.keys.config_args();
+    let mut config = flags.load()?;
+    let conflict = startup::host_conflict(&flags, &config.settings, args.host.as_deref());
+    config.warnings.extend(conflict.map(|why| format!("ignoring a flag: {why}")));
     if args.print_config {
         return print(&config.to_toml());
     }
@@ -182,6 +185,9 @@ fn serve(args: NodeArgs) -> Result {
     }
     startup::check_working_directory(&config)?;
     startup::check_unconfigured_restore(&config)?;
+    if args.check || args.init {
+        config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+    }
     if args.check {
         return check(&config, &args.intent());
     }
@@ -330,8 +336,11 @@ fn prepare_data<'a>(
 
 /// Implements `--check`: prints the result of each startup check.
 fn check(config: &Config, intent: &Intent) -> Result {
-    config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
-    let mut is_ok = true;
+    let mut is_ok = !config.is_isolated();
+    if !is_ok {
+        let listen = config.settings.peer_listen;
+        stderr::error(&Failure::usage(format!("no other member can reach peer_listen {listen}")));
+    }
     for found in startup::check(&config.settings, intent) {
         match found {
             Ok(good) => print(&format!("ok: {good}"))?,
