@@ -266,6 +266,8 @@ impl Client {
 
     /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.
     async fn request_token(&self, request: &AdminRequest) -> Result<(Pass, String), Error> {
+        let is_silence =
+            |error: &Error| matches!(error, Error::Unreachable { .. } | Error::Timeout { .. });
         let mut last = Error::Unreachable { tried: Vec::new() };
         for address in self.inner.routes.endpoints() {
             match inspect_once(&self.inner.routes, &address, request, self.timeout).await {
@@ -273,7 +275,9 @@ impl Client {
                 Ok((node_id, _)) => return Err(unexpected(node_id, "a token request")),
                 // The other nodes would deny the request too, unless they are unreachable.
                 Err(error @ Error::Denied { .. }) => return Err(error),
-                Err(error) => last = error,
+                Err(error) if is_silence(&last) => last = error,
+                // The reason that a node gave is more useful than the failure of a later endpoint.
+                Err(_) => {}
             }
         }
         Err(last)

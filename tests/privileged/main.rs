@@ -106,6 +106,7 @@ fn root_trials() -> Vec<Trial> {
         disk_states::a_follower_has_no_space_for_the_snapshot(Tokens).await,
         mount_namespaces::commands_need_no_device_files(),
         mount_namespaces::a_packaged_node_issues_certificates_unless_there_is_a_local_ca(),
+        network_namespaces::a_loopback_member_serves_remote_clients_but_admits_no_node(),
         network_namespaces::machines_in_separate_namespaces_join_are_replaced_and_leave(),
         network_namespaces::a_node_whose_machine_lost_its_address_says_so(),
         ownership::files_of_root_are_reported_with_a_chown_command_that_works().await,

@@ -62,6 +62,28 @@ pub(crate) fn machines_in_separate_namespaces_join_are_replaced_and_leave() {
     assert!(!endpoints.contains("10.0.0.4"), "{endpoints}");
 }
 
+pub(crate) fn a_loopback_member_serves_remote_clients_but_admits_no_node() {
+    let machines = Machines::isolated(3).unwrap();
+    let listen = "--peer-listen 0.0.0.0:7101 --client-listen 0.0.0.0:7001 --http-listen off";
+    let first = machines.start(1, &format!("quicraft node --new --host 127.0.0.1 {listen}"));
+    let on = |number: usize, line: &str| {
+        let line = line.replace("127.0.0.1", "10.0.0.1");
+        run(&machines.machine(number), &format!("{}{line}", machines.exec_prefix(number)))
+    };
+    let (ok, output) = on(2, &format!("timeout 60 {}", first.next));
+    assert!(!ok && output.contains("advertises the loopback address 127.0.0.1:7101"), "{output}");
+
+    let (_, login) = on(1, "quicraft token client app 2>/dev/null");
+    for line in [&login, "quicraft put key value", "quicraft get key"] {
+        let (ok, output) = on(3, line);
+        assert!(ok, "{line}: {output}");
+    }
+    // The second endpoint is unreachable, which must not hide the response of the first.
+    let line = format!("exec {}quicraft ui", machines.exec_prefix(3));
+    let ui = Node::spawn(&machines.machine(3), &line);
+    run_until(&ui.dir, "cat log", |log| log.contains("Serving the status page"));
+}
+
 pub(crate) fn a_node_whose_machine_lost_its_address_says_so() {
     let machines = Machines::on_loopback();
     let dir = machines.machine(1);
