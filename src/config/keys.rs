@@ -81,9 +81,10 @@ fn normalize(name: &str) -> String {
 /// The key that `name` misspells, or that has this name in other programs.
 fn intended_key(name: &str) -> Option<&'static str> {
     const SIMILARITY_MIN: f64 = 0.85;
-    const SYNONYMS: [(&str, &str); 8] = [
+    const SYNONYMS: [(&str, &str); 9] = [
         ("members", "members nodes peers initial_cluster id node_id host peer client advertise"),
         ("name", "node_name"),
+        ("log_level", "log logging"),
         ("data", "dir data_dir"),
         ("certs", "cert_dir"),
         ("peer_listen", "listen_peer_urls"),

@@ -13,7 +13,7 @@ impl Config {
             let first = path.split('/').next().unwrap_or_default();
             if first.starts_with(['~', '$']) && !Path::new(first).exists() {
                 let rule = format!(
-                    "{} = {path:?} is invalid, because {first} is not expanded; write the full path",
+                    "{} = {path:?} is invalid, because {first} is not expanded; use the full path",
                     key.name
                 );
                 return Err(Error::Rule { origin: self.origin(key.name), rule });

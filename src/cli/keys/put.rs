@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::lease::parse_id;
-use crate::cli::console::{Failure, Output, Result, ValueSyntax, json_value, print_line};
+use crate::cli::console::{Output, Result, ValueSyntax, json_value, print_line};
 use crate::client::{Client, LeaseId, Write};
 use crate::config::{LEASE_TTL, REVISION};
 
