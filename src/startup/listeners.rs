@@ -83,7 +83,7 @@ pub fn listen_ip(host: &str) -> IpAddr {
 }
 
 /// The address from which this machine would connect to `peer`. Nothing is sent.
-pub(super) fn source_ip(peer: SocketAddr) -> io::Result<IpAddr> {
+pub(crate) fn source_ip(peer: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr =
         if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;

@@ -46,6 +46,7 @@ pub use self::etcd::{EtcdStart, Rollback, to_etcd};
 pub use self::first_start::{CLUSTER_NAME, certificate_hosts, create_first_node, with_port};
 pub use self::force::{Forced, force_new_cluster};
 pub use self::listeners::listen_ip;
+pub(crate) use self::listeners::source_ip;
 pub use self::native::{check, prepare};
 pub use self::notify::SystemdNotifier;
 pub(crate) use self::ownership::ownership_advice;

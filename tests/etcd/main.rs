@@ -14,6 +14,7 @@ mod bursts;
 mod ids;
 mod json;
 mod listeners;
+mod parity;
 mod random;
 mod replay;
 mod rollout;

@@ -100,6 +100,7 @@ fn in_terms_of_flags(error: config::Error) -> Failure {
 /// and the URLs of its flags, because `etcdutl snapshot restore` is often run without them.
 pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Result<(), String> {
     options.is_existing = false;
+    options.first_start_error = None;
     options.has_peers = state.has_peers() && !options.force_new_cluster;
     if state.has_run || state.members.len() == 1 {
         let (name, peer_urls) = (options.name.clone(), options.advertise_peer_urls.clone());
@@ -144,6 +145,7 @@ fn member_file(
         }
         return Ok(file);
     }
+    options.check_first_start()?;
     let members = initial_members(options, warnings)
         .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;
     let ids = (!options.is_existing).then(|| etcd_ids(options, start.etcd_state()));

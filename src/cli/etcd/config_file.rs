@@ -144,7 +144,8 @@ impl Reader<'_> {
             }
             (Some(_), _) => Err(self.error(entry, "must contain keys such as `cert-file`")),
             (None, _) if key == "discovery-config" => {
-                Err(self.error(entry, "is not supported: list the members in `initial-cluster`"))
+                let flag = Flag::find("discovery-endpoints").expect("the flag is in the table");
+                self.values.set(flag, key, format!("{}:{}: {key}", self.path.display(), entry.line))
             }
             // etcd ignores these keys, although the author of the file expects a restriction.
             (None, _) if is_tls(key) && !key.ends_with("crl-file") && is_set(entry) => {

@@ -15,6 +15,8 @@ pub(super) enum Treatment {
     Honored,
     /// Accepted, with a note in the log.
     NoEffect,
+    /// Rejected if the member has no data. Otherwise it has no effect, as in etcd.
+    NeedsData,
     /// Rejected, unless its value is empty or the given one, which selects what Quicraft does.
     Rejected(&'static str),
 }
@@ -76,7 +78,9 @@ pub(super) fn help() -> String {
         let _ = match row.treatment {
             Treatment::Honored => writeln!(help, "    {}.", row.note),
             Treatment::NoEffect => writeln!(help, "    No effect. {}.", row.note),
-            Treatment::Rejected("") => writeln!(help, "    Rejected. {}.", row.note),
+            Treatment::NeedsData => {
+                writeln!(help, "    Rejected on the first start. {}.", row.note)
+            }
             Treatment::Rejected(but) => writeln!(help, "    Rejected unless {but}. {}.", row.note),
         };
     }
@@ -239,11 +243,12 @@ pub(super) static TABLE: &[Row] = &[
          retry-interval, snapshot, v, vv, test.coverprofile, test.outputdir",
         "Also ignored by etcd",
     ),
-    rejected(
-        "discovery URL, discovery-endpoints ADDRESSES, discovery-token TOKEN, discovery-srv DOMAIN",
-        "",
-        "Discovery is not supported: list the members in `--initial-cluster`",
-    ),
+    Row {
+        usages: "discovery URL, discovery-endpoints ADDRESSES, discovery-token TOKEN, \
+                 discovery-srv DOMAIN",
+        treatment: Treatment::NeedsData,
+        note: "Discovery is not supported: list the members in `--initial-cluster`",
+    },
     rejected("host-whitelist HOSTS", "*", "Host names are not checked: use TLS or a firewall"),
     rejected("proxy MODE", "off", "There is no v2 proxy: connect clients to the members"),
 ];

@@ -101,6 +101,10 @@ fn serve(flags: Values, arguments: &[OsString]) -> Result {
     let values = sources::resolve(flags, &environment)?;
     let notes = values.check_treatments()?;
     let options = Options::new(&values)?;
+    if !options.data_dir.exists() {
+        // Fail before the directory is created.
+        options.check_first_start()?;
+    }
     let mut translation = settings::translate(&values, &options, &environment)?;
     translation.warnings.splice(..0, values.warnings);
     let attempt = supervisor::maybe_supervise(arguments, &options, &translation.keys)?;

@@ -1,14 +1,15 @@
 //! The typed options of an etcd command line, with etcd's defaults applied.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv6Addr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
 
 use socket2::SockRef;
 
 use super::values::Values;
-use crate::cli::console::Result;
+use crate::cli::console::{Failure, Result};
 use crate::server::EtcdUrl;
+use crate::startup::source_ip;
 
 /// The options that identify a member and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(super) struct Options {
     pub(super) advertise_client_urls: Vec<EtcdUrl>,
     /// The members, sorted by name. The default is this member with `advertise_peer_urls`.
     pub(super) initial_cluster: Vec<InitialMember>,
+    /// Why the flags cannot create a member. A member that has data does not need them.
+    pub(super) first_start_error: Option<String>,
     /// Whether the member has peers. In a takeover, `initial_cluster` may omit them.
     pub(super) has_peers: bool,
     /// Whether `--initial-cluster-state` is `existing`.
@@ -70,13 +73,19 @@ impl Options {
     /// Applies etcd's defaults, and checks that the flags are consistent.
     pub(super) fn new(values: &Values) -> Result<Options> {
         let name = values.text("name").unwrap_or("default").to_owned();
-        let advertise_peer_urls = urls(values, "initial-advertise-peer-urls", Some(PEER_PORT))?;
+        let listen_peer_urls = urls(values, "listen-peer-urls", Some(PEER_PORT))?;
+        let mut advertise_peer_urls = urls(values, "initial-advertise-peer-urls", Some(PEER_PORT))?;
         let mut listen_client_urls = urls(values, "listen-client-urls", Some(CLIENT_PORT))?;
         listen_client_urls.extend(urls(values, "listen-client-http-urls", None)?);
         let state =
             values.choice("initial-cluster-state", &[("new", false), ("existing", true)])?;
-        let mut initial_cluster = initial_cluster(values)?;
+        let mut advertise_client_urls = urls(values, "advertise-client-urls", Some(CLIENT_PORT))?;
+        use_default_host(&mut advertise_client_urls, &listen_client_urls[0], CLIENT_PORT);
+        let initial_cluster = values.check_first_start().and_then(|()| initial_cluster(values));
+        let first_start_error = initial_cluster.as_ref().err().map(ToString::to_string);
+        let mut initial_cluster = initial_cluster.unwrap_or_default();
         if initial_cluster.is_empty() {
+            use_default_host(&mut advertise_peer_urls, &listen_peer_urls[0], PEER_PORT);
             let peer_urls = advertise_peer_urls.clone();
             initial_cluster.push(InitialMember { name: name.clone(), peer_urls });
         }
@@ -84,11 +93,12 @@ impl Options {
             data_dir: values.path("data-dir").unwrap_or_else(|| format!("{name}.etcd").into()),
             wal_dir: values.path("wal-dir"),
             name,
-            listen_peer_urls: urls(values, "listen-peer-urls", Some(PEER_PORT))?,
+            listen_peer_urls,
             advertise_peer_urls,
             listen_client_urls,
             listen_metrics_urls: urls(values, "listen-metrics-urls", None)?,
-            advertise_client_urls: urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
+            advertise_client_urls,
+            first_start_error,
             has_peers: initial_cluster.len() > 1,
             initial_cluster,
             is_existing: state.unwrap_or(false),
@@ -101,6 +111,11 @@ impl Options {
         check_enforceable(values, &PEER_RESTRICTIONS, &options.listen_peer_urls)?;
         options.check_client_tls(values)?;
         Ok(options)
+    }
+
+    /// Checks the flags that apply only to a member without data.
+    pub(super) fn check_first_start(&self) -> Result {
+        self.first_start_error.clone().map_or(Ok(()), |why| Err(Failure::usage(why)))
     }
 
     fn check_client_tls(&self, values: &Values) -> Result {
@@ -197,6 +212,19 @@ fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Et
     Ok(urls)
 }
 
+/// As in etcd, a member that listens on `0.0.0.0` replaces the default advertised URL with the
+/// address of its default route, even if that URL was given explicitly.
+fn use_default_host(advertised: &mut [EtcdUrl], listener: &EtcdUrl, default_port: u16) {
+    if let [url] = advertised
+        && !url.is_https()
+        && url.address == format!("localhost:{default_port}")
+        && let Some(port) = listener.address.strip_prefix("0.0.0.0:").filter(|port| *port != "0")
+        && let Ok(ip) = source_ip((UNASSIGNED_IP, default_port).into())
+    {
+        url.address = format!("{ip}:{port}");
+    }
+}
+
 /// Whether a socket on `[::]` accepts both IPv4 and IPv6, as etcd's sockets on `0.0.0.0` do.
 pub(super) fn has_dual_stack() -> bool {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0));
@@ -215,6 +243,8 @@ fn initial_cluster(values: &Values) -> Result<Vec<InitialMember>> {
     Ok(members.into_iter().map(|(name, peer_urls)| InitialMember { name, peer_urls }).collect())
 }
 
+/// An address that only the default route covers (RFC 5737). Nothing is sent to it.
+const UNASSIGNED_IP: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The flags that limit which certificates are accepted.

@@ -66,6 +66,7 @@ fn member(name: Option<String>, flags: &EtcdMemberFlags) -> Result<MemberFile> {
         unreachable!("the flags include neither --help nor --version");
     };
     let options = Options::new(&values)?;
+    options.check_first_start()?;
     let mut warnings = Vec::new();
     let members = cluster::initial_members(&options, &mut warnings)
         .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;

@@ -26,6 +26,7 @@ struct Outcome {
 fn derive(values: Values, environment: &[(OsString, OsString)]) -> Result<Outcome> {
     let notes = values.check_treatments()?;
     let options = Options::new(&values)?;
+    options.check_first_start()?;
     let translation = settings::translate(&values, &options, environment)?;
     let messages = [notes, values.warnings, translation.warnings].concat();
     Ok(Outcome { options, keys: translation.keys.into_iter().collect(), messages })
@@ -227,7 +228,7 @@ fn the_manual_has_the_table_of_flags() {
         let treatment = match row.treatment {
             Treatment::Honored => "Honored".to_owned(),
             Treatment::NoEffect => "No effect".to_owned(),
-            Treatment::Rejected("") => "Rejected".to_owned(),
+            Treatment::NeedsData => "Rejected on the first start".to_owned(),
             Treatment::Rejected(except) => format!("Rejected unless `{except}`"),
         };
         format!("| {} | {treatment} | {} |", flags.join(", "), row.note)

@@ -68,10 +68,21 @@ impl Values {
                 Treatment::Rejected(except) if text != except => {
                     return Err(Failure::usage(format!("{origin} is not supported. {note}")));
                 }
+                Treatment::NeedsData => {
+                    notes.push(format!("{origin} has no effect on a member that has data"));
+                }
                 Treatment::Honored | Treatment::Rejected(_) => {}
             }
         }
         Ok(notes)
+    }
+
+    /// Fails if a flag was given with which no member can be created.
+    pub(super) fn check_first_start(&self) -> Result {
+        let mut given = self.given.values().filter(|it| !it.text.is_empty());
+        given.find(|it| it.flag.row.treatment == Treatment::NeedsData).map_or(Ok(()), |it| {
+            Err(Failure::usage(format!("{} is not supported. {}", it.origin, it.flag.row.note)))
+        })
     }
 
     /// The value of an honored flag, unless it is absent or empty.
@@ -85,11 +96,9 @@ impl Values {
 
     /// Whether a flag has a value other than one that turns it off.
     pub(super) fn is_enabled(&self, name: &str) -> bool {
-        self.given.get(name).is_some_and(|value| match value.flag.row.treatment {
-            Treatment::Rejected(except) if value.text == except => false,
-            Treatment::Honored | Treatment::NoEffect | Treatment::Rejected(_) => {
-                !matches!(value.text.as_str(), "" | "false")
-            }
+        self.given.get(name).is_some_and(|value| match value.text.as_str() {
+            "*" => name != "host-whitelist",
+            text => !matches!(text, "" | "false"),
         })
     }
 

@@ -1,0 +1,32 @@
+//! Flags and requests that work on etcd, although a stricter server might reject them.
+
+use harness::binary;
+use harness::drop_in::DropIn;
+use serde_json::json;
+
+async fn member_with(flags: &[&str]) -> DropIn {
+    let mut member = DropIn::new("n1");
+    member.flags.extend(flags.iter().map(ToString::to_string));
+    member.start(binary());
+    member.put("k", "v").await;
+    member
+}
+
+#[tokio::test]
+async fn only_a_member_with_data_ignores_the_flags_of_the_first_start() {
+    let mut member = member_with(&[]).await;
+    for flag in ["--discovery-srv=etcd.test", "--initial-cluster=outdated"] {
+        member.kill9();
+        member.flags = vec![flag.to_owned()];
+        member.start(binary());
+        assert_eq!(member.call("kv/range", json!({"key": "aw=="})).await["count"], "1");
+
+        let mut empty = DropIn::new("n1");
+        std::fs::create_dir(empty.data()).unwrap();
+        empty.flags = vec![flag.to_owned()];
+        empty.start(binary());
+        assert_eq!(empty.exit().await.code(), Some(1));
+        assert!(empty.log().contains(flag.split_once('=').unwrap().0), "{}", empty.log());
+        assert!(!empty.data().join("member").exists());
+    }
+}
