@@ -80,8 +80,8 @@ pub use settings::etcd_url::EtcdUrl;
 pub use settings::memory::MemoryBudget;
 pub use settings::setup::renew_if_invalid;
 pub use settings::{
-    EtcdMemberSettings, EtcdPort, EtcdTls, ExternalFiles, HttpPort, JwtSettings, LogIo, Member,
-    PeerFiles, Settings,
+    EtcdMemberSettings, EtcdPort, EtcdTls, ExternalFiles, GrpcKeepAlive, HttpPort, JwtSettings,
+    LogIo, Member, PeerFiles, Settings,
 };
 pub use usage::clients::{ClientLoad, ClientLoads};
 pub use usage::prefixes::PrefixSampler;

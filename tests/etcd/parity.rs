@@ -2,6 +2,7 @@
 
 use harness::binary;
 use harness::drop_in::DropIn;
+use harness::web::send_head;
 use serde_json::json;
 
 async fn member_with(flags: &[&str]) -> DropIn {
@@ -28,5 +29,26 @@ async fn only_a_member_with_data_ignores_the_flags_of_the_first_start() {
         assert_eq!(empty.exit().await.code(), Some(1));
         assert!(empty.log().contains(flag.split_once('=').unwrap().0), "{}", empty.log());
         assert!(!empty.data().join("member").exists());
+    }
+}
+
+#[tokio::test]
+async fn only_listed_origins_and_hosts_are_served() {
+    let flags = ["--cors=http://ui.test:8080", "--host-whitelist=localhost,::1"];
+    let member = member_with(&flags).await;
+    for (method, host, origin, code) in [
+        ("OPTIONS", "localhost", "http://ui.test:8080", 200),
+        ("POST", "localhost:1", "http://ui.test:8080", 200),
+        ("POST", "[::1]:1", "http://ui.test:8080", 200),
+        ("POST", "localhost", "http://ui.test:8081", 403),
+        ("POST", "localhost.test", "http://ui.test:8080", 421),
+        ("POST", "127.0.0.1", "http://ui.test:8080", 421),
+    ] {
+        let head = format!(
+            "{method} /v3/maintenance/status HTTP/1.1\r\nhost: {host}\r\norigin: {origin}\r\n"
+        );
+        let response = send_head(member.client, &head).unwrap();
+        let is_readable = response.head.contains(&format!("allow-origin: {origin}"));
+        assert_eq!((response.code, is_readable), (code, code == 200), "{head}");
     }
 }

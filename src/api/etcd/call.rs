@@ -263,9 +263,7 @@ impl Call {
         // Choosing the branch may be a long read, because comparisons can cover many keys.
         let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
         let scans_values = long_reads::compares_many_values(txn);
-        let chosen =
-            long_reads::run_limited(self.service(), is_long, scans_values, self.deadline, choose)
-                .await??;
+        let chosen = long_reads::run_limited(self.service(), is_long, scans_values, choose).await?;
         for index in chosen.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
                 // Revision 0 here means that the client requested a negative revision.

@@ -9,7 +9,6 @@
 //! A response that needs more working memory than the node has is rejected.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -17,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
 use super::errors::{self, Result};
-use super::wire::chunked::{self, ChunkSender, RESERVED_STALL_TIMEOUT, STALL_TIMEOUT};
+use super::wire::chunked::{self, ChunkSender};
 use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
 use super::wire::rows::RowMessage;
@@ -73,12 +72,11 @@ impl Output {
         }
         let service = Arc::clone(&call.shared.service);
         let is_reserved = sort_bytes > WHOLE_BYTES_MAX;
-        let stall_timeout = if is_reserved { RESERVED_STALL_TIMEOUT } else { STALL_TIMEOUT };
         call.caller.load.add(Load::response(message.bytes()));
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
         let held_bytes = 2 * CHUNK_BYTES + message.read_bytes() + self.request_bytes;
         let _memory_charge = call.budget.replies.track(held_bytes);
-        let mut chunks = self.start(message.bytes(), service, stall_timeout).await?;
+        let mut chunks = self.start(message.bytes(), service, is_reserved).await?;
         message.stream(&mut chunks).await.map(|()| Bytes::new())
     }
 
@@ -90,9 +88,9 @@ impl Output {
         self,
         length: usize,
         service: Arc<Service>,
-        stall_timeout: Duration,
+        is_reserved: bool,
     ) -> Result<ChunkSender> {
-        let (chunks, response) = chunked::start(length, service, stall_timeout)?;
+        let (chunks, response) = chunked::start(length, service, is_reserved)?;
         self.started.send(response).map_err(|_| errors::STOPPED)?;
         // Let `run` pick up the response before this future can complete.
         tokio::task::yield_now().await;

@@ -1,8 +1,5 @@
 //! Decides which reads are slow, and runs them in the node's pool for slow work.
 
-use tokio::time::{Instant, timeout_at};
-
-use super::errors::{self, Result};
 use crate::auth::accesses;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Operand, Step, Txn};
@@ -16,26 +13,23 @@ pub(super) fn run_json<T>(service: &Service, is_long: bool, work: impl FnOnce() 
     }
 }
 
-/// Runs `work`, after waiting for a thread if it `is_long` or `scans_values`. Only a value scan
-/// fails at the deadline, because the scans ahead of it may take minutes.
+/// Runs `work`, after waiting for a thread if it `is_long` or `scans_values`.
 pub(super) async fn run_limited<T>(
     service: &Service,
     is_long: bool,
     scans_values: bool,
-    deadline: Instant,
     work: impl FnOnce() -> T,
-) -> Result<T> {
+) -> T {
     // Boxed, so that waiting does not enlarge the future of every request.
     let acquire = |class| Box::pin(service.limits.slow_work.acquire(class));
     let permit = if scans_values {
-        let permit = Box::pin(timeout_at(deadline, acquire(WorkClass::ValueScan))).await;
-        permit.map_err(|_| errors::TOO_MANY_REQUESTS)?
+        acquire(WorkClass::ValueScan).await
     } else if is_long {
         acquire(WorkClass::LongRead).await
     } else {
-        return Ok(work());
+        return work();
     };
-    Ok(permit.run_in_place(work))
+    permit.run_in_place(work)
 }
 
 /// Whether a transaction compares the values of a key range.

@@ -85,7 +85,9 @@ async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         Ok::<_, Infallible>(response.map(|body| BusyBody { body, _busy: busy }))
     });
     let mut http = Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    // As in etcd, a metrics listener keeps a connection open between scrapes.
+    let has_timeout = !matches!(requester, Requester::MetricsListener);
+    http.timer(TokioTimer::new()).header_read_timeout(has_timeout.then_some(HEADER_TIMEOUT));
     http.max_buf_size(BUFFER_BYTES);
     http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }

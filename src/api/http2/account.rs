@@ -19,8 +19,9 @@ use http::Request;
 
 use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX};
 use crate::quic::Meter;
+use crate::server::GrpcKeepAlive;
 
-/// The memory limits that a connection shares with other connections.
+/// The limits of a connection. It shares the memory limits with other connections.
 #[derive(Clone)]
 pub(in crate::api) struct Quota {
     /// The limit for everything that the connection's account covers.
@@ -34,6 +35,7 @@ pub(in crate::api) struct Quota {
     pub(in crate::api) is_probe: fn(&Request<()>, bool) -> bool,
     /// Called for each request. Returns false if the connection may serve only probes.
     pub(in crate::api) admit: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub(in crate::api) keep_alive: GrpcKeepAlive,
 }
 
 impl Quota {

@@ -18,7 +18,7 @@ use super::account::Quota;
 use super::dispatch::Frames;
 use super::frame::{self, ErrorCode};
 use super::incoming::Incoming;
-use super::keep_alive::{Action, KeepAlive, TICK};
+use super::keep_alive::{Action, KeepAlive};
 use super::limits::{BURST_BYTES_MAX, CLOSE_TIMEOUT, IDLE_BYTES_MAX, LINGER_TIMEOUT, READ_BYTES};
 use super::reply::Responder;
 use super::streams::{AbortOnDrop, Streams, excess};
@@ -46,6 +46,7 @@ where
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data: Send, Error: Send + Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
+    let keep_alive = KeepAlive::new(quota.keep_alive);
     let streams = Streams::new(quota);
     let guard = AbortOnDrop(Arc::clone(&streams));
     let spawn = |id: u64, request: Request<()>| {
@@ -72,8 +73,8 @@ where
         written: 0,
         is_delayed: false,
         frames: Frames::new(Arc::clone(&streams)),
-        keep_alive: KeepAlive::default(),
-        timer: Box::pin(sleep(TICK)),
+        timer: Box::pin(sleep(keep_alive.period())),
+        keep_alive,
         upload_capacity: None,
     };
     let mut stop = pin!(stop);
@@ -215,7 +216,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.written += sent;
-            self.keep_alive.on_write(sent);
             self.frames.on_write(sent);
         }
     }
@@ -247,7 +247,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// unused buffers.
     fn poll_keep_alive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while self.timer.as_mut().poll(context).is_ready() {
-            self.timer.as_mut().reset(Instant::now() + TICK);
+            self.timer.as_mut().reset(Instant::now() + self.keep_alive.period());
             self.frames.ack_bandwidth_ping();
             let mut streams = self.frames.streams.lock();
             match self.keep_alive.tick() {

@@ -27,6 +27,7 @@ pub(in crate::api) fn read_frames(input: &[u8]) -> usize {
         uploads,
         is_probe: |_, _| false,
         admit: Arc::new(|| true),
+        keep_alive: Default::default(),
     };
     let streams = Streams::new(quota);
     let mut frames = Frames::new(Arc::clone(&streams));

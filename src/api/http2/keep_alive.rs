@@ -1,20 +1,16 @@
-//! Detects a client that has stopped responding, without cutting off one that reads slowly.
-//!
-//! A silent client is sent a PING. The PING queues behind the responses in the socket buffers of
-//! both sides and of any proxy, where the server cannot observe the client's progress. The timeout
-//! is therefore extended until a client that reads [`READ_BYTES_PER_S`] would have reached it.
+//! Detects a client that has stopped responding, by etcd's rule: a silent client is sent a PING,
+//! and is disconnected unless it responds in time. TCP keep-alive detects a lost machine earlier.
 
 use std::time::Duration;
 
-/// The keep-alive state of a connection, which advances every [`TICK`].
-#[derive(Default)]
+use crate::server::GrpcKeepAlive;
+
+/// The keep-alive state of a connection, which advances every [`KeepAlive::period`].
 pub(super) struct KeepAlive {
-    /// The number of ticks since the client last sent data.
-    silent_ticks: u32,
-    /// The bytes written since the last tick.
-    written: usize,
-    /// The earlier bytes that the slowest supported client has yet to read.
-    backlog: usize,
+    settings: GrpcKeepAlive,
+    /// The time since the client last sent data, or since the PING.
+    silence: Duration,
+    has_pinged: bool,
 }
 
 /// What the connection must do after a tick.
@@ -26,33 +22,33 @@ pub(super) enum Action {
 }
 
 impl KeepAlive {
-    pub(super) fn on_read(&mut self) {
-        self.silent_ticks = 0;
+    pub(super) fn new(mut settings: GrpcKeepAlive) -> KeepAlive {
+        if settings.interval.is_zero() || settings.timeout.is_zero() {
+            settings.interval = Duration::MAX;
+        }
+        KeepAlive { settings, silence: Duration::ZERO, has_pinged: false }
     }
 
-    pub(super) fn on_write(&mut self, bytes: usize) {
-        self.written += bytes;
+    pub(super) fn period(&self) -> Duration {
+        self.settings.interval.clamp(Duration::from_secs(1), TICK)
+    }
+
+    pub(super) fn on_read(&mut self) {
+        (self.silence, self.has_pinged) = (Duration::ZERO, false);
     }
 
     pub(super) fn tick(&mut self) -> Action {
-        let read = READ_BYTES_PER_S * TICK.as_secs() as usize;
-        let unread = self.backlog.saturating_sub(read);
-        self.backlog = (unread + std::mem::take(&mut self.written)).min(BACKLOG_BYTES_MAX);
-        self.silent_ticks = self.silent_ticks.saturating_add(1);
-        match self.silent_ticks {
-            PING_TICKS => Action::Ping,
-            CLOSE_TICKS.. if unread == 0 => Action::Close,
-            _ => Action::None,
+        self.silence += self.period();
+        if self.has_pinged && self.silence >= self.settings.timeout {
+            return Action::Close;
         }
+        if !self.has_pinged && self.silence >= self.settings.interval {
+            (self.silence, self.has_pinged) = (Duration::ZERO, true);
+            return Action::Ping;
+        }
+        Action::None
     }
 }
 
+/// The longest period. Each tick also frees the connection's unused buffers.
 pub(super) const TICK: Duration = Duration::from_secs(30);
-/// A client is sent a PING after 60 to 90 seconds of silence.
-const PING_TICKS: u32 = 3;
-/// A client without a backlog has 60 seconds to respond to the PING.
-const CLOSE_TICKS: u32 = PING_TICKS + 2;
-/// The lowest rate at which a silent client must read.
-const READ_BYTES_PER_S: usize = 1 << 10;
-/// An upper bound on the socket buffers between the server and a client.
-const BACKLOG_BYTES_MAX: usize = 16 << 20;

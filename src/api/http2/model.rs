@@ -365,6 +365,7 @@ async fn run(seed: u64) -> [usize; 2] {
         uploads,
         is_probe: |_, _| false,
         admit: Arc::new(|| true),
+        keep_alive: Default::default(),
     };
     let server = Arc::new(Server {
         quota,

@@ -62,6 +62,7 @@ fn quota(streams: usize, uploads: usize) -> Quota {
         uploads: Meter::new(uploads),
         is_probe,
         admit: Arc::new(|| true),
+        keep_alive: Default::default(),
     }
 }
 
@@ -575,7 +576,7 @@ async fn only_the_bandwidth_ping_of_an_idle_connection_is_acknowledged_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_stays_connected_and_a_silent_client_does_not() {
+async fn a_silent_client_stays_connected_for_two_hours() {
     let (mut client, server) = Frames::start().await;
     client.send(frame::SETTINGS, 0, 0, b"\0\x04\x01\0\0\0").await;
     client.send(frame::WINDOW_UPDATE, 0, 0, b"\x01\0\0\0").await;
@@ -584,6 +585,7 @@ async fn a_slow_reader_stays_connected_and_a_silent_client_does_not() {
     while !client.next(frame::DATA).await.0.has(frame::END_STREAM) {
         sleep(Duration::from_secs(8)).await;
     }
+    sleep(Duration::from_secs(110 * 60)).await;
     assert!(!server.is_finished());
     let ended = timeout(Duration::from_secs(600), server).await.expect("the server must give up");
     assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);

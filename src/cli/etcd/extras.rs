@@ -7,7 +7,7 @@ use crate::cli::console::Result;
 use crate::config::Config;
 use crate::diagnostics::{EtcdLogging, LogOutput, Rotation};
 use crate::proto::size::PlainBytes;
-use crate::server::JwtSettings;
+use crate::server::{GrpcKeepAlive, JwtSettings};
 
 /// Changes to the configuration that has been loaded from the translated keys.
 #[derive(Debug, Default)]
@@ -15,6 +15,9 @@ pub(super) struct Extras {
     jwt: Option<JwtSettings>,
     bcrypt_cost: Option<u32>,
     has_gateway: bool,
+    cors_origins: Vec<String>,
+    host_whitelist: Vec<String>,
+    keep_alive: GrpcKeepAlive,
     has_v2_flag: bool,
     has_strict_reconfig: bool,
     logging: EtcdLogging,
@@ -27,10 +30,17 @@ pub(super) struct Extras {
 impl Extras {
     pub(super) fn new(values: &Values, warnings: &mut Vec<String>) -> Result<Extras> {
         let token = values.text("auth-token").unwrap_or("simple");
+        let GrpcKeepAlive { interval, timeout } = GrpcKeepAlive::default();
         Ok(Extras {
             jwt: jwt(token, warnings).map_err(|why| values.error("auth-token", why))?,
             bcrypt_cost: bcrypt_cost(values, warnings),
             has_gateway: values.is_not_false("enable-grpc-gateway"),
+            cors_origins: values.list("cors"),
+            host_whitelist: values.list("host-whitelist"),
+            keep_alive: GrpcKeepAlive {
+                interval: values.duration("grpc-keepalive-interval").unwrap_or(interval),
+                timeout: values.duration("grpc-keepalive-timeout").unwrap_or(timeout),
+            },
             has_v2_flag: values.is_enabled("enable-v2"),
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
@@ -44,6 +54,9 @@ impl Extras {
         settings.etcd.jwt = self.jwt;
         settings.etcd.bcrypt_cost = self.bcrypt_cost.unwrap_or(settings.etcd.bcrypt_cost);
         settings.etcd.has_gateway = self.has_gateway;
+        settings.etcd.cors_origins = self.cors_origins;
+        settings.etcd.host_whitelist = self.host_whitelist;
+        settings.etcd.keep_alive = self.keep_alive;
         settings.etcd.has_v2_flag = self.has_v2_flag;
         settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
         settings.quota_bytes = self.quota.map(PlainBytes);

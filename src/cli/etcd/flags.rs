@@ -119,6 +119,12 @@ pub(super) static TABLE: &[Row] = &[
     ),
     honored("listen-client-http-urls URLS", "More client listeners. Each serves gRPC and HTTP"),
     honored("enable-grpc-gateway, strict-reconfig-check", "The default is `true`"),
+    honored("cors ORIGINS", "Without this flag, requests from web pages are rejected"),
+    honored("host-whitelist HOSTS", "Applies to HTTP requests without TLS. The default is `*`"),
+    honored(
+        "grpc-keepalive-interval DURATION, grpc-keepalive-timeout DURATION",
+        "The defaults are `2h` and `20s`",
+    ),
     honored("listen-metrics-urls URLS", "Listeners for metrics and health probes"),
     honored(
         "listen-peer-urls URLS, initial-advertise-peer-urls URLS",
@@ -194,12 +200,10 @@ pub(super) static TABLE: &[Row] = &[
         "The rules for elections and membership changes are fixed",
     ),
     no_effect(
-        "grpc-keepalive-min-time DURATION, grpc-keepalive-interval DURATION, \
-         grpc-keepalive-timeout DURATION, max-concurrent-streams N, raft-read-timeout DURATION, \
+        "grpc-keepalive-min-time DURATION, max-concurrent-streams N, raft-read-timeout DURATION, \
          raft-write-timeout DURATION, socket-reuse-address, socket-reuse-port",
         "Connection limits, timeouts and socket options are built in",
     ),
-    no_effect("cors ORIGINS", "Cross-origin requests are always rejected"),
     no_effect(
         "client-cert-file FILE, client-key-file FILE",
         "A node does not connect to its own client port",
@@ -249,6 +253,5 @@ pub(super) static TABLE: &[Row] = &[
         treatment: Treatment::NeedsData,
         note: "Discovery is not supported: list the members in `--initial-cluster`",
     },
-    rejected("host-whitelist HOSTS", "*", "Host names are not checked: use TLS or a firewall"),
     rejected("proxy MODE", "off", "There is no v2 proxy: connect clients to the members"),
 ];

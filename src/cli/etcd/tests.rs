@@ -194,7 +194,6 @@ fn a_flag_that_restricts_access_takes_effect_or_is_rejected() {
         "--peer-crl-file crl",
         "--peer-cert-allowed-cn a",
         "--peer-cert-allowed-hostname a",
-        "--host-whitelist a",
     ] {
         assert!(from_line(flag).is_err(), "{flag} without TLS");
         for base in [HTTPS, &with_ca] {

@@ -5,6 +5,7 @@
 //! rejected if that is too small.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -15,6 +16,7 @@ use crate::quic::MeterGuard;
 pub struct WorkingMemory {
     /// One permit per KiB.
     permits: Arc<Semaphore>,
+    waiters: AtomicUsize,
     lender: Arc<ClientMemory>,
     bytes_max: usize,
 }
@@ -37,11 +39,16 @@ pub struct ExceedsPool {
 impl WorkingMemory {
     pub(crate) fn new(bytes_max: usize, lender: &Arc<ClientMemory>) -> WorkingMemory {
         let permits = Arc::new(Semaphore::new(bytes_max.div_ceil(KIB)));
-        WorkingMemory { permits, lender: Arc::clone(lender), bytes_max }
+        WorkingMemory { permits, waiters: 0.into(), lender: Arc::clone(lender), bytes_max }
     }
 
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
+    }
+
+    /// Whether a request is waiting for memory.
+    pub fn has_waiters(&self) -> bool {
+        self.waiters.load(Ordering::Relaxed) > 0
     }
 
     /// Reserves memory that only makes a request faster, if half of the pool then remains free.
@@ -72,6 +79,8 @@ impl WorkingMemory {
         let held = reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let more = bytes.min(self.bytes_max).div_ceil(KIB) - held;
         let more = u32::try_from(more).map_err(|_| exceeds)?;
+        self.waiters.fetch_add(1, Ordering::Relaxed);
+        scopeguard::defer! { self.waiters.fetch_sub(1, Ordering::Relaxed); }
         let permit = Arc::clone(&self.permits).acquire_many_owned(more).await;
         let permit = permit.expect("the semaphore is never closed");
         if bytes > self.bytes_max {
@@ -110,6 +119,20 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_pool_has_waiters_only_while_a_request_waits() {
+        let lender = ClientMemory::new(crate::server::MemoryBudget::AMPLE, 0);
+        let pool = WorkingMemory::new(1 << 20, &lender);
+        let (mut first, mut second) = Default::default();
+        pool.reserve(&mut first, 1 << 20).await.unwrap();
+        assert!(!pool.has_waiters());
+        let mut waiting = Box::pin(pool.reserve(&mut second, 1 << 20));
+        assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+        assert!(pool.has_waiters());
+        drop(waiting);
+        assert!(!pool.has_waiters());
+    }
 
     #[test]
     fn only_half_of_the_pool_is_spare() {

@@ -61,6 +61,11 @@ pub struct EtcdPort {
     pub jwt: Option<JwtSettings>,
     /// Whether the JSON gateway is served.
     pub has_gateway: bool,
+    /// The origins of the web pages that may use the port, or `*`.
+    pub cors_origins: Vec<String>,
+    /// The host names that HTTP requests without TLS may use. Empty or `*` allows all.
+    pub host_whitelist: Vec<String>,
+    pub keep_alive: GrpcKeepAlive,
     /// Whether etcd serves its v2 API with the same flags.
     pub has_v2_flag: bool,
     /// Whether a membership change needs stable connections, as with `--strict-reconfig-check`.
@@ -75,6 +80,22 @@ impl EtcdPort {
     /// Whether a listener uses TLS. Without a scheme, the TLS mode decides.
     pub fn is_tls(&self, listener: &EtcdUrl) -> bool {
         listener.is_tls.unwrap_or(self.tls != EtcdTls::Off)
+    }
+}
+
+/// When a silent HTTP/2 client is disconnected. Zero in either field means never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GrpcKeepAlive {
+    /// The silence after which the client is sent a PING.
+    pub interval: Duration,
+    /// How long the client then has to respond.
+    pub timeout: Duration,
+}
+
+impl Default for GrpcKeepAlive {
+    /// etcd's defaults.
+    fn default() -> GrpcKeepAlive {
+        GrpcKeepAlive { interval: Duration::from_secs(7200), timeout: Duration::from_secs(20) }
     }
 }
 

@@ -47,7 +47,7 @@ async fn an_invalid_request_is_rejected_and_the_connection_stays_open() {
 }
 
 #[tokio::test]
-async fn a_request_with_too_many_headers_is_rejected() {
+async fn headers_are_limited_only_by_their_size() {
     use http_body_util::Empty;
     use hyper::body::Bytes;
     use hyper::client::conn::http2::handshake;
@@ -58,7 +58,7 @@ async fn a_request_with_too_many_headers_is_rejected() {
     let (mut sender, connection) =
         handshake::<_, _, Empty<Bytes>>(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
-    for (headers, code) in [(50, 200), (1000, 429)] {
+    for (headers, code) in [(1000, 200), (3000, 431)] {
         let mut request =
             hyper::Request::post(format!("http://{}/v3/maintenance/status", server.address));
         for _ in 0..headers {
@@ -236,4 +236,34 @@ async fn the_last_member_cannot_be_removed() {
     let response = call(&mut client, "Cluster/MemberRemove", &format!("ID: {id}")).await;
     let expected = "error 2: etcdserver: re-configuration failed due to not enough started members";
     assert_eq!(response.trim_end(), expected);
+}
+
+#[tokio::test]
+async fn a_client_may_pause_for_a_minute_at_any_point() {
+    let server = Server::start_node().await;
+    let mut client = Connection::open(server.address).await;
+    for number in 0..8 {
+        let request = format!("key: \"{number}\" value: \"{}\"", "x".repeat(1 << 20));
+        assert!(call(&mut client, "KV/Put", &request).await.starts_with("PutResponse"));
+    }
+    let first = "GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let text = format!(
+        "{first}POST /v3/maintenance/snapshot HTTP/1.1\r\nhost: localhost\r\n\
+         connection: close\r\ncontent-length: 2\r\n\r\n{{}}"
+    );
+    let mut paused = Vec::new();
+    // Before the first request, between requests, during an upload, and during a download.
+    for at in [0, first.len(), text.len() - 1, text.len()] {
+        let (sent, rest) = text.as_bytes().split_at(at);
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        stream.write_all(sent).await.unwrap();
+        paused.push((stream, rest));
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(65)).await;
+    for (mut stream, rest) in paused {
+        stream.write_all(rest).await.unwrap();
+        let mut response = String::new();
+        timeout(TIMEOUT, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+        assert!(response.len() > 8 << 20 && !response.contains("\"error\""), "{}", rest.len());
+    }
 }

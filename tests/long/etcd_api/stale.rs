@@ -25,7 +25,7 @@ const CALLS: &[(&str, &str)] = &[
     ("Watch/Watch", "1 create_request { key: \"k\" }"),
 ];
 
-/// Methods that report the member's own revision if it cannot catch up within a second or two.
+/// Methods that report the member's own revision if it cannot catch up quickly.
 const WITH_FALLBACK: &[&str] = &[
     "Lease/LeaseKeepAlive",
     "Maintenance/Status",
@@ -34,7 +34,7 @@ const WITH_FALLBACK: &[&str] = &[
     "Watch/Watch",
 ];
 /// The earliest fallback: the shortest timeout, less the last pause between attempts.
-const FALLBACK_AFTER: Duration = Duration::from_millis(900);
+const FALLBACK_AFTER: Duration = Duration::from_millis(400);
 
 #[tokio::test]
 async fn every_header_includes_the_writes_that_a_new_leader_has_acknowledged() {

@@ -1,11 +1,11 @@
 //! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
-//! A connection is closed if it does not start speaking HTTP in time, if its certificate becomes
+//! A connection may stay idle for any length of time. It is closed if its certificate becomes
 //! invalid, or if it reads no responses while response memory is exhausted. A connection is
 //! drained when the node shuts down, and some time after its certificate has been renewed.
 
 use std::convert::Infallible;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -20,16 +20,16 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::grpc::CallRequest;
 use super::upgrade::Upgrade;
-use super::{http as plain, json, routes};
+use super::{browsers, http as plain, json, routes};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors;
 use crate::api::etcd::shared::Shared;
@@ -51,6 +51,12 @@ use crate::proto::author::ANONYMOUS;
 use crate::proto::users::Login;
 use crate::server::{Caller, CertificateUse, ConnectionGuard, Phase, Remote, Service, TcpPermit};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transport {
+    Plain,
+    Tls { chose_http2: bool },
+}
+
 /// Serves a connection until it is closed.
 pub(crate) async fn serve(
     mut stream: TcpStream,
@@ -68,19 +74,19 @@ pub(crate) async fn serve(
     if !is_tls {
         let stream =
             CountedStream::new(ChargedSocket::new(stream, &permit), Arc::clone(&shared.calls));
-        return serve_http(stream, false, &permit, anonymous(), &unused, &shared).await;
+        return serve_http(stream, Transport::Plain, &permit, anonymous(), &unused, &shared).await;
     }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
     }
     // Boxed, so that an open connection does not retain the memory of this future.
     let accepted = Box::pin(handshake(ChargedSocket::new(stream, &permit), &shared)).await;
-    let (stream, chose_http2, chain) = accepted.inspect_err(|error| {
+    let (stream, transport, chain) = accepted.inspect_err(|error| {
         service.limits.gates.etcd.failed_tcp(error);
         shared.acceptors.log_failure(remote.address, error);
     })?;
     let Some(chain) = chain else {
-        return serve_http(stream, chose_http2, &permit, anonymous(), &unused, &shared).await;
+        return serve_http(stream, transport, &permit, anonymous(), &unused, &shared).await;
     };
     let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
     let caller = caller.audited(service, remote);
@@ -94,7 +100,7 @@ pub(crate) async fn serve(
         None => service.enrollment.seen.connect_external(&who, &chain, from),
     };
     tokio::select! {
-        result = serve_http(stream, chose_http2, &permit, caller, &in_use, &shared) => result,
+        result = serve_http(stream, transport, &permit, caller, &in_use, &shared) => result,
         reason = shared.certificates.invalidated(&chain) => {
             tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
@@ -110,11 +116,12 @@ pub(crate) async fn serve(
 async fn handshake(
     socket: ChargedSocket,
     shared: &Shared,
-) -> io::Result<(CountedStream, bool, Option<Vec<CertificateDer<'static>>>)> {
+) -> io::Result<(CountedStream, Transport, Option<Vec<CertificateDer<'static>>>)> {
     let stream = shared.acceptors.accept(socket, shared.service.credentials()).await?;
     let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
-    Ok((CountedStream::new(stream, Arc::clone(&shared.calls)), chose_http2, chain))
+    let transport = Transport::Tls { chose_http2 };
+    Ok((CountedStream::new(stream, Arc::clone(&shared.calls)), transport, chain))
 }
 
 /// The caller for clients without a certificate: an admin, since the listener has no mutual TLS.
@@ -129,11 +136,10 @@ fn anonymous(service: &Service, address: Option<SocketAddr>) -> Caller {
     caller
 }
 
-/// Serves the requests of a client. `chose_http2` means that it negotiated HTTP/2 in its TLS
-/// handshake.
+/// Serves the requests of a client.
 async fn serve_http(
     mut counted: CountedStream,
-    chose_http2: bool,
+    transport: Transport,
     permit: &Arc<TcpPermit>,
     mut caller: Caller,
     in_use: &CertificateUse,
@@ -145,7 +151,7 @@ async fn serve_http(
         count.fetch_sub(1, Ordering::AcqRel);
     });
     let budget = ConnectionBudget::new(&shared.service, &caller);
-    let quota = quota(&shared.service, &caller, permit);
+    let quota = quota(shared, &caller, permit);
     caller.watch_memory = Some(permit.watch_memory(&caller.account));
     let from = caller.remote().and_then(|remote| remote.address).map(|address| address.ip());
     let caller = Arc::new(caller.on_behalf_of(Login::Anonymous, None));
@@ -153,15 +159,16 @@ async fn serve_http(
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&budget));
         let busy = permit.start_request();
         // Boxed, because the future of a request is moved several times.
-        let responding = Box::pin(respond(Box::new(CallRequest { call, request })));
+        let responding = Box::pin(respond(Box::new(CallRequest { call, request }), transport));
         async move { responding.await.map(|body| BusyBody { body, _busy: busy }) }
     };
     let served = async {
         let is_http2 = tokio::select! {
-            found = timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)) => found??,
+            found = counted.has_preface(http2::PREFACE) => found?,
+            () = in_use.superseded() => return Ok(()),
             () = after_idle_grace(&shared.service) => return Ok(()),
         };
-        if !is_http2 && chose_http2 {
+        if !is_http2 && matches!(transport, Transport::Tls { chose_http2: true }) {
             return Err(io::Error::other("invalid HTTP/2 preface"));
         }
         if !is_http2 {
@@ -199,18 +206,19 @@ async fn serve_http(
     }
 }
 
-fn quota(service: &Service, caller: &Caller, permit: &Arc<TcpPermit>) -> Quota {
+fn quota(shared: &Shared, caller: &Caller, permit: &Arc<TcpPermit>) -> Quota {
     // A request's task may outlive its connection, and must not keep the permit.
     let permit = Arc::downgrade(permit);
     Quota {
         streams: Arc::clone(&caller.account.streams),
-        guaranteed_bytes: service.limits.accounts.etcd.guaranteed_bytes(),
+        guaranteed_bytes: shared.service.limits.accounts.etcd.guaranteed_bytes(),
         uploads: Arc::clone(&caller.account.partial_frames),
         // `etcdctl endpoint health` reads a key, which the headers do not name.
         is_probe: |request, is_alone| {
             is_probe(request) || is_alone && request.uri().path() == "/etcdserverpb.KV/Range"
         },
         admit: Arc::new(move || permit.upgrade().is_some_and(|permit| permit.admit())),
+        keep_alive: shared.settings.keep_alive,
     }
 }
 
@@ -254,11 +262,11 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
             Ok::<_, Infallible>(response)
         }
     });
-    let ends_stream = async {
+    let superseded = async {
         in_use.superseded().await;
         is_superseded.store(true, Ordering::Relaxed);
         if !is_long_lived.load(Ordering::Relaxed) {
-            pending::<()>().await;
+            sleep(SUPERSEDED_GRACE).await;
         }
     };
     let mut serving = pin!(http().serve_connection(TokioIo::new(stream), respond).with_upgrades());
@@ -267,7 +275,7 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
         ended = serving.as_mut() => {
             return ended.map(|()| upgrade.lock().take()).map_err(io::Error::other);
         }
-        () = ends_stream => return Ok(None),
+        () = superseded => serving.as_mut().graceful_shutdown(),
         () = after_idle_grace(service) => serving.as_mut().graceful_shutdown(),
     }
     let drained = poll_fn(|context| match serving.as_mut().poll(context) {
@@ -293,18 +301,13 @@ async fn stopping(service: &Service) {
 
 fn http() -> Builder {
     let mut http = Builder::new();
-    http.timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(HEADER_BYTES_MAX);
+    http.header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);
     http
 }
 
-async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
+async fn respond(inbound: Box<CallRequest>, transport: Transport) -> Response<ResponseBody> {
     let CallRequest { call, request } = &*inbound;
-    let has_many_headers = request.headers().len() > HEADERS_MAX;
-    let started = if has_many_headers {
-        Err(Status::resource_exhausted("the request has too many headers"))
-    } else if request.headers().contains_key(&crate::api::etcd::FORWARDED) {
+    let started = if request.headers().contains_key(&crate::api::etcd::FORWARDED) {
         Err(Status::unavailable("this member no longer runs etcd"))
     } else {
         Ok(OpenRequest::start(&call.budget))
@@ -320,16 +323,33 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     };
     let response = if is_grpc(request) {
         routes::grpc(inbound).await
-    } else if call.shared.settings.has_gateway
-        && request.uri().path().starts_with("/v3")
-        && request.method() != Method::OPTIONS
-    {
-        // Boxed, so that this branch does not enlarge the future of every gRPC request.
-        Box::pin(json::respond(inbound.call, inbound.request)).await
     } else {
-        Box::pin(plain::respond(inbound.call, inbound.request)).await
+        // Boxed, so that this branch does not enlarge the future of every gRPC request.
+        Box::pin(respond_to_http(*inbound, transport)).await
     };
     ResponseBody::of(response, load)
+}
+
+/// Handles a request that is not gRPC.
+async fn respond_to_http(inbound: CallRequest, transport: Transport) -> Response<Body> {
+    let CallRequest { call, mut request } = inbound;
+    let port = &call.shared.settings;
+    if transport == Transport::Plain
+        && let Some(rejection) = browsers::reject_host(port, &request)
+    {
+        return rejection;
+    }
+    let origin = browsers::take_origin(port, request.headers_mut());
+    let is_json = request.uri().path().starts_with("/v3") && request.method() != Method::OPTIONS;
+    let mut response = if port.has_gateway && is_json {
+        json::respond(call, request).await
+    } else {
+        Box::pin(plain::respond(call, request)).await
+    };
+    if let Some(origin) = origin {
+        browsers::allow_origin(origin, response.headers_mut());
+    }
+    response
 }
 
 /// Whether a request is for monitoring or a backup, which the connection limits do not reject.
@@ -353,14 +373,9 @@ fn is_grpc(request: &Request<Body>) -> bool {
         && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
-const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down keeps an idle HTTP/1 connection open.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
-/// How long an HTTP/1 client may take to send the headers of its next request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an idle HTTP/1 connection stays open after its certificate has been superseded.
+const SUPERSEDED_GRACE: Duration = Duration::from_secs(60);
 /// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of headers, the same as hyper's HTTP/1 limit. In HTTP/2 a single byte can
-/// repeat a header, which then occupies 70 bytes of memory while the request is pending.
-const HEADERS_MAX: usize = 100;

@@ -10,7 +10,8 @@
 //! - A streaming response has one line per message. Its headers are delayed until the first
 //!   message, so that an earlier error can set the HTTP status.
 //! - A large message is converted in chunks. If it fails, the HTTP response is aborted.
-//! - Browser requests are rejected: any web page could otherwise use a port on its visitor's host.
+//! - Browser requests are rejected unless `--cors` allows their origin: any web page could
+//!   otherwise use a port on its visitor's host.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};

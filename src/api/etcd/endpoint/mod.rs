@@ -2,9 +2,10 @@
 //!
 //! `connection` authenticates the client, and chooses between `grpc`, `json` and plain `http`.
 //! `routes` is the method table, and `audit` describes the administrative methods. `fuzz` has the
-//! entry points for fuzzers. `transcoder` converts responses to JSON.
+//! entry points for fuzzers. `transcoder` converts responses to JSON. `browsers` checks origins.
 
 mod audit;
+mod browsers;
 pub(super) mod connection;
 pub mod fuzz;
 mod grpc;

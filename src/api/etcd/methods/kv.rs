@@ -57,9 +57,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
             Some(values) => plain.get_or_init(|| values).response(header, &rows, &query),
             None => range_response(&request, header, rows, query),
         };
-        let message =
-            long_reads::run_limited(call.service(), is_long, is_by_value, call.deadline, build)
-                .await??;
+        let message = long_reads::run_limited(call.service(), is_long, is_by_value, build).await?;
         call.count_response(&request.key, message.bytes());
         let sort_bytes = sort_bytes + plain.get().map_or(0, |it| it.reservation.bytes());
         output.send(&call, &message, reservation, sort_bytes).await

@@ -15,7 +15,7 @@ use super::{Call, Requests, Responses, Result, errors, large_responses, lease, p
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::api::etcd::wire::chunked::{RESERVED_STALL_TIMEOUT, send_while_reading};
+use crate::api::etcd::wire::chunked::send_while_reading;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::{Access, Verb};
 use crate::migration::Snapshot;
@@ -30,7 +30,7 @@ use crate::store::{ClusterMetadata, Range, Reader, Unreadable};
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.authorize(Verb::Status)?;
-    call.try_catch_up().await;
+    call.catches_up_within(STATUS_CATCH_UP_TIMEOUT).await;
     let status = call.service().status_for(&call.caller);
     let mut errors: Vec<String> = alarms(&call).iter().map(text).collect();
     if status.leader.is_none() {
@@ -236,8 +236,7 @@ async fn hash_at(call: &Call, view: ReadView, at: Revision) -> Result<u32> {
     call.service().limits.slow_work.run(WorkClass::FullScan, work).await.ok_or(errors::STOPPED)?
 }
 
-/// Streams an etcd snapshot file in chunks. The transfer is aborted if the client stalls, because
-/// it occupies a thread and pins a view of the store.
+/// Streams an etcd snapshot file in chunks.
 pub(crate) async fn snapshot(
     call: Call,
     mut requests: Requests<pb::SnapshotRequest>,
@@ -283,7 +282,7 @@ async fn send_snapshot(
             let blob = Bytes::from(chunk);
             let response =
                 pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version };
-            let queued = send_while_reading(&service, &sending, response, RESERVED_STALL_TIMEOUT);
+            let queued = send_while_reading(&service, &sending, response, true);
             runtime.block_on(queued).map_err(|_| io::ErrorKind::TimedOut.into())
         })
     });
@@ -335,6 +334,9 @@ async fn has_quorum(call: &Call) -> Result<bool> {
     Err(errors::TIMED_OUT.into())
 }
 
+/// Followers learn the commit index later than in etcd, so `Status` first catches up. Monitoring
+/// with a timeout of one second must still get a response from a member without a quorum.
+const STATUS_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a snapshot waits for an election before it settles for a state that may be stale.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
 /// The highest storage version that every etcd since 3.4 can open. etcd 3.7 has the same schema.

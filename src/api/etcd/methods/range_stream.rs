@@ -76,8 +76,7 @@ pub(crate) async fn range_stream(
     }
     let count = || view.reader.range(query.keys, at).count();
     let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
-    let count =
-        long_reads::run_limited(call.service(), is_long, false, call.deadline, count).await?;
+    let count = long_reads::run_limited(call.service(), is_long, false, count).await;
     sort(&mut chunk.kvs, property, query.mode);
     chunk.header = Some(call.shared.header(latest));
     chunk.count = count as i64;

@@ -118,9 +118,7 @@ async fn measure<'a>(
     let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
     let compares = long_reads::compares_many_values(txn);
     let find = || view.reader.step_views(txn, done);
-    let Some(views) =
-        long_reads::run_limited(call.service(), is_long, compares, call.deadline, find).await?
-    else {
+    let Some(views) = long_reads::run_limited(call.service(), is_long, compares, find).await else {
         return Ok(None);
     };
     let collects_all = request.sorts_after_reading();
@@ -136,9 +134,7 @@ async fn measure<'a>(
     let may_sort_values = collects_all
         || views.iter().any(|it| matches!(it, StepView::Rows(_, Select { sort: Sort::Value, .. })));
     let encode = || request.encode_results(header, &mut Steps::new(views, done));
-    let message =
-        long_reads::run_limited(call.service(), is_long, may_sort_values, call.deadline, encode)
-            .await??;
+    let message = long_reads::run_limited(call.service(), is_long, may_sort_values, encode).await?;
     Ok(Some((message, sort_bytes)))
 }
 

@@ -32,7 +32,6 @@ use crate::api::etcd::call::StreamCatchUp;
 use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
-use crate::api::etcd::wire::chunked::STALL_TIMEOUT;
 use crate::api::etcd::wire::framing::Batch;
 use crate::api::etcd::wire::open_requests::CHUNK_BYTES;
 use crate::api::etcd::wire::responses::frame_of;
@@ -322,7 +321,7 @@ impl Stream {
             }
             load.add(Load::response(length));
             let _memory_charge = unread.track(2 * CHUNK_BYTES + read_bytes);
-            let mut chunks = output.start(length, service, STALL_TIMEOUT).await?;
+            let mut chunks = output.start(length, service, false).await?;
             chunks.write(&head).await?;
             for change in changes {
                 if is_reported(&change) {

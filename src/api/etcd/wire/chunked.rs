@@ -17,7 +17,7 @@ use super::open_requests::CHUNK_BYTES;
 use super::responses::{Polled, UnaryResponse, frame_length, trailers};
 use crate::api::etcd::errors::{self, Result};
 use crate::proto::limits::KEY_BYTES_MAX;
-use crate::server::Service;
+use crate::server::{Service, WorkClass};
 
 /// Starts a message of `length` bytes, which are then written to the returned sender.
 ///
@@ -26,7 +26,7 @@ use crate::server::Service;
 pub(crate) fn start(
     length: usize,
     service: Arc<Service>,
-    stall_timeout: Duration,
+    is_reserved: bool,
 ) -> Result<(ChunkSender, UnaryResponse)> {
     let mut buffer = ChunkSender::new_buffer();
     buffer.put_u8(0);
@@ -34,7 +34,7 @@ pub(crate) fn start(
     let (sender, chunks) = mpsc::channel(1);
     let body = ChunkedBody { chunks, left: HEADER_BYTES + length, is_finished: false };
     Ok((
-        ChunkSender { buffer, sender, service, stall_timeout },
+        ChunkSender { buffer, sender, service, is_reserved },
         UnaryResponse::Chunked(Body::new(body)),
     ))
 }
@@ -44,7 +44,7 @@ pub(crate) struct ChunkSender {
     buffer: Vec<u8>,
     sender: mpsc::Sender<Bytes>,
     service: Arc<Service>,
-    stall_timeout: Duration,
+    is_reserved: bool,
 }
 
 impl ChunkSender {
@@ -86,22 +86,29 @@ impl ChunkSender {
             return Ok(());
         }
         let chunk = std::mem::replace(&mut self.buffer, ChunkSender::new_buffer());
-        send_while_reading(&self.service, &self.sender, chunk.into(), self.stall_timeout).await
+        send_while_reading(&self.service, &self.sender, chunk.into(), self.is_reserved).await
     }
 }
 
-/// Queues the next part of a response that holds a store reader.
+/// Queues the next part of a response that holds a store reader. `is_reserved` means that it also
+/// holds working memory or a thread.
 ///
 /// # Errors
-/// If the client has disconnected or stopped reading, or the node needs the reader's memory.
+/// If the client has disconnected, or the node needs what the response holds.
 pub(crate) async fn send_while_reading<T>(
     service: &Service,
     sender: &mpsc::Sender<T>,
     part: T,
-    stall_timeout: Duration,
+    is_reserved: bool,
 ) -> Result<()> {
-    for stalled_s in 0..stall_timeout.as_secs() {
-        if service.must_release_reader(stalled_s > 0) {
+    let is_contended = || {
+        service.limits.working.has_waiters()
+            || service.limits.slow_work.try_acquire(WorkClass::Transfer).is_none()
+    };
+    for stalled_s in 0..u64::MAX {
+        if service.must_release_reader(stalled_s > 0)
+            || is_reserved && stalled_s >= CONTENDED_STALL_S_MAX && is_contended()
+        {
             break;
         }
         if let Ok(permit) = timeout(Duration::from_secs(1), sender.reserve()).await {
@@ -143,8 +150,5 @@ impl HttpBody for ChunkedBody {
 }
 
 const FULL_BYTES: usize = CHUNK_BYTES - 2 * KEY_BYTES_MAX;
-/// How long a client may accept no chunk of a response. A slow client can need minutes to make
-/// space in the socket buffers, although it never stops reading.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// The same limit for a response that holds working memory, for which other requests may wait.
-pub(crate) const RESERVED_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may read nothing while other requests wait for what its response has reserved.
+const CONTENDED_STALL_S_MAX: u64 = 30;

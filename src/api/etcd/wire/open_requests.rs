@@ -262,12 +262,12 @@ impl RequestBody for http2::Incoming {
 }
 
 /// A request body that is still being received. Reading it fails if the client takes too long to
-/// send it.
+/// send it while other uploads wait for memory.
 pub(crate) struct PartialBody<B> {
     body: B,
     budget: Arc<ConnectionBudget>,
-    /// The upload deadline, set when the body first has to wait for the client.
-    deadline: Option<Pin<Box<Sleep>>>,
+    /// When the body first had to wait for the client, and the upload deadline.
+    deadline: Option<(Instant, Pin<Box<Sleep>>)>,
     /// The time from the first wait for the client until the latest frame arrived.
     waited: Duration,
 }
@@ -291,11 +291,17 @@ impl<B: RequestBody> HttpBody for PartialBody<B> {
                 self.deadline = None;
                 return Poll::Pending;
             }
-            let end = self.deadline.get_or_insert_with(|| Box::pin(sleep(UPLOAD_TIMEOUT)));
-            if end.as_mut().poll(context).is_pending() {
-                return Poll::Pending;
+            let PartialBody { budget, deadline, waited, .. } = &mut *self;
+            let (start, end) =
+                deadline.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(UPLOAD_TIMEOUT))));
+            loop {
+                ready!(end.as_mut().poll(context));
+                *waited = start.elapsed();
+                if budget.account.partial_frames.is_full() {
+                    break;
+                }
+                end.as_mut().reset(Instant::now() + Duration::from_secs(1));
             }
-            self.waited = UPLOAD_TIMEOUT;
             let late = Status::deadline_exceeded("timed out receiving the request");
             return Poll::Ready(Some(Err(late)));
         };
@@ -304,9 +310,8 @@ impl<B: RequestBody> HttpBody for PartialBody<B> {
                 lost.map_err(|error| Status::cancelled(format!("request interrupted: {error}")))
             }));
         };
-        if let Some(end) = &self.deadline {
-            self.waited =
-                (Instant::now() + UPLOAD_TIMEOUT).saturating_duration_since(end.deadline());
+        if let Some((start, _)) = self.deadline {
+            self.waited = start.elapsed();
         }
         Poll::Ready(Some(Ok(frame)))
     }
@@ -332,7 +337,7 @@ pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 const INFLATED_PERCENT_MAX: usize = 400;
 /// How long a client may read nothing while other clients are waiting for response memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client may take to send a request body, from its start or its last wait for memory.
+/// How long an upload may keep other uploads waiting, from its start or its last wait for memory.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Per-connection limit on unread responses. One message may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
