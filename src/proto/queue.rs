@@ -3,8 +3,8 @@
 //! Each waiter creates the key `NAME/LEASE`, with its lease ID in hexadecimal, and the oldest such
 //! key holds the lock. etcd's client libraries use the same layout, so all clients share one queue.
 //!
-//! Other keys under `NAME/` are ignored here, whereas etcd's libraries wait for them too. Mutual
-//! exclusion still holds, because every client waits at least for all earlier waiter keys.
+//! The native client ignores other keys under `NAME/`, whereas etcd's libraries and services wait
+//! for them too. Every client waits at least for all earlier waiter keys.
 
 use super::lease::LeaseId;
 use super::range::KeyRange;

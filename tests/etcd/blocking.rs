@@ -206,18 +206,14 @@ async fn the_remaining_ttl_of_a_new_lease_is_below_its_granted_ttl() {
 }
 
 #[tokio::test]
-async fn unrelated_keys_under_the_prefix_do_not_block_locks_or_elections() {
+async fn any_key_under_the_prefix_holds_a_lock_or_wins_an_election() {
     let server = Server::start_node().await;
     let mut client = Connection::open(server.address).await;
-    for lease in 1..=2 {
-        call(&mut client, "Lease/LeaseGrant", &format!("ID: {lease} TTL: 600")).await;
-    }
-    call(&mut client, "KV/Put", "key: \"l/last\" value: \"today\"").await;
-    call(&mut client, "KV/Put", "key: \"l/3\" value: \"busy\" lease: 2").await;
-    let lock = call(&mut client, "Lock/Lock", "name: \"l\" lease: 1").await;
-    assert!(lock.contains("key:\"l/1\""), "{lock}");
+    call(&mut client, "Lease/LeaseGrant", "ID: 26 TTL: 600").await;
+    // This client writes its lease ID in decimal.
+    call(&mut client, "KV/Put", "key: \"l/26\" lease: 26").await;
     let leader = call(&mut client, "Election/Leader", "name: \"l\"").await;
-    assert!(leader.contains("key:\"l/1\""), "{leader}");
+    assert!(leader.contains("key:\"l/26\""), "{leader}");
     // A client that passes no lease is granted one automatically, and waits like any other.
     let address = server.address;
     let waiting = tokio::spawn(async move {
@@ -225,8 +221,8 @@ async fn unrelated_keys_under_the_prefix_do_not_block_locks_or_elections() {
         call(&mut next, "Lock/Lock", "name: \"l\"").await
     });
     let count = "key: \"l/\" range_end: \"l0\" count_only: true";
-    while !call(&mut client, "KV/Range", count).await.contains("count:4") {}
+    while !call(&mut client, "KV/Range", count).await.contains("count:2") {}
     assert!(!waiting.is_finished());
-    call(&mut client, "Lock/Unlock", "key: \"l/1\"").await;
+    call(&mut client, "Lock/Unlock", "key: \"l/26\"").await;
     assert!(waiting.await.unwrap().contains("key:\"l/"));
 }

@@ -210,14 +210,14 @@ fn with_cleanup_deadline(call: &Call) -> Call {
     Call { deadline: Instant::now() + CLEANUP_TIMEOUT, ..call.clone() }
 }
 
-/// Returns all entries of a queue, in key order.
+/// Returns all entries of a queue, in key order. As in etcd, every key under the prefix is an
+/// entry, however its client has named it.
 pub(crate) fn entries<'r>(
     queue: &'r Queue,
     reader: &'r Reader,
     at: Revision,
 ) -> impl Iterator<Item = Row<'r>> {
-    let rows = reader.scan(Range::of(&queue.keys()), at);
-    rows.filter(|row| queue.is_waiter_key(row.key, LeaseId(row.lease), row.version))
+    reader.scan(Range::of(&queue.keys()), at)
 }
 
 /// Renews the lease, if there is one, while its client waits. Never returns.
