@@ -54,8 +54,8 @@ pub const TXN_OPERATIONS_MAX_DEFAULT: usize = 128;
 /// Upper bound on the configurable number of operations. Every node's store accepts this many.
 pub const TXN_OPERATIONS_CEILING: usize = 32_768;
 /// Maximum total steps and comparisons of a transaction, including nested ones, as a multiple of
-/// the per-branch limit. Bounds the leader's check for duplicate keys.
-pub const TXN_TOTAL_FACTOR: usize = 16;
+/// the per-branch limit. Bounds the memory of a decoded request.
+pub const TXN_TOTAL_FACTOR: usize = 64;
 /// Maximum total steps and comparisons under any configuration (16 MiB when decoded).
 pub const TXN_OPERATIONS_TOTAL_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
 /// Maximum nesting depth of transactions.

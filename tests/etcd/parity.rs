@@ -52,3 +52,11 @@ async fn only_listed_origins_and_hosts_are_served() {
         assert_eq!((response.code, is_readable), (code, code == 200), "{head}");
     }
 }
+
+#[tokio::test]
+async fn a_transaction_may_nest_64_transactions_of_64_operations() {
+    let member = member_with(&[]).await;
+    let inner = json!({"success": vec![json!({"request_delete_range": {"key": "aw=="}}); 64]});
+    let outer = json!({"success": vec![json!({"request_txn": inner}); 64]});
+    assert_eq!(member.call("kv/txn", outer).await["succeeded"], true);
+}

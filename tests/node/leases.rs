@@ -132,9 +132,8 @@ fn invalid_lease_requests_are_rejected() {
     assert_eq!(cluster.once(0, op()), Outcome::LeaseExists);
 }
 
-/// A short request must not keep all nodes busy for minutes.
 #[test]
-fn a_transaction_does_not_visit_the_same_keys_hundreds_of_times() {
+fn overlapping_deletions_reserve_capacity_for_each_key_only_once() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number}")).collect();
@@ -152,11 +151,7 @@ fn a_transaction_does_not_visit_the_same_keys_hundreds_of_times() {
         let steps = std::iter::repeat_n(run, count).flatten().collect();
         Op::Transact(Txn { steps })
     };
-    let session = cluster.open_session(0);
-    let command = Command::Write { session, seq: 1, acked_below: 1, op: runs(6) };
-    let request = cluster.send_write(0, &command);
-    assert!(matches!(cluster.wait(0, request), Response::Refused(Refusal::Invalid { .. })));
     assert_eq!(cluster.status(0).keys, 2000);
-    assert!(matches!(cluster.once(0, runs(1)), Outcome::Transacted { has_changed: true, .. }));
+    assert!(matches!(cluster.once(0, runs(6)), Outcome::Transacted { has_changed: true, .. }));
     assert_eq!(cluster.status(0).keys, 0);
 }

@@ -115,7 +115,7 @@ impl Shared {
 
     /// An upper bound on the list items of a valid request, such as a transaction's operations.
     pub(super) fn request_items_max(&self) -> usize {
-        (2 * TXN_TOTAL_FACTOR * self.service.limits.txn_operations_max)
+        (TXN_TOTAL_FACTOR * self.service.limits.txn_operations_max)
             .clamp(REQUEST_ITEMS_MIN, TXN_OPERATIONS_TOTAL_MAX)
     }
 
