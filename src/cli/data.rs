@@ -191,7 +191,7 @@ pub(super) enum DataCommand {
 /// Arguments of `quicraft append`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct AppendArgs {
-    /// Key to append to (1 to 4096 bytes)
+    /// Key to append to
     #[arg(allow_negative_numbers = true)]
     key: OsString,
     /// Data to append; @FILE reads a file, - reads standard input, and @@ escapes a leading @

@@ -368,7 +368,9 @@ fn an_invalid_key_is_identified_in_the_error() {
         refused.err().expect("the change is rejected").to_string()
     };
     assert_eq!(loaded(&file_of(std::slice::from_ref(&fine))).unwrap().0.keys(), 1);
-    let long = refused(position(3, 0), change(&[b'x'; 4097], 3, 1));
+    let file = file_of(&[(position(3, 0), change(&[b'x'; 4097], 3, 1))]);
+    assert_eq!(loaded(&file).unwrap().0.level(), crate::proto::level::ETCD_LIMITS);
+    let long = refused(position(3, 0), change(&vec![b'x'; 3 << 20], 3, 1));
     assert!(long.starts_with("cannot import key xxx"), "{long}");
     assert!(long.contains("… of revision 3 at offset 16400: a key is empty or longer"), "{long}");
     let twice = loaded(&file_of(&[fine.clone(), (position(2, 1), change(b"a", 2, 2))])).unwrap().0;

@@ -24,7 +24,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{
-    KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, key_is_valid,
+    KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, SHORT_KEY_BYTES_MAX, key_is_valid,
 };
 use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::range::{End, KeyRange};
@@ -556,7 +556,9 @@ impl Node {
         check_key(key)?;
         let (kept, added) = (!value.replaces(), value.plain_bytes());
         let before = if kept { self.store.value_bytes(key) } else { 0 };
-        if before + added > self.settings.value_bytes_max {
+        // The key and its value must fit in one frame.
+        let long_key = if key.len() > SHORT_KEY_BYTES_MAX { key.len() } else { 0 };
+        if long_key + before + added > self.settings.value_bytes_max {
             return Err(Refusal::TooLarge { limit: self.settings.value_bytes_max as u64 });
         }
         // Worst case: all pending proposals append to the same key.

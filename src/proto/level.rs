@@ -9,6 +9,7 @@
 //! and stops there.
 
 use super::command::{Command, Level, Op};
+use super::limits::{KEY_BYTES_MAX, LEASES_MAX, SHORT_KEY_BYTES_MAX};
 use super::users::MetadataOp;
 
 /// The first feature level at which large values are stored separately from their keys.
@@ -77,6 +78,18 @@ pub const LARGE_TRANSACTIONS: Level = Level(12);
 pub const DICTIONARY_REMOVAL: Level = Level(12);
 /// The first level at which the members report the sizes of their value caches.
 pub const CACHE_REPORTS: Level = Level(12);
+/// The first level with keys above [`SHORT_KEY_BYTES_MAX`], and more than [`LEASES_MAX`] leases.
+pub const ETCD_LIMITS: Level = Level(13);
+
+/// The size of the longest key that a store at this level accepts.
+pub fn key_bytes_max(level: Level) -> usize {
+    if level >= ETCD_LIMITS { KEY_BYTES_MAX } else { SHORT_KEY_BYTES_MAX }
+}
+
+/// The number of leases that a store at this level accepts.
+pub fn leases_max(level: Level) -> usize {
+    if level >= ETCD_LIMITS { usize::MAX } else { LEASES_MAX }
+}
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +103,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: Level(12), needed };
+    pub const OWN: Levels = Levels { highest: Level(13), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {
@@ -109,6 +122,8 @@ pub fn needed(command: &Command<'_>) -> Level {
         | Command::CheckpointLeases { .. }
         | Command::RenewLease { .. } => Level(1),
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
+            _ if op.key().is_some_and(|key| key.len() > SHORT_KEY_BYTES_MAX) => ETCD_LIMITS,
+            Op::Transact(txn) if txn.has_key_above(SHORT_KEY_BYTES_MAX) => ETCD_LIMITS,
             Op::Put { .. }
             | Op::Delete { .. }
             | Op::Append { .. }

@@ -1,7 +1,9 @@
 //! Every limit of the protocol, with its reason.
 
-/// Maximum key size. Keys are compared often and stored inline, so large data belongs in values.
-pub const KEY_BYTES_MAX: usize = 4096;
+/// Maximum key size, which exceeds the size of a request that etcd accepts by default.
+pub const KEY_BYTES_MAX: usize = 2 << 20;
+/// A longer key needs feature level 13, and counts toward the size limit of its value.
+pub const SHORT_KEY_BYTES_MAX: usize = 4096;
 /// Default maximum value size.
 pub const VALUE_BYTES_MAX_DEFAULT: usize = 4 << 20;
 /// Upper bound on the configurable value size. Every node's store accepts appends up to this size,
@@ -60,7 +62,7 @@ pub const TXN_TOTAL_FACTOR: usize = 64;
 pub const TXN_OPERATIONS_TOTAL_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
 /// Maximum nesting depth of transactions.
 pub const TXN_DEPTH_MAX: usize = 32;
-/// Maximum number of leases in a cluster (210 MiB without their keys).
+/// Maximum number of leases below feature level 13. Since that level, only memory limits them.
 pub const LEASES_MAX: usize = 1 << 20;
 /// Maximum number of leases, or of a lease's keys, in one reply.
 pub const LEASE_PAGE_MAX: usize = 1000;
@@ -97,7 +99,7 @@ pub use crate::raft::MEMBERS_MAX;
 
 const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_CEILING);
 const _: () = assert!(SESSION_IN_FLIGHT_MAX <= OUTCOMES_PER_PRINCIPAL_MAX);
-const _: () = assert!(KEY_BYTES_MAX < FRAME_OVERHEAD_BYTES_MAX);
+const _: () = assert!(SHORT_KEY_BYTES_MAX < FRAME_OVERHEAD_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX < u32::MAX as usize);
 /// Upper bound on all timeouts. A month fits into 32 bits of milliseconds, and can be added to any
 /// instant without overflow.

@@ -194,7 +194,7 @@ pub enum TxnError {
     #[error("a branch extends beyond the end of the step list")]
     BranchLength,
     /// A key is empty or too long.
-    #[error("a key must be 1 to 4096 bytes long")]
+    #[error("a key must be 1 byte to 2 MiB long")]
     Key,
     /// The same key is written twice.
     #[error("a key is written twice in one transaction")]
@@ -222,6 +222,16 @@ impl<'a> Txn<'a> {
         let total: usize = self.steps.iter().map(Step::operations).sum();
         total > 4 * BRANCH_MAX
             || total > BRANCH_MAX && self.check_branch(0..self.steps.len(), BRANCH_MAX, 0).is_err()
+    }
+
+    /// Whether a step refers to a single key of more than `bytes`. Range bounds are not keys.
+    pub fn has_key_above(&self, bytes: usize) -> bool {
+        let is_above = |keys: &KeyRange<'_>| keys.from.len() > bytes && keys.to == End::One;
+        self.steps.iter().any(|step| match step {
+            Step::If { compares, .. } => compares.iter().any(|compare| is_above(&compare.keys)),
+            Step::Put { key, .. } => key.len() > bytes,
+            Step::Delete { keys, .. } | Step::Select(Select { keys, .. }) => is_above(keys),
+        })
     }
 
     /// Whether no branch contains a write.

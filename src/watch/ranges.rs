@@ -19,7 +19,7 @@ use crate::proto::range::{End, KeyRange};
 pub(super) struct Keys {
     /// The start key, followed by the end key if the range has one.
     bytes: Arc<[u8]>,
-    from_bytes: u16,
+    from_bytes: u32,
     to: Kind,
 }
 
@@ -63,13 +63,13 @@ impl Keys {
             End::Before(end) => (Kind::Before, end),
             End::Open => (Kind::Open, &[][..]),
         };
-        let from_bytes = u16::try_from(keys.from.len()).expect("the key length limit fits in u16");
+        let from_bytes = u32::try_from(keys.from.len()).expect("the key length limit fits in u32");
         Keys { bytes: [keys.from, end].concat().into(), from_bytes, to }
     }
 
     #[inline]
     pub(super) fn range(&self) -> KeyRange<'_> {
-        let (from, end) = self.bytes.split_at(self.from_bytes.into());
+        let (from, end) = self.bytes.split_at(self.from_bytes as usize);
         let to = match self.to {
             Kind::One => End::One,
             Kind::Before => End::Before(end),

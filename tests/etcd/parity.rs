@@ -1,8 +1,9 @@
 //! Flags and requests that work on etcd, although a stricter server might reject them.
 
-use harness::binary;
 use harness::drop_in::DropIn;
+use harness::rpc::Connection;
 use harness::web::send_head;
+use harness::{binary, until};
 use serde_json::json;
 
 async fn member_with(flags: &[&str]) -> DropIn {
@@ -59,4 +60,33 @@ async fn a_transaction_may_nest_64_transactions_of_64_operations() {
     let inner = json!({"success": vec![json!({"request_delete_range": {"key": "aw=="}}); 64]});
     let outer = json!({"success": vec![json!({"request_txn": inner}); 64]});
     assert_eq!(member.call("kv/txn", outer).await["succeeded"], true);
+}
+
+#[tokio::test]
+async fn a_key_may_fill_most_of_a_request() {
+    let mut members = DropIn::cluster::<2>();
+    members.iter_mut().for_each(|member| member.start(binary()));
+    members[0].call("lease/grant", json!({"ID": 1, "TTL": 3600})).await;
+    let key = format!("\"{}\"", "k".repeat(600_000));
+    let put = format!("key: {key} value: \"v\" lease: 1");
+    let mut client = Connection::open(members[0].client).await;
+    until("the feature level", async || {
+        client.call("KV/Put", &put).await.unwrap().starts_with("PutResponse").then_some(())
+    })
+    .await;
+    members[1].kill9();
+    members[1].start(binary());
+    for member in &members {
+        member.put("barrier", "").await;
+        let mut client = Connection::open(member.client).await;
+        for (method, request) in [
+            ("KV/Range", format!("key: {key}")),
+            ("KV/Range", "key: \"k\" range_end: \"l\"".to_owned()),
+            ("Lease/LeaseTimeToLive", "ID: 1 keys: true".to_owned()),
+            ("Watch/Watch", format!("2 create_request {{ key: {key} start_revision: 1 }}")),
+        ] {
+            let response = client.call(method, &request).await.unwrap();
+            assert!(response.contains(&key), "{method}: {response:.200}");
+        }
+    }
 }

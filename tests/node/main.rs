@@ -356,7 +356,7 @@ fn commands_that_clients_may_not_send_are_refused() {
     let mut cluster = Cluster::new(1);
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
-    let long = "k".repeat(5000);
+    let long = "k".repeat(3 << 20);
     for command in [
         Command::Clock { now_ms: u64::MAX },
         put(session, 1, "", "empty key"),

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn an_oversized_key_is_a_bound_between_valid_keys() {
-        let longest = [b'a'; KEY_BYTES_MAX];
+        let longest = vec![b'a'; KEY_BYTES_MAX];
         for more in [1, 2, 100_000] {
             let beyond = vec![b'a'; KEY_BYTES_MAX + more];
             let alone = range(&beyond, b"").unwrap();

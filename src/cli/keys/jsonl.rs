@@ -391,7 +391,7 @@ mod tests {
             assert_eq!(parse(line.as_bytes()), has());
             assert_eq!(parse((line + "\r").as_bytes()), has());
         }
-        let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(4097));
+        let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(2_097_153));
         for (line, reason) in [
             (&b"{\"key\""[..], "invalid JSON at byte 6 of the line"),
             (b"[]", "not a JSON object"),
@@ -404,7 +404,7 @@ mod tests {
             (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
             (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
             (b"{\"key\": \"\xff\"}", "invalid UTF-8 at byte 10 of the line"),
-            (long.as_bytes(), "a key must be 1 to 4096 bytes long (got 4097)"),
+            (long.as_bytes(), "a key must be 1 to 2097152 bytes long (got 2097153)"),
         ] {
             let error = parse(line).unwrap_err();
             assert!(error.starts_with(reason), "{error}");

@@ -18,7 +18,7 @@ use crate::config::{LEASE_TTL, REVISION};
 /// Arguments of `quicraft put`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PutArgs {
-    /// Key to write (1 to 4096 bytes)
+    /// Key to write
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
     /// Value to write; @FILE reads a file, - reads standard input, and @@ escapes a leading @

@@ -460,10 +460,10 @@ mod tests {
     #[test]
     fn key_after_returns_the_next_valid_key() {
         assert_eq!(key_after(b"a"), Some(b"a\0".to_vec()));
-        let longest = [&[b'k'; KEY_BYTES_MAX - 2][..], b"a\xff"].concat();
-        let next = [&[b'k'; KEY_BYTES_MAX - 2][..], b"b"].concat();
+        let longest = [&vec![b'k'; KEY_BYTES_MAX - 2][..], b"a\xff"].concat();
+        let next = [&vec![b'k'; KEY_BYTES_MAX - 2][..], b"b"].concat();
         assert_eq!(key_after(&longest), Some(next));
-        assert_eq!(key_after(&[0xff; KEY_BYTES_MAX]), None);
+        assert_eq!(key_after(&vec![0xff; KEY_BYTES_MAX]), None);
     }
     use crate::client::LeaseId;
 

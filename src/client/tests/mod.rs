@@ -296,7 +296,8 @@ async fn limits_are_checked_before_anything_is_sent() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     assert_eq!(client.get("").await, Err(Error::KeyInvalid { bytes: 0 }));
-    assert_eq!(client.put(vec![1; 4097], "").await, Err(Error::KeyInvalid { bytes: 4097 }));
+    let bytes = crate::proto::limits::KEY_BYTES_MAX + 1;
+    assert_eq!(client.put(vec![1; bytes], "").await, Err(Error::KeyInvalid { bytes }));
     let too_long = vec![0; (4 << 20) + 1];
     assert_eq!(client.put("a", too_long).await, Err(Error::TooLarge { limit: 4 << 20 }));
     assert!(cluster.with(|shared| shared.writes.is_empty()));

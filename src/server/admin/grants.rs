@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::pki::check_name;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
-use crate::proto::limits::{KEY_BYTES_MAX, PERMISSIONS_MAX};
+use crate::proto::limits::{PERMISSIONS_MAX, SHORT_KEY_BYTES_MAX};
 use crate::proto::range::End;
 use crate::proto::users::access::{AccessChange, ClientChange};
 use crate::proto::users::{MetadataOp, Permission, ROOT};
@@ -76,7 +76,7 @@ pub(super) fn check(
     }
     let (AccessChange::Grant(ranges) | AccessChange::Deny(ranges)) = change else { return Ok(()) };
     if !ranges.iter().all(is_valid) {
-        return Err(format!("a prefix is limited to {KEY_BYTES_MAX} bytes"));
+        return Err(format!("a prefix is limited to {SHORT_KEY_BYTES_MAX} bytes"));
     }
     if ranges.len() > PERMISSIONS_MAX {
         return Err(format!("a client is limited to {PERMISSIONS_MAX} prefixes"));
@@ -136,7 +136,7 @@ fn is_valid(permission: &Permission) -> bool {
     let end_bytes = if let End::Before(end) = range.to { end.len() } else { 0 };
     (permission.reads || permission.writes)
         && !range.is_empty()
-        && range.from.len().max(end_bytes) <= KEY_BYTES_MAX
+        && range.from.len().max(end_bytes) <= SHORT_KEY_BYTES_MAX
 }
 
 /// Timeout for committing a change and applying it on this node.

@@ -25,7 +25,7 @@ use crate::node::run::Notifier;
 use crate::node::{Forward, Forwarded, Responder, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, HEADER_BYTES, encode_header};
-use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX};
 use crate::proto::peer::ForwardKind;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError, WriterDriver};
@@ -222,7 +222,8 @@ async fn read(
     open: &Pending,
     responses: &Responses,
 ) -> Result<(), quic::Error> {
-    let mut reader = FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX);
+    // A page of a lease's keys may end with the longest key.
+    let mut reader = FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX + KEY_BYTES_MAX);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await? {
         let resolved = open.resolve(&mut frames, responses);

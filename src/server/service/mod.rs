@@ -597,7 +597,7 @@ impl Service {
             return Err(Refusal::TooLarge { limit: KEY_BYTES_MAX as u64 });
         }
         if !range_is_valid(&keys) {
-            return Err(invalid("keys must be 1 to 4096 bytes long"));
+            return Err(invalid("keys must be 1 byte to 2 MiB long"));
         }
         if keys.is_empty() {
             return Err(invalid("the range is empty: its end must be greater than its start"));

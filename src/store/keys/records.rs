@@ -23,7 +23,7 @@
 //! | 0 | 4 | newest version; 0 if there is none yet |
 //! | 4 | 4 | next node in the bucket's overflow chain, if any (`bucket.rs`) |
 //! | 8 | 4 | previous node in key order; 0 for the first |
-//! | 12 | 4 | key length (low 16 bits), height (next 8) |
+//! | 12 | 4 | low 16 bits of the key length, height (8 bits), high 8 bits of the key length |
 //! | 16 | height x 8 | links: the next node at each level (low 4 bytes) and the first 4 bytes of its key (high, big-endian) |
 //! | 16 + 8 x height | | key |
 
@@ -53,7 +53,8 @@ impl<'a> Node<'a> {
 
     #[inline]
     pub(crate) fn key(self) -> &'a [u8] {
-        let len = (self.meta() & 0xffff) as usize;
+        let meta = self.meta();
+        let len = (meta & 0xffff | meta >> 24 << 16) as usize;
         let height = self.height();
         // SAFETY: `new_node` allocated `NODE_WORDS + height` words and `len` bytes, and node
         // offsets come only from acquire loads of links or from the writer itself.
@@ -63,7 +64,7 @@ impl<'a> Node<'a> {
     /// The number of skiplist levels on which the node is linked.
     #[inline]
     pub(crate) fn height(self) -> usize {
-        (self.meta() >> 16) as usize
+        (self.meta() >> 16 & 0xff) as usize
     }
 
     #[inline]
@@ -190,7 +191,7 @@ pub(crate) fn new_node(writer: &mut ArenaWriter, key: &[u8], before: &[Offset]) 
     assert!(len <= KEY_BYTES_MAX, "a key of {len} bytes is too long");
     let back = if before[0] == ROOT { Offset::NULL } else { before[0] };
     let mut words = [0; NODE_WORDS + HEIGHT_MAX];
-    words[1] = word_of([back.0, len as u32 | (height as u32) << 16]);
+    words[1] = word_of([back.0, (len & 0xffff | height << 16 | len >> 16 << 24) as u32]);
     for (level, (word, &at)) in words[NODE_WORDS..].iter_mut().zip(before).enumerate() {
         *word = Link::load(writer.arena(), at, level).word();
     }
@@ -252,4 +253,4 @@ const ROOT_SPLITS_HALF: usize = 2;
 const ROOT_SEGMENTS_HALF: usize = (NODE_WORDS + HEIGHT_MAX) * 2;
 const ROOT_CHANGES_HALF: usize = ROOT_SEGMENTS_HALF + SEGMENTS_MAX;
 const ROOT_WORDS: usize = ROOT_CHANGES_HALF / 2 + 1;
-const _: () = assert!(KEY_BYTES_MAX <= 0xffff);
+const _: () = assert!(KEY_BYTES_MAX < 1 << 24);

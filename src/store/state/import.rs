@@ -58,20 +58,22 @@ impl Import {
     /// Adds a lease, clamping its TTL and remaining time to the allowed range.
     ///
     /// # Errors
-    /// If the ID is zero or already in use, or there are too many leases.
+    /// If the ID is zero or already in use.
     pub fn lease(
         &mut self,
         id: LeaseId,
         ttl_s: u64,
         left_ms: Option<u64>,
     ) -> Result<(), ImportError> {
-        match self.leases.grant(id, ttl_s, None) {
+        if self.leases.len() >= level::leases_max(self.level) {
+            self.raise_level_to(level::ETCD_LIMITS);
+        }
+        match self.leases.grant(id, ttl_s, None, self.level) {
             Outcome::LeaseGranted { ttl_s } => {
                 let left_ms = left_ms.map(|left_ms| left_ms.min(ttl_s * 1000));
                 left_ms.into_iter().for_each(|left_ms| self.leases.checkpoint_ttl(id, left_ms));
                 Ok(())
             }
-            Outcome::LeasesFull => Err(ImportError("there are too many leases")),
             _ => Err(ImportError("a lease ID is zero or duplicated")),
         }
     }
@@ -105,7 +107,11 @@ impl Import {
 
     /// Starts the store at [`level::PARITY`], which supports values in files and all metadata.
     pub fn raise_level(&mut self) {
-        self.level = level::PARITY;
+        self.raise_level_to(level::PARITY);
+    }
+
+    fn raise_level_to(&mut self, level: Level) {
+        self.level = self.level.max(level);
         self.space.use_extents(true);
     }
 
@@ -179,7 +185,10 @@ impl Import {
 
     fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) -> Result<(), ImportError> {
         if !key_is_valid(key) {
-            return Err(ImportError("a key is empty or longer than 4096 bytes"));
+            return Err(ImportError("a key is empty or longer than 2 MiB"));
+        }
+        if key.len() > level::key_bytes_max(self.level) {
+            self.raise_level_to(level::ETCD_LIMITS);
         }
         let revision = Revision(header.revision);
         if revision < self.newest || revision.0 >= INDEX_MAX {

@@ -16,9 +16,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::{ByteBuf, Bytes};
 
-use crate::proto::command::{Outcome, Principal};
+use crate::proto::command::{Level, Outcome, Principal};
 use crate::proto::lease::LeaseId;
-use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_MAX};
+use crate::proto::level::leases_max;
+use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
@@ -63,19 +64,25 @@ impl Lease {
 
 impl Leases {
     /// Creates a lease, clamping its TTL to the allowed range.
-    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: u64, owner: Option<Principal>) -> Outcome {
-        match self.check_new(id) {
+    pub(crate) fn grant(
+        &mut self,
+        id: LeaseId,
+        ttl_s: u64,
+        owner: Option<Principal>,
+        level: Level,
+    ) -> Outcome {
+        match self.check_new(id, level) {
             Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false, owner) },
             Err(refused) => refused,
         }
     }
 
     /// Checks that a lease with this ID can be created.
-    pub(crate) fn check_new(&self, id: LeaseId) -> Result<(), Outcome> {
+    pub(crate) fn check_new(&self, id: LeaseId, level: Level) -> Result<(), Outcome> {
         match id {
             LeaseId::NONE => Err(Outcome::LeaseUnknown),
             id if self.all.contains_key(&id) => Err(Outcome::LeaseExists),
-            _ if self.all.len() >= LEASES_MAX => Err(Outcome::LeasesFull),
+            _ if self.all.len() >= leases_max(level) => Err(Outcome::LeasesFull),
             _ => Ok(()),
         }
     }
@@ -388,6 +395,17 @@ const KEY_BYTES: u64 = 48;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_number_of_leases_is_limited_only_below_the_feature_level() {
+        let mut leases = Leases::default();
+        for id in 1..=leases_max(Level(12)) as u64 {
+            leases.insert(LeaseId(id), 60, false, None);
+        }
+        let mut grant = |level| leases.grant(LeaseId(u64::MAX), 60, None, Level(level));
+        assert_eq!(grant(12), Outcome::LeasesFull);
+        assert_eq!(grant(13), Outcome::LeaseGranted { ttl_s: 60 });
+    }
 
     #[test]
     fn key_sets_stay_ordered_and_survive_serialization() {

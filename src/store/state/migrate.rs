@@ -19,8 +19,9 @@ use super::write::WriteContext;
 use crate::proto::author::Author;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseId;
-use crate::proto::limits::{LEASES_MAX, MIGRATION_BATCH_BYTES_MAX, VALUE_BYTES_CEILING};
-use crate::proto::limits::{ROLES_MAX, USERS_MAX, key_is_valid};
+use crate::proto::level::{key_bytes_max, leases_max};
+use crate::proto::limits::{MIGRATION_BATCH_BYTES_MAX, VALUE_BYTES_CEILING};
+use crate::proto::limits::{ROLES_MAX, USERS_MAX};
 use crate::proto::migration::{MigrationOp, MigrationRefusal, Phase, Record, Runner};
 use crate::raft::INDEX_MAX;
 use crate::store::keys::stamps::RawStamp;
@@ -195,6 +196,7 @@ impl WriteContext<'_> {
         // The keys that the current revision has changed; `None` once it has been published.
         let mut changed: Option<BTreeSet<&[u8]>> = None;
         let mut leases = self.leases.len();
+        let key_is_valid = |key: &[u8]| (1..=key_bytes_max(self.level)).contains(&key.len());
         for record in Record::all(batch) {
             records = records.checked_sub(1)?;
             let record = record.ok()?;
@@ -217,7 +219,7 @@ impl WriteContext<'_> {
                 Record::Delete { key } => changed.as_mut()?.insert(key) && key_is_valid(key),
                 Record::Lease { id, .. } => {
                     leases += usize::from(self.leases.get(id).is_none());
-                    id.is_some() && leases <= LEASES_MAX
+                    id.is_some() && leases <= leases_max(self.level)
                 }
                 Record::Users(encoded) => decode_users(encoded).is_some(),
                 Record::Compact(_) | Record::EndLease(_) | Record::Loading(_) => true,

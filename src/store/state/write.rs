@@ -82,7 +82,7 @@ impl WriteContext<'_> {
             }
             Op::Transact(ref txn) => self.transact(txn),
             Op::GrantLease { id, ttl_s } => {
-                let outcome = self.leases.grant(id, ttl_s, self.lease_owner());
+                let outcome = self.leases.grant(id, ttl_s, self.lease_owner(), self.level);
                 self.counts.granted_leases +=
                     u64::from(matches!(outcome, Outcome::LeaseGranted { .. }));
                 outcome
@@ -193,7 +193,7 @@ impl WriteContext<'_> {
             NewLease::Keep if value.replaces() && !self.space.exists(key) => {
                 Err(Outcome::KeyMissing)
             }
-            NewLease::Own { id, .. } => self.leases.check_new(id),
+            NewLease::Own { id, .. } => self.leases.check_new(id, self.level),
             NewLease::Attach(_) | NewLease::None | NewLease::Keep => Ok(()),
         }
     }

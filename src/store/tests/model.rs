@@ -292,8 +292,8 @@ fn keys_and_values_outside_the_limits_are_rejected() {
     let options = Options { arena_bytes: 256 << 20, ..OPTIONS };
     let mut client = Client::of(super::newest(options));
     assert_eq!(client.put(b"", b""), Outcome::KeyInvalid);
-    assert_eq!(client.put(&[0; KEY_BYTES_MAX + 1], b""), Outcome::KeyInvalid);
-    assert!(matches!(client.put(&[0; KEY_BYTES_MAX], b""), Outcome::Written { .. }));
+    assert_eq!(client.put(&vec![0; KEY_BYTES_MAX + 1], b""), Outcome::KeyInvalid);
+    assert!(matches!(client.put(&vec![0; KEY_BYTES_MAX], b""), Outcome::Written { .. }));
     let whole = vec![1; VALUE_BYTES_CEILING];
     assert!(matches!(client.put(b"k", &whole), Outcome::Written { .. }));
     let too_large = Outcome::TooLarge { limit: VALUE_BYTES_CEILING as u64 };

@@ -93,6 +93,23 @@ fn a_repaired_store_reads_the_same_at_every_revision() {
 }
 
 #[test]
+fn shards_whose_keys_exceed_64_kib_are_compacted_saved_and_repaired() {
+    let (mut pair, fixture) = (StorePair::new(), Fixture::of(Client::new()));
+    let mut random = Random(1);
+    let keys = Vec::from_iter((0..12).map(|number| random.bytes(65_535 + number * 7000)));
+    for key in &keys {
+        pair.sharded.put(key, b"v");
+        pair.unsharded.put(key, b"v");
+        compact_round(&mut pair.sharded.store);
+    }
+    let path = save(&mut pair.sharded.store, &fixture.dir).path;
+    let repaired = corrupt_and_repair(&fixture, &path, &pair.unsharded.store, &mut random);
+    assert!(keys.iter().all(|key| repaired.reader().get(key, repaired.revision()).is_some()));
+    pair.sharded.store.replace(repaired);
+    pair.compare(&mut random);
+}
+
+#[test]
 fn a_file_is_repaired_even_if_its_replacement_has_the_same_hash() {
     let mut fixture = Fixture::new();
     fixture.save();

@@ -200,14 +200,14 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them(mod
     let client = cluster.client().await;
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let long_value = format!("{{\"key\": \"b\", \"value\": \"{}\"}}\n", "v".repeat(2000));
-    let long_key = good(&"k".repeat(5000));
+    let long_key = good(&"k".repeat(3 << 20));
     let bad_lines: [(&[u8], &str); 6] = [
         (b"{\"key\": 3}\n", "neither a string nor"),
         (b"no json\n", "invalid JSON"),
         (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}\n", "not valid base64"),
         (b"{\"key\": \"\xff\", \"value\": \"\"}\n", "invalid UTF-8"),
         (long_value.as_bytes(), "the limit is 1024 bytes"),
-        (long_key.as_bytes(), "a key must be 1 to 4096 bytes long"),
+        (long_key.as_bytes(), "a key must be 1 to 2097152 bytes long"),
     ];
     for (number, (bad, reason)) in bad_lines.into_iter().enumerate() {
         let before: String = (0..300).map(|line| good(&format!("{number} {line}"))).collect();

@@ -27,10 +27,10 @@ async fn an_invalid_request_is_rejected_and_the_connection_stays_open() {
     let long = format!("key: \"a\" value: \"{}\"", "x".repeat(6 << 20));
     let response = call(&mut client, "KV/Put", &long).await;
     assert!(response.starts_with("error 8: grpc: received message larger than max"), "{response}");
-    let long = format!("key: \"{}\"", "x".repeat(5000));
+    let long = format!("key: \"{}\"", "x".repeat(3 << 20));
     let response = call(&mut client, "KV/Put", &long).await;
     assert_eq!(response, "error 3: etcdserver: request is too large\n");
-    let watch = format!("create_request: {{key: \"{}\"}}", "x".repeat(70_000));
+    let watch = format!("create_request: {{key: \"{}\"}}", "x".repeat(6 << 20));
     let response = call(&mut client, "Watch/Watch", &watch).await;
     assert!(response.starts_with("error 8: grpc: received message larger than max"), "{response}");
     client.timeout = Some("1n".to_owned());

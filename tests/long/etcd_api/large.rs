@@ -180,7 +180,7 @@ async fn each_line_of_a_watch_is_one_chunk_however_long() {
 #[tokio::test]
 async fn an_oversized_key_is_treated_as_missing() {
     let (_server, mut client) = populate(Server::start_node().await, 1, 1).await;
-    let long = "k".repeat(5000);
+    let long = "k".repeat(3 << 20);
     let read = client.call("KV/Range", &format!("key: \"{long}\"")).await.unwrap();
     assert!(!read.contains("error") && !read.contains("kvs"), "{read}");
     let deleted = client.call("KV/DeleteRange", &format!("key: \"{long}\"")).await.unwrap();

@@ -83,12 +83,12 @@ async fn resetting_a_stream_mid_request_does_not_affect_other_requests(mode: Boo
 }
 
 async fn an_invalid_request_is_rejected_with_a_reason(mode: Bootstrap) {
-    let cluster = Cluster::builder().mode(mode).start().await;
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"4MiB\"").start().await;
     let connection = cluster.connect(0, PortKind::Client, "client").await;
     let mut rng = Rng::new(1);
     let mut long_key = Vec::new();
     encode(
-        &Get { key: &[1; 5000], consistency: Consistency::Local, revision: None },
+        &Get { key: &vec![1; 3 << 20], consistency: Consistency::Local, revision: None },
         &mut long_key,
     );
     let mut trailing = Vec::new();
@@ -111,7 +111,7 @@ async fn an_invalid_request_is_rejected_with_a_reason(mode: Bootstrap) {
         let reply: Reply<'_> = decode(&frames[0].body, "reply").unwrap();
         let is_refusal = matches!(
             reply,
-            Reply::Refused(Refusal::Invalid { .. } | Refusal::TooLarge { limit: 4096 })
+            Reply::Refused(Refusal::Invalid { .. } | Refusal::TooLarge { limit: 2_097_152 })
         );
         assert!(is_refusal && frames.len() == 1, "{kind:?} {body:?}: {reply:?}");
     }

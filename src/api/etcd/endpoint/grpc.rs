@@ -240,7 +240,7 @@ where
     let responses =
         responses.counted_in(Arc::clone(&call.caller.load), Arc::clone(&metrics.stream_sent));
     let received = Arc::clone(&metrics.stream_received);
-    let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget, received);
+    let requests = Requests::of(request, call.shared.request_bytes_max(), &call.budget, received);
     // Boxed, so that the future below does not contain a second copy.
     let mut work = Box::pin(handler(call, requests, responses));
     let mut response = responses::stream(sent, async move {
@@ -298,8 +298,6 @@ fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>> {
 }
 
 const UNARY: &str = "unary";
-/// The maximum size of a request message on a stream, which holds two keys and a few integers.
-const STREAM_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {

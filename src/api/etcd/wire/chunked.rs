@@ -16,7 +16,6 @@ use super::HEADER_BYTES;
 use super::open_requests::CHUNK_BYTES;
 use super::responses::{Polled, UnaryResponse, frame_length, trailers};
 use crate::api::etcd::errors::{self, Result};
-use crate::proto::limits::KEY_BYTES_MAX;
 use crate::server::{Service, WorkClass};
 
 /// Starts a message of `length` bytes, which are then written to the returned sender.
@@ -52,7 +51,7 @@ impl ChunkSender {
         Vec::with_capacity(CHUNK_BYTES)
     }
 
-    /// The current chunk, which has space for a key and a few integers between writes.
+    /// The current chunk, which has space for a few integers between writes.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
     }
@@ -149,6 +148,6 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-const FULL_BYTES: usize = CHUNK_BYTES - 2 * KEY_BYTES_MAX;
+const FULL_BYTES: usize = CHUNK_BYTES - (8 << 10);
 /// How long a client may read nothing while other requests wait for what its response has reserved.
 const CONTENDED_STALL_S_MAX: u64 = 30;

@@ -48,6 +48,8 @@ pub(crate) struct Requests<Q> {
     received: Arc<Counter>,
     /// The end of the stream or the error, if one follows the last batch.
     end: Option<Result<()>>,
+    /// The memory of the long messages in the last batch.
+    long_messages: Vec<MeterGuard>,
     message_type: PhantomData<fn() -> Q>,
 }
 
@@ -69,12 +71,19 @@ impl<Q: Message + Default> Requests<Q> {
     ) -> Requests<Q> {
         let messages = Messages::of(request, bytes_max);
         let messages = Messages { budget: Some(Arc::clone(budget)), ..messages };
-        Requests { messages, received, end: None, message_type: PhantomData }
+        Requests {
+            messages,
+            received,
+            end: None,
+            long_messages: Vec::new(),
+            message_type: PhantomData,
+        }
     }
 
     /// Waits for a request, and returns it together with those that have arrived after it; `None`
     /// at the end of the stream. The batch is short if `meter` is full. Cancel-safe.
     pub(crate) async fn batch(&mut self, meter: &Arc<Meter>) -> Result<Option<Batch<Q>>> {
+        self.long_messages = Vec::new();
         if let Some(end) = self.end.take() {
             return end.map(|()| None);
         }
@@ -99,14 +108,25 @@ impl<Q: Message + Default> Requests<Q> {
     /// Returns the next message and its length, or `None` at the end of the stream. Cancel-safe.
     async fn message(&mut self) -> Result<Option<(Q, usize)>> {
         let Some(encoded) = self.messages.next().await? else { return Ok(None) };
-        self.received.add_shared(1);
         let len = encoded.len();
-        Ok(Some((decode(encoded)?, len)))
+        Ok(Some((self.accept(encoded)?, len)))
     }
 
     /// Returns the first message and discards the rest of the body.
     pub(crate) async fn only(&mut self) -> Result<Q> {
-        decode(self.messages.only().await.inspect(|_| self.received.add_shared(1))?)
+        let encoded = self.messages.only().await?;
+        self.accept(encoded)
+    }
+
+    /// Counts and decodes a message. A long message may have arrived in a few compressed bytes.
+    fn accept(&mut self, encoded: Bytes) -> Result<Q> {
+        self.received.add_shared(1);
+        if let Some(budget) = &self.messages.budget
+            && encoded.len() > UNCHECKED_BYTES
+        {
+            self.long_messages.push(budget.charge_buffered(5 * encoded.len())?);
+        }
+        decode(encoded)
     }
 }
 

@@ -219,13 +219,18 @@ async fn stream_row(
     value: ValueBytes<'_>,
     out: &mut ChunkSender,
 ) -> Result<()> {
-    put_head(tag, row, out.buffer());
-    if value.len() <= CHUNK_BYTES && out.would_wait(value.len()) {
+    let copy;
+    let value = if value.len() <= CHUNK_BYTES && out.would_wait(field_len(tag, row_len(row))) {
         // A slow client must not keep the memory of a whole evicted extent.
-        out.write(&value.into_cow()).await?;
+        copy = value.into_cow();
+        &*copy
     } else {
-        out.write(&value).await?;
-    }
+        &*value
+    };
+    put_before_key(tag, row, out.buffer());
+    out.write(row.key).await?;
+    put_after_key(row, out.buffer());
+    out.write(value).await?;
     put_number(LEASE, row.lease, out.buffer());
     Ok(())
 }
@@ -259,18 +264,25 @@ fn row_len(row: &Row<'_>) -> usize {
 
 /// Encodes a `KeyValue` as the field `tag`.
 fn put_row(tag: u32, row: &Row<'_>, value: &[u8], into: &mut Vec<u8>) {
-    put_head(tag, row, into);
+    put_before_key(tag, row, into);
+    into.extend_from_slice(row.key);
+    put_after_key(row, into);
     into.extend_from_slice(value);
     put_number(LEASE, row.lease, into);
 }
 
-/// Encodes everything that precedes the bytes of a row's value. Empty fields are omitted.
-fn put_head(tag: u32, row: &Row<'_>, into: &mut Vec<u8>) {
+/// Encodes everything that precedes the bytes of a row's key. Empty fields are omitted.
+#[inline]
+fn put_before_key(tag: u32, row: &Row<'_>, into: &mut Vec<u8>) {
     put_prefix(tag, row_len(row), into);
     if !row.key.is_empty() {
         put_prefix(KEY, row.key.len(), into);
-        into.extend_from_slice(row.key);
     }
+}
+
+/// Encodes everything between the bytes of a row's key and of its value.
+#[inline]
+fn put_after_key(row: &Row<'_>, into: &mut Vec<u8>) {
     put_number(CREATE_REVISION, row.create_revision.0, into);
     put_number(MOD_REVISION, row.revision.0, into);
     put_number(VERSION, row.version, into);

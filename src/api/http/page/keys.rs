@@ -108,6 +108,7 @@ pub(super) fn list(
     let mut next = None;
     let mut scan = reader.scan(range, at);
     let mut steps = STEPS_MAX;
+    let mut key_bytes = 0;
     loop {
         let row = match scan.next_within(&mut steps) {
             Ok(Some(row)) => row,
@@ -118,10 +119,11 @@ pub(super) fn list(
                 break;
             }
         };
-        if rows.len() >= limit {
+        if rows.len() >= limit || key_bytes >= PAGE_KEY_BYTES {
             next = Some(row.key.to_vec());
             break;
         }
+        key_bytes += row.key.len();
         let is_delimiter = |byte: &u8| Some(*byte) == delimiter;
         let Some(offset) = row.key[prefix.len()..].iter().position(is_delimiter) else {
             rows.push(Row::Key(value(row.key, &row.versioned(), PREVIEW_BYTES)?));
@@ -200,6 +202,8 @@ pub(super) const PREVIEW_BYTES: usize = 120;
 const VALUE_BYTES: usize = 64 << 10;
 /// The maximum number of rows in one page of a listing.
 pub(super) const ROWS_MAX: usize = 1000;
+/// A list ends once its keys reach this size.
+const PAGE_KEY_BYTES: usize = 4 << 20;
 /// The maximum number of keys that one page visits, including deleted keys.
 const STEPS_MAX: usize = 20_000;
 /// The maximum number of versions that are listed for a key.

@@ -40,7 +40,7 @@ use crate::cli::console::{
 };
 use crate::client::{Builder, Client};
 use crate::config::{TIMEOUT, TIMEOUT_OR_ZERO, VALUE_SIZE, count, show_size, size};
-use crate::proto::limits::KEY_BYTES_MAX;
+use crate::proto::limits::SHORT_KEY_BYTES_MAX;
 
 /// The benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -115,7 +115,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = count(1, KEYS_MAX))]
     pub(crate) keys: u64,
     /// Key size
-    #[arg(long, value_name = "BYTES", default_value_t = 16, value_parser = size(1, KEY_BYTES_MAX))]
+    #[arg(long, value_name = "BYTES", default_value_t = 16)]
+    #[arg(value_parser = size(1, SHORT_KEY_BYTES_MAX))]
     pub(crate) key_size: usize,
     /// Value size
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = VALUE_SIZE)]

@@ -306,8 +306,8 @@ impl ReceivedRange {
             self.tree.arena().dictionaries().accepts(value).then_some(())?;
         }
         let free_bytes = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
-        let fits =
-            value.len() <= VALUE_BYTES_CEILING && value.len() as u64 + SPARE_BYTES <= free_bytes;
+        let fits = value.len() <= VALUE_BYTES_CEILING
+            && (key.len() + value.len()) as u64 + SPARE_BYTES <= free_bytes;
         let is_wanted =
             key_is_valid(key) && self.want.contains(key) && revision <= self.want.newest;
         if !fits || !is_wanted || version > revision {
@@ -332,6 +332,6 @@ impl ReceivedRange {
     }
 }
 
-/// The worst-case memory needed to add one key version, excluding its value: the key itself, plus
+/// The worst-case memory needed to add one key version, excluding its key and value: a node, plus
 /// one new allocation each for the change log and the hash index.
 const SPARE_BYTES: u64 = 5 << 20;
