@@ -48,6 +48,7 @@ pub use self::first_start::{
 };
 pub use self::force::{Forced, force_new_cluster};
 pub use self::listeners::listen_ip;
+pub(crate) use self::listeners::source_ip;
 pub use self::native::{check, prepare};
 pub use self::notify::SystemdNotifier;
 pub(crate) use self::ownership::ownership_advice;

@@ -15,6 +15,8 @@ pub(super) enum Treatment {
     Honored,
     /// Accepted, with a note in the log.
     NoEffect,
+    /// Rejected if the member has no data. Otherwise it has no effect, as in etcd.
+    NeedsData,
     /// Rejected, unless its value is empty or the given one, which selects what Quicraft does.
     Rejected(&'static str),
 }
@@ -76,7 +78,9 @@ pub(super) fn help() -> String {
         let _ = match row.treatment {
             Treatment::Honored => writeln!(help, "    {}.", row.note),
             Treatment::NoEffect => writeln!(help, "    No effect. {}.", row.note),
-            Treatment::Rejected("") => writeln!(help, "    Rejected. {}.", row.note),
+            Treatment::NeedsData => {
+                writeln!(help, "    Rejected on the first start. {}.", row.note)
+            }
             Treatment::Rejected(but) => writeln!(help, "    Rejected unless {but}. {}.", row.note),
         };
     }
@@ -115,6 +119,12 @@ pub(super) static TABLE: &[Row] = &[
     ),
     honored("listen-client-http-urls URLS", "More client listeners. Each serves gRPC and HTTP"),
     honored("enable-grpc-gateway, strict-reconfig-check", "The default is `true`"),
+    honored("cors ORIGINS", "Without this flag, requests from web pages are rejected"),
+    honored("host-whitelist HOSTS", "Applies to HTTP requests without TLS. The default is `*`"),
+    honored(
+        "grpc-keepalive-interval DURATION, grpc-keepalive-timeout DURATION",
+        "The defaults are `2h` and `20s`",
+    ),
     honored("listen-metrics-urls URLS", "Listeners for metrics and health probes"),
     honored(
         "listen-peer-urls URLS, initial-advertise-peer-urls URLS",
@@ -190,12 +200,10 @@ pub(super) static TABLE: &[Row] = &[
         "The rules for elections and membership changes are fixed",
     ),
     no_effect(
-        "grpc-keepalive-min-time DURATION, grpc-keepalive-interval DURATION, \
-         grpc-keepalive-timeout DURATION, max-concurrent-streams N, raft-read-timeout DURATION, \
+        "grpc-keepalive-min-time DURATION, max-concurrent-streams N, raft-read-timeout DURATION, \
          raft-write-timeout DURATION, socket-reuse-address, socket-reuse-port",
         "Connection limits, timeouts and socket options are built in",
     ),
-    no_effect("cors ORIGINS", "Cross-origin requests are always rejected"),
     no_effect(
         "client-cert-file FILE, client-key-file FILE",
         "A node does not connect to its own client port",
@@ -239,11 +247,11 @@ pub(super) static TABLE: &[Row] = &[
          retry-interval, snapshot, v, vv, test.coverprofile, test.outputdir",
         "Also ignored by etcd",
     ),
-    rejected(
-        "discovery URL, discovery-endpoints ADDRESSES, discovery-token TOKEN, discovery-srv DOMAIN",
-        "",
-        "Discovery is not supported: list the members in `--initial-cluster`",
-    ),
-    rejected("host-whitelist HOSTS", "*", "Host names are not checked: use TLS or a firewall"),
+    Row {
+        usages: "discovery URL, discovery-endpoints ADDRESSES, discovery-token TOKEN, \
+                 discovery-srv DOMAIN",
+        treatment: Treatment::NeedsData,
+        note: "Discovery is not supported: list the members in `--initial-cluster`",
+    },
     rejected("proxy MODE", "off", "There is no v2 proxy: connect clients to the members"),
 ];
