@@ -527,13 +527,23 @@ impl Node {
         let rows = self.store.reader();
         // Overlapping ranges cannot delete more keys than the store has.
         let mut uncounted = usize::try_from(self.store.keys()).unwrap_or(usize::MAX);
-        let mut count = |keys: &KeyRange<'_>| {
+        let left = self.store.nodes().saturating_mul(VISITS_MAX).saturating_add(VISITS_MIN);
+        let mut left = usize::try_from(left).unwrap_or(usize::MAX);
+        let mut visit = |keys: &KeyRange<'_>| {
             if keys.to == End::One {
-                return 1;
+                return Ok(1);
             }
-            let found = rows.scan(Range::of(keys), self.store.revision()).take(uncounted).count();
-            uncounted -= found;
-            found
+            let mut scan = rows.scan(Range::of(keys), self.store.revision());
+            let mut found = 0;
+            // Deleted keys that the scan passes also count toward the limit on visited keys.
+            while left > 0 && matches!(scan.next_within(&mut left), Ok(Some(_))) {
+                found += 1;
+            }
+            if left == 0 {
+                Err(invalid("the transaction's ranges visit the same keys too often"))
+            } else {
+                Ok(found)
+            }
         };
         // Reserve capacity for both branches of every `If`, since either may run.
         txn.steps.iter().try_fold(RequiredCapacity::of_removing(0), |need, step| {
@@ -545,9 +555,15 @@ impl Node {
                     self.need_of_put(key, *value)?
                 }
                 Step::Delete { keys, .. } => {
-                    RequiredCapacity::of_removing((count(keys) + self.proposals.len()) as u64)
+                    let found = uncounted.min(visit(keys)?);
+                    uncounted -= found;
+                    RequiredCapacity::of_removing((found + self.proposals.len()) as u64)
                 }
-                Step::If { .. } | Step::Select(_) => RequiredCapacity::default(),
+                Step::If { compares, .. } => {
+                    compares.iter().try_for_each(|compare| visit(&compare.keys).map(drop))?;
+                    RequiredCapacity::default()
+                }
+                Step::Select(_) => RequiredCapacity::default(),
             }))
         })
     }
@@ -655,6 +671,11 @@ fn invalid(reason: &str) -> Refusal {
 
 /// The space to reserve in a batch for the stamp of each entry.
 const STAMP_BYTES_ESTIMATE: usize = 32;
+/// How many times, on average, a transaction's comparisons and deletes may scan each key in the
+/// store. Without a limit, many overlapping ranges could stall every node, also after a restart.
+const VISITS_MAX: u64 = 4;
+/// The number of keys that a transaction may always scan, however small the store is.
+const VISITS_MIN: u64 = 1 << 23;
 /// The memory that a write needs in addition to its key and value: the skiplist node and its links,
 /// the version record and the index entry.
 const WRITE_OVERHEAD_BYTES: u64 = 256;

@@ -133,7 +133,7 @@ fn invalid_lease_requests_are_rejected() {
 }
 
 #[test]
-fn overlapping_deletions_reserve_capacity_for_each_key_only_once() {
+fn a_transaction_may_visit_the_same_keys_hundreds_but_not_thousands_of_times() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number}")).collect();
@@ -151,6 +151,10 @@ fn overlapping_deletions_reserve_capacity_for_each_key_only_once() {
         let steps = std::iter::repeat_n(run, count).flatten().collect();
         Op::Transact(Txn { steps })
     };
+    let session = cluster.open_session(0);
+    let command = Command::Write { session, seq: 1, acked_below: 1, op: runs(43) };
+    let request = cluster.send_write(0, &command);
+    assert!(matches!(cluster.wait(0, request), Response::Refused(Refusal::Invalid { .. })));
     assert_eq!(cluster.status(0).keys, 2000);
     assert!(matches!(cluster.once(0, runs(6)), Outcome::Transacted { has_changed: true, .. }));
     assert_eq!(cluster.status(0).keys, 0);
