@@ -8,6 +8,7 @@ use http::Response;
 use serde::Serialize;
 use serde_json::json;
 
+use super::keys::PAGE_KEY_BYTES;
 use super::{ApiRequest, Authorship, as_json, base64url, bounds, number, query_permit};
 use crate::api::http::response::Body;
 use crate::auth::{Access, Verb};
@@ -33,6 +34,12 @@ struct Deletion {
     had_lease: bool,
     /// Whether the preceding revision has not been compacted.
     is_restorable: bool,
+}
+
+impl Deletion {
+    fn key_bytes(&self) -> usize {
+        self.first.len() + self.last.len() + self.keys.iter().map(String::len).sum::<usize>()
+    }
 }
 
 fn encoded<S: serde::Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -64,7 +71,9 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
         if is_finished {
             break None;
         }
-        if deletions.len() > DELETIONS_MAX || (pages >= PAGES_MAX && at < newest.0) {
+        let key_bytes: usize = deletions.iter().map(Deletion::key_bytes).sum();
+        let is_long = pages >= PAGES_MAX || key_bytes >= PAGE_KEY_BYTES;
+        if deletions.len() > DELETIONS_MAX || (is_long && at < newest.0) {
             // The next response starts this revision again.
             deletions.retain(|it| it.revision > at);
             break Some(at);

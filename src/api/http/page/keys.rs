@@ -203,7 +203,7 @@ const VALUE_BYTES: usize = 64 << 10;
 /// The maximum number of rows in one page of a listing.
 pub(super) const ROWS_MAX: usize = 1000;
 /// A list ends once its keys reach this size.
-const PAGE_KEY_BYTES: usize = 4 << 20;
+pub(super) const PAGE_KEY_BYTES: usize = 4 << 20;
 /// The maximum number of keys that one page visits, including deleted keys.
 const STEPS_MAX: usize = 20_000;
 /// The maximum number of versions that are listed for a key.

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use http::Response;
 use serde_json::{Value as Json, json};
 
-use super::keys::{PREVIEW_BYTES, value};
+use super::keys::{PAGE_KEY_BYTES, PREVIEW_BYTES, value};
 use super::{ApiRequest, Authorship, as_json, base64url, invalid, query_permit};
 use crate::api::http::response::Body;
 use crate::auth::{Access, Verb};
@@ -31,12 +31,15 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
     let has_more = more || leases.len() > LEASES_MAX;
     leases.truncate(LEASES_MAX);
     let (mut rows, mut names) = (Vec::new(), BTreeSet::new());
-    for group in leases.chunks(CONCURRENT_QUERIES) {
+    let mut next = leases.last().filter(|_| has_more).map(|last| last.id.to_string());
+    let mut key_bytes = 0;
+    'page: for group in leases.chunks(CONCURRENT_QUERIES) {
         let wanted = group.iter().map(|it| LeaseRequest::Keys { id: it.id, after: Vec::new() });
         let replies = try_join_all(wanted.map(|it| query(request, it))).await?;
         for (lease, reply) in group.iter().zip(replies) {
             // The lease may have expired meanwhile.
             let LeaseReply::Keys { keys, .. } = reply else { continue };
+            key_bytes += keys.iter().map(|key| key.len()).max().unwrap_or(0);
             let found = keys.iter().filter_map(|key| lock_name(key, lease.id));
             names.extend(found.take(LEASES_MAX - names.len()));
             let keys: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| base64url(key)).collect();
@@ -44,6 +47,10 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
                 "id": lease.id.to_string(), "ttl_s": lease.ttl_s, "left_ms": lease.left_ms,
                 "count": lease.keys, "keys": keys,
             }));
+            if key_bytes >= PAGE_KEY_BYTES {
+                next = Some(lease.id.to_string());
+                break 'page;
+            }
         }
     }
     let mut locks = Vec::new();
@@ -60,7 +67,6 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
             });
         }
     }
-    let next = leases.last().filter(|_| has_more).map(|last| last.id.to_string());
     Ok(as_json(&json!({"leases": rows, "locks": locks, "next": next})))
 }
 
