@@ -278,7 +278,7 @@ impl<B: RequestBody> HttpBody for PartialBody<B> {
             loop {
                 ready!(end.as_mut().poll(context));
                 *waited = start.elapsed();
-                if budget.account.partial_frames.is_full() {
+                if budget.account.partial_frames.has_reached(100) {
                     break;
                 }
                 end.as_mut().reset(Instant::now() + Duration::from_secs(1));
