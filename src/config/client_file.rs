@@ -30,7 +30,7 @@ type Result<T = ()> = std::result::Result<T, Error>;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClientFile {
-    endpoints: Vec<String>,
+    endpoints: toml::Spanned<Vec<String>>,
 }
 
 /// Returns the endpoints in `client.toml`, or the default local endpoint if there is no such file.
@@ -50,7 +50,7 @@ pub(crate) fn read(certs: &Path) -> Result<Vec<String>> {
         Error(format!("{path}, line {line}: {why}; the file has one setting, such as {example}"))
     })?;
     // Accept the same list as `--endpoints` does.
-    let items = file.endpoints.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let items = file.endpoints.get_ref().iter().flat_map(|list| list.split(',')).map(str::trim);
     let endpoints: Vec<_> = items.filter(|it| !it.is_empty()).map(str::to_owned).collect();
     if endpoints.is_empty() {
         return Err(Error(format!("{}: endpoints is empty", path.display())));
@@ -63,9 +63,20 @@ pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
     save(certs, &text(&checksummed_header(endpoints), endpoints))
 }
 
-/// Like [`write()`], and also keeps the addresses that a user has `entered`, in their order.
-pub(crate) fn write_with(certs: &Path, entered: &[String], members: &[String]) -> Result {
-    save(certs, &merged_text(entered, members))
+/// Like [`write()`], and also keeps the address that a user has `entered`. If the file may contain
+/// other such addresses, only adds this address to it.
+pub(crate) fn write_with(certs: &Path, entered: &str, members: &[String]) -> Result {
+    let entered = [entered.to_owned()];
+    let mut content = read_text(&certs.join(NAME)).unwrap_or_default();
+    let known = toml::from_str::<ClientFile>(&content).ok().map(|file| file.endpoints);
+    let edited = known.filter(|it| !content.starts_with(&checksummed_header(it.get_ref())));
+    let Some(known) = edited else { return save(certs, &merged_text(&entered, members)) };
+    let all = union(known.get_ref(), entered.iter());
+    if all == *known.get_ref() {
+        return Ok(());
+    }
+    content.replace_range(known.span(), &toml::Value::from(all).to_string());
+    save(certs, &content)
 }
 
 fn save(certs: &Path, text: &str) -> Result {
@@ -94,6 +105,7 @@ pub(crate) fn peers_of(certs: &Path, own: &str) -> Vec<String> {
 pub(crate) fn refresh(certs: &Path, members: &[MemberInfo], connected: &[String]) {
     let Ok(old) = read_text(&certs.join(NAME)) else { return };
     let Ok(ClientFile { endpoints }) = toml::from_str(&old) else { return };
+    let endpoints = endpoints.into_inner();
     let header = old.lines().next().unwrap_or_default();
     let is_generated = header.starts_with(HEADER) || header == FORMER_HEADER;
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
@@ -206,7 +218,18 @@ mod tests {
                 assert_eq!(refreshed(dir.path(), "a:1 b:1", ""), expected);
             }
         }
-        write_with(dir.path(), &list("tunnel:1"), &list("a:1")).unwrap();
-        assert_eq!(refreshed(dir.path(), "a:1 b:1", "a:1"), "tunnel:1 a:1 b:1");
+    }
+
+    #[test]
+    fn a_login_keeps_the_addresses_that_a_user_entered() {
+        let dir = tempfile::tempdir().unwrap();
+        let login = |address: &str| write_with(dir.path(), address, &list("a:1")).unwrap();
+        write(dir.path(), &list("removed:1")).unwrap();
+        ["tunnel:1", "a:1", "tunnel:2"].into_iter().for_each(login);
+        assert_eq!(refreshed(dir.path(), "a:1 b:1", "a:1"), "tunnel:1 a:1 tunnel:2 b:1");
+        let path = dir.path().join(NAME);
+        fs::write(&path, text("# Mine.", &list("tunnel:1"))).unwrap();
+        login("tunnel:2");
+        assert_eq!(read_text(&path).unwrap(), text("# Mine.", &list("tunnel:1 tunnel:2")));
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
         eprint_line,
     ))?;
     files.write(dir, &key)?;
-    client_file::write_with(dir, std::slice::from_ref(&args.address), &endpoints)?;
+    client_file::write_with(dir, &args.address, &endpoints)?;
     key.remove();
     let name = &files.name;
     let path = dir.join(format!("{name}.crt"));
