@@ -46,6 +46,8 @@ pub(in crate::client) struct Attempts {
     redirects: u32,
     /// Whether to have another node forward the write, because the leader is unreachable.
     use_forwarding: bool,
+    /// Whether [`try_proxy`] has returned a connection.
+    has_tried_proxy: bool,
 }
 
 impl Attempts {
@@ -91,7 +93,7 @@ pub(in crate::client) async fn send_with_retry(
             Target::Node(id) if relay::supports(request.kind) => {
                 Box::pin(relay::link(routes, id)).await
             }
-            to => routes.link(to).await,
+            to => routes.link(to).await.or_else(|it| try_proxy(routes, to, attempts).ok_or(it)),
         };
         let link = match link {
             Ok(link) => link,
@@ -149,6 +151,20 @@ pub(in crate::client) async fn send_with_retry(
             }
         }
     }
+}
+
+/// Returns the connection to a proxy after a failed dial, because the other advertised addresses
+/// are probably unreachable too. Does so once per request, because its node may be partitioned.
+fn try_proxy(routes: &Routes, to: Target, attempts: &mut Attempts) -> Option<Arc<Link>> {
+    if attempts.has_tried_proxy || routes.is_pinned || matches!(to, Target::Node(_)) {
+        return None;
+    }
+    let link = routes.proxy_link()?;
+    attempts.has_tried_proxy = true;
+    attempts.use_forwarding = true;
+    routes.rotate();
+    routes.is_outdated.notify_one();
+    Some(link)
 }
 
 async fn send(

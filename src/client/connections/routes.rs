@@ -366,6 +366,18 @@ impl Routes {
         state.open_links().nth(state.next.checked_rem(state.open_links().count())?).cloned()
     }
 
+    /// An open connection to a member through an endpoint that the member does not advertise, such
+    /// as a tunnel or a load balancer.
+    pub(super) fn proxy_link(&self) -> Option<Arc<Link>> {
+        let state = self.state.lock();
+        let is_proxy = |link: &&Arc<Link>| {
+            let member = state.members.get(&link.node_id());
+            state.endpoints.contains(&link.address)
+                && member.is_some_and(|member| member.client_address != link.address)
+        };
+        state.open_links().find(is_proxy).cloned()
+    }
+
     /// The open connections.
     pub(in crate::client) fn links(&self) -> Vec<Arc<Link>> {
         self.state.lock().open_links().cloned().collect()
