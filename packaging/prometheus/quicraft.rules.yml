@@ -176,7 +176,7 @@ groups:
           runbook: docs/alerts/WatchSlow.md
 
       - alert: VersionSkew
-        expr: count by (namespace, job) (count by (namespace, job, version) (quicraft_build_info)) > 1
+        expr: count by (namespace, job) (count by (namespace, job, version, commit) (quicraft_build_info)) > 1
         for: 1h
         labels:
           severity: warning

@@ -233,9 +233,9 @@ tests:
         values: "0+1x70"
       - series: quicraft_watches_compacted_total{job="quicraft", instance="n1"}
         values: "0+2x70"
-      - series: quicraft_build_info{job="quicraft", instance="n1", version="0.1.0"}
+      - series: quicraft_build_info{job="quicraft", instance="n1", version="0.1.0", commit="1111111"}
         values: "1x70"
-      - series: quicraft_build_info{job="quicraft", instance="n2", version="0.2.0"}
+      - series: quicraft_build_info{job="quicraft", instance="n2", version="0.1.0", commit="2222222"}
         values: "1x70"
       - series: quicraft_state_mismatches_total{job="quicraft", instance="n1"}
         values: "0x60 1x10"
