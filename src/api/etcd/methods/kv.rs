@@ -37,7 +37,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
     let header = call.shared.header(view.at);
     if query.keys.to == End::One && query.mode == ScanMode::Rows && query.filter == Filter::ANY {
         let row = view.reader.row(query.keys.from, at);
-        let bytes = row.map_or(0, |row| row.value.len());
+        let bytes = row.map_or(0, |row| row.key.len() + row.value.len());
         if !request.keys_only && bytes <= WHOLE_BYTES_MAX && has_space(&call, bytes) {
             let frame = rows::frame_one(header, row)?;
             call.count_response(&request.key, frame.len());
