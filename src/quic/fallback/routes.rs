@@ -5,8 +5,10 @@
 //! firewall may treat other ports differently.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind::ConnectionRefused;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use super::stalls::{Stalls, Traffic};
 use super::wire::{self, Probe};
 use crate::lock::Mutex;
 use crate::quic::Error;
+use crate::quic::endpoint::connected_socket;
 use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::task;
@@ -41,6 +44,7 @@ struct Route {
     probe_id: u64,
     size_passed: Notify,
     handshake_passed: Notify,
+    is_tcp_refused: AtomicBool,
 }
 
 /// The parameters of a test of the UDP path.
@@ -137,7 +141,8 @@ impl Routes {
     /// be repeated. `udp_error` completes if the network rejects UDP.
     ///
     /// # Errors
-    /// That error, if TCP is unavailable too.
+    /// That error, if TCP is unavailable too, or [`Error::NothingListening`] if TCP is refused and
+    /// UDP stays silent.
     pub(in crate::quic) async fn wait_for_new_path(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -153,7 +158,7 @@ impl Routes {
             let is_rejected = error.is_some();
             let head_start = if is_rejected { Duration::ZERO } else { UDP_HEAD_START };
             let test = Test { is_stalled: true, head_start, ..Test::HANDSHAKE };
-            let route = self.get_or_start(addr, test);
+            let (route, started) = (self.get_or_start(addr, test), Instant::now());
             let is_decided = |state: &State| match state {
                 State::Testing => false,
                 State::NoTcp => is_rejected,
@@ -164,6 +169,9 @@ impl Routes {
                 state = route.wait_for(is_decided) => match (state, error.take()) {
                     (State::Switching | State::Tcp(_), _) => return Ok(()),
                     (_, Some(error)) => return Err(error),
+                    (_, None) if route.is_closed(started.elapsed()).await => {
+                        return Err(Error::NothingListening { addr: wire::canonical(addr) });
+                    }
                     (_, None) => sleep(RETRY_DELAY).await,
                 },
             }
@@ -215,6 +223,7 @@ impl Routes {
                 probe_id: u64::from_le_bytes(id),
                 size_passed: Notify::new(),
                 handshake_passed: Notify::new(),
+                is_tcp_refused: AtomicBool::new(false),
             });
             let _context = self.runtime.enter();
             task::spawn(Arc::clone(self).run(Arc::clone(&route), test));
@@ -289,7 +298,12 @@ impl Routes {
 
     /// Connects and exchanges greetings. The error is the time to wait before another attempt.
     async fn connect(&self, route: &Route) -> Result<TcpStream, Duration> {
-        let connecting = async { wire::connect(self.local, route.addr).await.ok() };
+        let connecting = async {
+            let connected = wire::connect(self.local, route.addr).await;
+            let is_refused = connected.as_ref().is_err_and(|it| it.kind() == ConnectionRefused);
+            route.is_tcp_refused.store(is_refused, Ordering::Relaxed);
+            connected.ok()
+        };
         let mut stream = route.await_connection(connecting).await.ok_or(Duration::ZERO)?;
         match timeout(GREETING_TIMEOUT, wire::greet(&mut stream, self.local.port())).await {
             Ok(Ok(())) => Ok(stream),
@@ -376,6 +390,27 @@ impl Routes {
 }
 
 impl Route {
+    /// Whether the port is closed although no ICMP error has reported it. Except on loopback, Linux
+    /// sends about one such error per second to each machine, but it refuses every TCP connection.
+    /// A refusal alone is not proof, because a firewall or a port mapping may pass only UDP.
+    async fn is_closed(&self, rtt: Duration) -> bool {
+        let addr = wire::canonical(self.addr);
+        if !self.is_tcp_refused.load(Ordering::Relaxed) || addr.ip().is_loopback() {
+            return false;
+        }
+        let Ok(socket) = connected_socket(addr).await else { return false };
+        for _ in 0..SILENT_PROBES {
+            let exchange = async {
+                socket.send(&wire::probe(self.probe_id)).await?;
+                socket.recv(&mut [0; 1]).await
+            };
+            if let Ok(result) = timeout((SILENT_FOR + rtt) / SILENT_PROBES, exchange).await {
+                return result.is_err_and(|error| error.kind() == ConnectionRefused);
+            }
+        }
+        true
+    }
+
     async fn await_connection(
         &self,
         connecting: impl Future<Output = Option<TcpStream>>,
@@ -418,6 +453,10 @@ const RTT_MAX: Duration = Duration::from_millis(500);
 const REPEATS: usize = 10;
 const REPEAT_INTERVAL: Duration = Duration::from_millis(2);
 const LAST_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(20);
+/// A port that refuses TCP is closed if this many probes get no response for this long, plus one
+/// round trip. The result must precede the 1 s timeout of a status request.
+const SILENT_PROBES: u32 = 8;
+const SILENT_FOR: Duration = Duration::from_millis(400);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
