@@ -23,6 +23,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft cert client  # read-write access, for applications",
     "quicraft cert client operator --role admin  # can also manage members",
     "quicraft cert renew n1",
+    "quicraft cert renew --all",
     "quicraft cert renew --watch -- systemctl reload app  # on the machine of an etcd client",
     "quicraft cert revoke app  # after its private key was compromised",
     "quicraft cert show",

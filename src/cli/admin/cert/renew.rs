@@ -1,4 +1,4 @@
-//! `quicraft cert renew`: renews a certificate once, or whenever it is due.
+//! `quicraft cert renew`: renews certificates once, or one certificate whenever it is due.
 //!
 //! The cluster renews a client certificate that it has issued. Any other certificate is signed with
 //! the CA key in the certificate directory.
@@ -20,12 +20,12 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
-use super::{read, short_validity_warning};
+use super::{certificates_in, read, short_validity_warning};
 use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, LEAF_DAYS_DEFAULT, Stamp,
+    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, LEAF_DAYS_DEFAULT, Problem, Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
@@ -37,6 +37,9 @@ use crate::text::sanitize_line;
 pub(crate) struct RenewArgs {
     /// Name of the node or client [default: as for --name]
     name: Option<String>,
+    /// Renew every manually issued certificate in the --certs directory; needs the CA key
+    #[arg(long, conflicts_with_all = ["name", "watch"])]
+    all: bool,
     /// Keep running, and renew the certificate whenever it is due
     #[arg(long)]
     watch: bool,
@@ -55,7 +58,7 @@ pub(crate) struct RenewArgs {
 
 pub(super) fn run(args: &RenewArgs) -> Result {
     args.cluster.require_ca()?;
-    let renewal = Renewal::new(args)?;
+    let renewals = if args.all { Renewal::all(args)? } else { vec![Renewal::new(args)?] };
     let mut reload = ReloadCommand::new(&args.command);
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
@@ -63,12 +66,16 @@ pub(super) fn run(args: &RenewArgs) -> Result {
             if args.watch {
                 let changed = Notify::new();
                 return tokio::select! {
-                    failure = renewal.watch(&changed) => Err(failure),
+                    failure = renewals[0].watch(&changed) => Err(failure),
                     never = reload.follow(&changed) => match never {},
                 };
             }
-            renewal.renew().await?;
-            let printed = renewal.print();
+            let mut printed = Ok(());
+            for renewal in &renewals {
+                renewal.renew().await?;
+                printed = printed.and_then(|()| renewal.print());
+            }
+            renewals[0].print_advice();
             reload.run_with_retries().await.and(printed)
         };
         let done = tokio::select! {
@@ -123,6 +130,36 @@ impl Renewal<'_> {
         Ok(renewal)
     }
 
+    /// The certificates that the directory's CA has issued manually. Fails if there are none.
+    fn all(args: &RenewArgs) -> Result<Vec<Renewal<'_>>> {
+        let dir = &args.cluster.certs;
+        let files = certificates_in(dir)?;
+        let authority = Authority::load(dir)?;
+        let mut all = Vec::new();
+        for file in files {
+            let certificate = match read(&file) {
+                // The directory may also hold the files of an external CA.
+                Err(pki::Error::Certificate { problem: Problem::Uris(_), .. }) => continue,
+                certificates => certificates?.swap_remove(0),
+            };
+            let Ok(identity) = certificate.identity() else { continue };
+            let renewal = Renewal { args, name: identity.name().to_owned(), is_by_cluster: false };
+            if identity.cluster != authority.cluster() || renewal.path() != file {
+                eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
+            } else if !certificate.is_auto_renewed() {
+                all.push(renewal);
+            }
+        }
+        if all.is_empty() {
+            return Err(Failure::usage(format!(
+                "{} has no manually issued certificates: specify their directory with --certs. \
+                 Certificates from join tokens are renewed automatically",
+                dir.display()
+            )));
+        }
+        Ok(all)
+    }
+
     fn path(&self) -> PathBuf {
         self.args.cluster.certs.join(format!("{}.crt", self.name))
     }
@@ -158,20 +195,27 @@ impl Renewal<'_> {
 
     /// Prints the result of a single renewal.
     fn print(&self) -> Result {
-        let (name, path) = (&self.name, self.path());
-        let shown = path.display().to_string();
+        let shown = self.path().display().to_string();
         let output = Output::stdout(self.args.cluster.output);
-        let printed = output.line(|| shown.clone(), || json!({"path": shown}));
-        printed.map_err(Failure::after_change)?;
-        if !self.is_by_cluster {
-            let key = if self.args.new_key { format!(" and {name}.key") } else { String::new() };
-            eprint_line(format_args!(
-                "Copy {name}.crt{key} to the machine that uses the old certificate. A running node \
-                 reloads it within seconds, or immediately on SIGHUP."
-            ));
-            short_validity_warning(&path, self.args.days).into_iter().for_each(eprint_line);
+        output.line(|| shown.clone(), || json!({"path": shown})).map_err(Failure::after_change)
+    }
+
+    fn print_advice(&self) {
+        if self.is_by_cluster {
+            return;
         }
-        Ok(())
+        let (each, name) = if self.args.all { ("each ", "NAME") } else { ("", &*self.name) };
+        let key = if self.args.new_key { format!(" and {name}.key") } else { String::new() };
+        eprint_line(format_args!(
+            "Copy {each}{name}.crt{key} to the machine that uses the old certificate. A running \
+             node reloads it within seconds, or immediately on SIGHUP."
+        ));
+        if self.args.all {
+            eprint_line(
+                "Delete the files of revoked clients: a renewed certificate is valid again.",
+            );
+        }
+        short_validity_warning(&self.path(), self.args.days).into_iter().for_each(eprint_line);
     }
 
     /// Keeps the certificate fresh, and notifies `changed` when the files change. Returns only if

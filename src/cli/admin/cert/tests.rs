@@ -24,6 +24,27 @@ fn cert(dir: &Path, args: &[&str]) -> Result<String, String> {
 }
 
 #[test]
+fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let authority = Authority::create(dir, "demo").unwrap();
+    let enrolled = Identity::client(authority.cluster(), "enrolled", Role::ReadOnly);
+    let terms = pki::IssueParams::now(Duration::from_secs(3600), true);
+    authority.issue(&enrolled, &[], terms, false).unwrap();
+    assert!(cert(dir, &["renew", "--all"]).unwrap_err().contains("no manually issued"));
+    cert(dir, &["node", "n1", "--days", "4"]).unwrap();
+    cert(dir, &["client", "app", "--days", "4"]).unwrap();
+    fs::copy(dir.join("app.crt"), dir.join("copy.crt")).unwrap();
+    assert!(cert(dir, &["renew", "n1", "--all"]).is_err());
+    cert(dir, &["renew", "--all"]).unwrap();
+    let shown = cert(dir, &["show"]).unwrap();
+    let renewed: Vec<&str> = shown.lines().filter(|row| row.contains("(364 days")).collect();
+    assert!(matches!(renewed[..], [a, b] if a.contains("app.crt") && b.contains("n1.")), "{shown}");
+    fs::remove_file(dir.join("ca.key")).unwrap();
+    assert!(cert(dir, &["renew", "--all"]).unwrap_err().contains("ca.key"));
+}
+
+#[test]
 fn a_cluster_takes_three_commands_and_show_lists_it() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("certs");
