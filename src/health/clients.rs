@@ -2,8 +2,11 @@
 
 use super::facts::ClusterState;
 use super::finding::{Name, finding, with_command};
+use super::resources::DAYS_MIN;
 use crate::proto::address::is_name;
-use crate::proto::certificate_use::{CertificateIssuer, EXPIRING_CLIENTS_MAX, ExpiringClient};
+use crate::proto::certificate_use::{
+    CertificateIssuer, DAY_MS, EXPIRING_CLIENTS_MAX, ExpiringClient,
+};
 use crate::proto::report::{Finding, Severity};
 use crate::text::{sanitize_fragment, shell_quote};
 
@@ -40,7 +43,10 @@ fn of_client(client: &ExpiringClient, now_ms: u64) -> Finding {
     };
     let from = address.as_deref().map(|it| format!(" at {}", sanitize_fragment(it)));
     let text = format!("the certificate of client {name}{} {problem}", from.unwrap_or_default());
-    let found = finding(Name::ClientCertificateExpiring, Severity::Notice, Vec::new(), text);
+    let is_near = (left_ms.unwrap_or(0) / DAY_MS).cast_signed() < DAYS_MIN;
+    let needs_operator = is_near && *issuer == CertificateIssuer::Manual;
+    let severity = if needs_operator { Severity::Warning } else { Severity::Notice };
+    let found = finding(Name::ClientCertificateExpiring, severity, Vec::new(), text);
     let found = Finding { client: Some(name.clone()), ..found };
     match issuer {
         _ if *is_renewed || *issuer == CertificateIssuer::External || !is_name(name) => {

@@ -110,8 +110,8 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     };
     let found = finding(name, severity(quorum), names(missing.iter().copied()), text);
     let found = reasons(facts, found, &missing);
-    // Restarting does not help a member that must rejoin.
-    let down = missing.iter().find(|voter| {
+    // Restarting does not help a member that must rejoin, or has rejoined.
+    let down = missing.iter().filter(|voter| facts.replacement(voter).is_none()).find(|voter| {
         voter.report.is_err() && !facts.has_lost_entries(voter) && !facts.is_foreign(voter)
     });
     Some(match down {
@@ -133,8 +133,14 @@ const BOOTSTRAP_EFFECT: &str =
 fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Finding {
     let reason = |seen: &&MemberView| {
         let silence = seen.report.as_ref().err()?;
-        let why =
-            if facts.is_foreign(seen) { "it belongs to another cluster" } else { &silence.why };
+        let why = match facts.replacement(seen) {
+            Some(new) if new.status().is_some_and(|it| it.is_disk_full) => {
+                "it has rejoined as a learner, and needs free disk space to become a voter"
+            }
+            Some(_) => "it has rejoined as a learner, and becomes a voter when it has caught up",
+            None if facts.is_foreign(seen) => "it belongs to another cluster",
+            None => &silence.why,
+        };
         Some(format!(
             "{}: {}",
             text::sanitize_fragment(&seen.member.name),
@@ -179,7 +185,7 @@ fn unreachable(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut explained = Vec::new();
     let mut apart = Vec::new();
     for seen in facts.members.iter().filter(is_apart) {
-        match expired(facts, seen) {
+        match reported_cause(facts, seen) {
             Some(finding) => explained.push(finding),
             None => apart.push(seen),
         }
@@ -202,15 +208,14 @@ fn unreachable(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     explained
 }
 
-/// The finding that the certificate of the unreachable member `silent` has expired, as reported by
-/// a peer that still has an older connection to it.
-fn expired(facts: &ClusterState, silent: &MemberView) -> Option<Finding> {
+/// The finding that explains why the member `silent` accepts no new connections, as reported by a
+/// peer that is still connected to it.
+fn reported_cause(facts: &ClusterState, silent: &MemberView) -> Option<Finding> {
     let hears = |(other, _): &(&MemberView, _)| other.reaches(silent.member.id) == Some(true);
     let mut reported = facts.responding().filter(hears).flat_map(|(_, report)| &report.findings);
     let name = text::sanitize_fragment(&silent.member.name);
-    let is_it = |finding: &&Finding| {
-        finding.name == Name::CertificateExpired.as_str() && finding.members == [&*name]
-    };
+    let causes = [Name::CertificateExpired, Name::AddressLost].map(Name::as_str);
+    let is_it = |it: &&Finding| causes.contains(&it.name.as_str()) && it.members == [&*name];
     reported.find(is_it).cloned()
 }
 

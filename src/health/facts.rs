@@ -47,11 +47,10 @@ impl Unreachable {
         Unreachable { is_closed: false, why: format!("{address}: timed out") }
     }
 
-    /// Keeps the earlier reason if it was a closed port (node down) and the current one is not.
+    /// Keeps a node down that has not responded since its port was closed. The reason stays
+    /// current, because its machine may have failed since.
     pub fn remember(&mut self, earlier: &Unreachable) {
-        if earlier.is_closed && !self.is_closed {
-            self.clone_from(earlier);
-        }
+        self.is_closed |= earlier.is_closed;
     }
 }
 
@@ -148,6 +147,13 @@ impl ClusterState {
         self.responding().any(|(_, report)| report.foreign_peers.contains(&view.member.name))
     }
 
+    /// The member that has rejoined under this name, and replaces `view` once it has caught up.
+    pub fn replacement(&self, view: &MemberView) -> Option<&MemberView> {
+        let MemberInfo { id, name, .. } = &view.member;
+        let found = self.members.iter().find(|it| it.member.name == *name && it.member.id > *id);
+        found.filter(|_| !self.has_etcd_flags())
+    }
+
     /// Whether a leader has found that this member lost entries which it acknowledged.
     pub(super) fn has_lost_entries(&self, view: &MemberView) -> bool {
         let mut peers = self.members.iter().filter_map(|other| other.peer(view.member.id));
@@ -179,12 +185,12 @@ impl ClusterState {
     }
 
     /// Whether a member is known to be down, because its host reported a closed port to the
-    /// observer or to another member.
+    /// observer or to another member, or because its node has rejoined.
     pub(super) fn is_closed(&self, view: &MemberView) -> bool {
         let Err(reason) = &view.report else { return false };
         let says =
             |other: &MemberView| other.peer(view.member.id).is_some_and(|peer| peer.is_closed);
-        reason.is_closed || self.members.iter().any(says)
+        reason.is_closed || self.members.iter().any(says) || self.replacement(view).is_some()
     }
 
     /// Whether the cluster considers a member alive although the observer finds its port closed.

@@ -116,9 +116,7 @@ impl Name {
             Name::CertificateExpired => {
                 ("certificate_expired", "recover.md#certificates-have-expired")
             }
-            Name::CertificateExpiring => {
-                ("certificate_expiring", "recover.md#certificates-have-expired")
-            }
+            Name::CertificateExpiring => ("certificate_expiring", "alerts/CertificateExpiry.md"),
             Name::ClientCertificateExpiring => {
                 ("client_certificate_expiring", "alerts/ClientCertificateExpiry.md")
             }

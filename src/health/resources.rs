@@ -210,7 +210,7 @@ fn certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Findi
     let expires = |when: String| {
         let cause = if renews { ", and its automatic renewal is failing: see its log" } else { "" };
         let text = format!("{of}'s certificate expires {when}{cause}");
-        (Name::CertificateExpiring, Severity::Notice, text)
+        (Name::CertificateExpiring, Severity::Warning, text)
     };
     let (kind, severity, text) = match soonest.days_left {
         DAYS_MIN.. => return None,
@@ -224,15 +224,16 @@ fn certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Findi
     };
     let members = if is_ca { Vec::new() } else { vec![name.to_owned()] };
     let found = finding(kind, severity, members, text);
-    // Use the member's name in the command, because a reported certificate name is untrusted.
-    let command =
-        if is_ca { "quicraft cert show".to_owned() } else { format!("quicraft cert renew {name}") };
-    // Such a node has the key of the intermediate CA.
-    let own_machine = renews.then(|| format!("on the machine of {name}"));
-    Some(with_command(found, command, own_machine.as_deref().unwrap_or("where ca.key is stored")))
+    if renews {
+        // Such a node has the key of the intermediate CA. A reported certificate name is untrusted.
+        return Some(with_command(found, format!("quicraft cert renew {name}"), &on_machine(name)));
+    }
+    let command = if is_ca { "quicraft cert show" } else { "quicraft cert renew --all" };
+    Some(with_command(found, command, "where ca.key is stored"))
 }
 
-/// The finding for the first certificate from an external CA to expire.
+/// The finding for the first certificate from an external CA to expire. It is only a notice until
+/// then, because such a CA may issue and renew certificates with a lifetime of days.
 fn external_certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
     let first = report.external_certificates.iter().min_by_key(|it| it.expires_ms)?;
     let days_left = first.expires_ms.checked_sub(report.now_ms).map(|left_ms| left_ms / 86_400_000);
@@ -305,7 +306,7 @@ const STORE_PERCENT_MIN: u128 = 85;
 /// A finding is reported when free disk space is below both this value and 10% of the disk.
 const DISK_BYTES_MIN: u64 = 10 << 30;
 /// Certificates that are valid for at least this many more days produce no finding.
-const DAYS_MIN: i64 = 31;
+pub(super) const DAYS_MIN: i64 = 31;
 /// The same for external certificates, which tools commonly renew when 30 days are left.
 const EXTERNAL_DAYS_MIN: u64 = 30;
 /// The name under which CA certificates are reported.

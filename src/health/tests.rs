@@ -346,11 +346,11 @@ fn each_resource_problem_has_a_finding() {
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("n2", 12)),
-            "Notice certificate_expiring: n2's certificate expires in 12 days",
+            "Warning certificate_expiring: n2's certificate expires in 12 days",
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("ca", 0)),
-            "Notice certificate_expiring: the CA's certificate expires today",
+            "Warning certificate_expiring: the CA's certificate expires today",
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("n2", -1)),
@@ -404,12 +404,24 @@ fn a_closed_port_is_remembered_until_the_member_responds() {
     let closed = healthy(3).dies(3);
     let mut later = healthy(3).silenced(3);
     later.remember(&closed);
-    assert_eq!(render(&later), render(&closed));
+    assert_eq!(render(&later), render(&closed).replace("nothing is listening", "timed out"));
     let mut back = healthy(3);
     back.remember(&later);
     let mut silent = healthy(3).silenced(3);
     silent.remember(&back);
     assert!(evaluate(&silent).findings[0].text.contains("is unreachable"));
+}
+
+#[test]
+fn the_former_id_of_a_rejoined_node_is_not_reported_as_unreachable() {
+    for (is_disk_full, reason) in [(false, "when it has caught up"), (true, "needs free disk")] {
+        let mut facts = healthy(4).silenced(3).with(4, |it| it.status.is_disk_full = is_disk_full);
+        let new = &mut facts.members[3].member;
+        (new.name, new.kind) = ("n3".to_owned(), crate::proto::client::MemberKind::Learner);
+        let text = render(&facts);
+        assert!(text.contains(reason) && text.contains("> quicraft status --watch"), "{text}");
+        assert!(!text.contains("unreachable") && !text.contains("timed out"), "{text}");
+    }
 }
 
 #[test]

@@ -33,7 +33,8 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) watch: bool,
     /// Exit with code 0 only if the cluster is healthy: 3 if writes are blocked, and 4 for any
-    /// other problem, such as a member down or a full disk. Waits up to --timeout for an election
+    /// other problem, such as a member down, a full disk or an expiring certificate. Waits up to
+    /// --timeout for an election
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -148,7 +149,8 @@ fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<
     let statistic = |text: String| if is_withheld { "-".to_owned() } else { text };
     let row = |node: &MemberView| {
         let name = terminal_text(node.member.name.as_bytes());
-        let Some(status) = node.status() else { return vec![name, "unreachable".to_owned()] };
+        let absence = if facts.replacement(node).is_some() { "replaced" } else { "unreachable" };
+        let Some(status) = node.status() else { return vec![name, absence.to_owned()] };
         vec![
             name,
             role_label(node.member.kind, status.role).to_owned(),

@@ -31,12 +31,14 @@ fn each_client_is_named_once_with_the_command_for_its_certificate() {
         .map(|line| line.replace("the certificate of client ", ""))
         .collect();
     let expected = [
+        "cron expires in 3 days, and is not being renewed > quicraft cert renew cron",
         "billing at 10.0.0.7 expires in 2 days, and is not being renewed > quicraft cert renew \
          billing --watch",
-        "cron expires in 3 days, and is not being renewed > quicraft cert renew cron",
         "web expires in 4 days: it has not loaded the new one > quicraft client list",
         "a\\u{1b}[2J`id` expires in 5 days, and is not being renewed > quicraft client list",
     ];
     assert_eq!(found, expected);
-    assert_eq!((evaluation.expiring_clients.len(), evaluation.code()), (4, 0));
+    assert_eq!((evaluation.expiring_clients.len(), evaluation.code()), (4, 4));
+    state.report(2).expiring_clients = vec![client("cron", CertificateIssuer::Manual, 31)];
+    assert_eq!(evaluate(&state).code(), 0);
 }

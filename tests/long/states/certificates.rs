@@ -19,8 +19,7 @@ async fn a_certificate_expires() {
     let mut deployment = Cluster::builder().size(3).deploy().await;
     let certs = deployment.node_dir(2).join("certs");
     shorten(&certs, "n3", DAY * 10);
-    let expiring =
-        ["certificate_expiring: n3's certificate expires in … days", HEALTHY.findings[0]];
+    let expiring = ["certificate_expiring: n3's certificate expires in … days"];
     let findings = deployment
         .expect_state(State { name: "expiry is near", findings: &expiring, ..HEALTHY })
         .await;
