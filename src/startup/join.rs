@@ -15,6 +15,7 @@ use super::{etcd_peers, native_peers};
 use crate::datadir::{Joined, MemberFile};
 use crate::disk::OsDisk;
 use crate::node;
+use crate::pki::CA_CERT_FILE;
 use crate::proto::client::Manage;
 use crate::server::{self, JoinFuture, JoinResponse, Settings};
 
@@ -28,6 +29,15 @@ pub(super) async fn join_natively(
 ) -> Result {
     let rejoins = *intent != Intent::Join;
     let endpoints = via.map_or_else(|| other_endpoints(settings), |via| vec![via.to_owned()]);
+    let authorities = settings.certs.join(CA_CERT_FILE);
+    if matches!(authorities.try_exists(), Ok(false)) {
+        return Err(Error::Invalid(format!(
+            "{} does not exist, and a joining node needs its cluster's certificates: run the \
+             command that `quicraft token node NAME` prints, or copy ca.crt and this node's \
+             certificate and key from the machine that has ca.key",
+            authorities.display()
+        )));
+    }
     server::load_credentials(settings)?;
     server::check_writable(settings)?;
     if action == Action::Verify && !needs_replacement(settings, &endpoints, rejoins).await? {

@@ -185,10 +185,18 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             || json!({"whole": true}),
         );
     }
+    let is_lossless =
+        |kept| !report.has_unknown_loss && report.gaps.iter().all(|gap| gap.last <= kept);
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
         let (covered, _) =
             node::check_truncation(&read_only_disk(), data).map_err(Failure::refused)?;
+        if is_lossless(covered.0) && covered.0 >= report.base.0 {
+            return Err(Failure::refused(
+                "nothing was changed. The snapshot and the intact records contain every entry: \
+                 add --yes to repair the WAL; the corrupt files are kept as *.damaged",
+            ));
+        }
         return Err(Failure::refused(format!(
             "nothing was changed. If another node has this data, start this node and it will \
              repair its WAL automatically. Otherwise, add --yes to discard everything from the \
@@ -204,9 +212,10 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
         ));
     };
+    let which = if is_lossless(last) && last >= report.last { "no" } else { "later" };
     output
         .line(
-            || format!("salvaged everything up to entry {last}; later entries were discarded"),
+            || format!("salvaged everything up to entry {last}; {which} entries were discarded"),
             || json!({"last": last.0}),
         )
         .map_err(Failure::after_change)

@@ -49,7 +49,12 @@ impl Links {
     }
 
     /// Updates the links to exactly these peers and their current addresses.
-    pub(crate) fn follow(&mut self, peers: BTreeMap<NodeId, Peer>) {
+    pub(crate) fn follow(&mut self, mut peers: BTreeMap<NodeId, Peer>) {
+        let LinkContext { own, advertised, etcd_peers, .. } = &*self.context;
+        if etcd_peers.is_none() {
+            // The member that a rejoined node replaces has this node's name and address.
+            peers.retain(|id, peer| id > own || peer.name != advertised.name);
+        }
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
         self.context.service.monitoring.traffic.follow(&ids);
         self.links.retain(|id, link| {
