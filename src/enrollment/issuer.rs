@@ -50,9 +50,9 @@ impl Issuer {
         let signer = signer.ok_or(if has_signer {
             "this node is not accepting join requests: restart it, and check its logs"
         } else {
-            "this node cannot issue certificates, because its cluster was not bootstrapped with \
-             --new: run `quicraft cert node NAME --host HOST` or `quicraft cert client NAME` on \
-             the machine that has ca.key"
+            "this node cannot issue certificates, because it has no intermediate CA: run \
+             `quicraft cert node NAME --host HOST` or `quicraft cert client NAME` on the machine \
+             that has ca.key"
         })?;
         JoinToken::generate(joins, signer).map_err(|error| error.to_string())
     }

@@ -47,9 +47,6 @@ pub enum Error {
         /// The highest feature level that this binary supports.
         supported: Level,
     },
-    /// A restore would create a second cluster with the identity of the original.
-    #[error("these certificates belong to the cluster that the snapshot was taken from")]
-    SameCluster,
     /// Advancing a restored snapshot by `--skip-revisions` would exceed the maximum revision.
     #[error(
         "the snapshot ends at revision {index}, and skipping {skipped} more would exceed the \

@@ -154,10 +154,19 @@ impl Enrollment<'_> {
         };
         self.check_certificates(&cluster)?;
         match response {
-            Some(NodeResponse::Plan(_)) => Ok(self.request.rejoins),
+            Some(NodeResponse::Plan(_)) => Ok(self.request.rejoins || self.is_revoked().await),
             Some(NodeResponse::Removed(why)) => Err(Error::Rejected(why)),
             Some(NodeResponse::Refused(_) | NodeResponse::Enrolled(_)) | None => Ok(false),
         }
+    }
+
+    /// Whether the cluster has revoked this node's certificate, as a restore does.
+    async fn is_revoked(&self) -> bool {
+        let probed = native_peers::probe(&self.settings, vec![self.via.to_owned()]).await;
+        if let Ok(client) = &probed {
+            client.close().await;
+        }
+        probed.is_err_and(|error| error.is_revoked())
     }
 
     /// Runs all checks. Returns `None` if the node at `via` is too old to take part in them.

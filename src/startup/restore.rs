@@ -7,6 +7,7 @@
 mod certificates;
 pub(super) mod etcd_member;
 pub(super) mod reservation;
+mod same_ca;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,9 +17,8 @@ use std::time::SystemTime;
 use self::certificates::OldCa;
 use super::bootstrap::initial_members;
 use super::directory::{decide, preview};
-use super::error::{Error, Result};
+use super::error::Result;
 use super::first_start::{self, write_first_files};
-use super::native_peers::has_leader;
 use super::plan::{Action, Intent};
 use super::successor::{OldNodes, first_revision, plan_successor, unix_us};
 use crate::config::ConfigArgs;
@@ -96,13 +96,8 @@ impl NodeRestore {
             }
             return Ok(None);
         }
-        if exists && has_leader(&settings).await {
-            return Err(Error::Refused(
-                "refusing to restore, because this node's cluster is running and has a quorum. If \
-                 this node has lost its data, run `quicraft node --rejoin`; to restore a separate \
-                 cluster, use an empty directory"
-                    .to_owned(),
-            ));
+        if exists {
+            same_ca::check_no_quorum(&settings).await?;
         }
         let old_ca = certificates::find_ca(&settings, ca_from, is_interrupted(&settings.data)?)?;
         Ok(Some(NodeRestore { settings, limits, new_config, arguments, old_ca }))
@@ -129,9 +124,8 @@ impl NodeRestore {
     }
 }
 
-/// Performs [`Intent::InitFromBackup`] with a backup of another cluster, read from `file`. Returns
-/// the first revision.
-pub fn init_from_backup(
+/// Performs [`Intent::InitFromBackup`] with a backup from `file`. Returns the first revision.
+pub async fn init_from_backup(
     settings: &Settings,
     backup: Backup,
     file: &Path,
@@ -139,6 +133,7 @@ pub fn init_from_backup(
 ) -> Result<Revision> {
     let _lock = datadir::lock(&settings.data)?;
     decide(&settings.data, &Intent::InitFromBackup)?;
+    same_ca::check(settings, &backup.about, file).await?;
     let arguments = format!("snapshot restore {}", file.display());
     recorded(&settings.data, &arguments, || into_member(settings, backup, gap))
 }

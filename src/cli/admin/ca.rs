@@ -383,7 +383,7 @@ fn print_status(survey: &Survey) -> Result {
     print_line(table(&COLUMNS, COLUMNS.len(), &rows, terminal_width()).trim_end())?;
     let first = survey.iter().find_map(|(_, state)| state.as_ref().ok());
     let revoked = first.map_or(&[][..], |state| &state.revoked);
-    revoked.iter().try_for_each(|it| {
+    revoked.iter().filter(|it| it.before_ms > 0).try_for_each(|it| {
         let kind = if it.owner.is_node { "node" } else { "client" };
         let owner = match &*it.owner.name {
             ALL_NODES => "all other nodes".to_owned(),

@@ -26,7 +26,7 @@ use crate::backup::{Location, format_time};
 use crate::cli::console::source::is_stdin;
 use crate::cli::console::{
     ClientFlags, Exit, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
-    human_bytes, print_line, terminal_text, with_progress,
+    human_bytes, print_line, runtime, terminal_text, with_progress,
 };
 use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
@@ -77,12 +77,11 @@ pub(crate) enum SnapshotCommand {
     /// With --data-dir, creates the data directory of a member that starts with etcd's flags. Run
     /// it for each member, with that member's --name and otherwise the same arguments.
     ///
-    /// To restore any other cluster in one step and keep its CA, use `quicraft node --new
-    /// --restore`.
+    /// To restore a cluster that uses join tokens, use `quicraft node --new --restore`.
     ///
     /// Without --data-dir, node.toml must list all members. Run this command instead of `quicraft
-    /// node --init`, once on each node and with the same file. The new cluster needs its own CA and
-    /// certificates: run `quicraft cert init` in an empty directory. Its revisions start above the
+    /// node --init`, once on each node and with the same file. The nodes can keep their
+    /// certificates if the old cluster is stopped. The new cluster's revisions start above the
     /// old cluster's, and older revisions cannot be read. FILE can also be a backup target, an etcd
     /// snapshot (`etcdctl snapshot save`), or the data directory of a stopped node.
     Restore(Box<RestoreArgs>),
@@ -295,7 +294,9 @@ fn restore(args: &RestoreArgs) -> Result {
     let RestoreArgs { file, node, .. } = args;
     let settings = node.config_args().load()?.settings;
     let reserve = || Reservation::of_node(&settings.data);
-    let init = |backup, gap| startup::init_from_backup(&settings, backup, file, gap);
+    let runtime = runtime()?;
+    let init =
+        |backup, gap| runtime.block_on(startup::init_from_backup(&settings, backup, file, gap));
     let explain = |error| restore_failure(error, file, &settings);
     let first = restore_member(args, &settings, &settings.data, reserve, init, explain)?.end;
     let text = format!(
@@ -367,7 +368,7 @@ pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
     ))
 }
 
-/// Points to the one-step restore if the node has no CA, or has the old cluster's.
+/// Points to the one-step restore if the node has no CA.
 fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> Failure {
     let startup::Error::Server(error) = &error else { return error.into() };
     let command = format!("quicraft node --new --host HOST --restore {}", file.display());
@@ -381,10 +382,6 @@ fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> F
                  --ca-from DIR to keep the old cluster's CA"
             ))
         }
-        server::Error::Data(node::Error::SameCluster) => Failure::refused(format!(
-            "{error}. To keep this CA, run `{command}` on one machine, and join the other nodes \
-             with tokens. Otherwise create a new CA with `quicraft cert init` in an empty directory"
-        )),
         error => Failure::init_failed(error),
     }
 }

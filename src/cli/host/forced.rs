@@ -64,7 +64,7 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
     lines
 }
 
-fn how_to_add_nodes(settings: &Settings) -> String {
+pub(super) fn how_to_add_nodes(settings: &Settings) -> String {
     let own = settings.members.iter().find(|member| member.name == settings.name);
     let at = own.map_or("HOST:PORT", |own| &own.client_address);
     if has_signer(&settings.certs) {

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::forced::how_to_add_nodes;
 use crate::cli::admin::snapshot::{self, PointFlags};
 use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
+use crate::pki::has_signer;
 use crate::server::Settings;
 use crate::startup::{self, Backup, NodeRestore, Reservation, Restored};
 use crate::store::snapshot::Preview;
@@ -93,8 +95,8 @@ pub(super) fn interrupted(data: &Path) -> Option<(PathBuf, String)> {
     Some((source.into(), point.to_owned()))
 }
 
-/// Bootstraps a single-node cluster from a backup and returns `true`, or returns `false` if the
-/// command has already done so and only restarts the node.
+/// Bootstraps a single-node cluster from a backup unless the command has already done so. Returns
+/// whether the node should print a join command.
 pub(super) async fn restore_node(
     flags: &ConfigArgs,
     host: Option<&str>,
@@ -109,7 +111,11 @@ pub(super) async fn restore_node(
     reported(std::slice::from_ref(&restore.settings), backup, |backup| {
         restore.run(backup).inspect_err(|error| reservation.on_error(error))
     })?;
-    Ok(true)
+    let has_tokens = has_signer(&restore.settings.certs);
+    if !has_tokens {
+        eprint_line(how_to_add_nodes(&restore.settings));
+    }
+    Ok(has_tokens)
 }
 
 /// Runs a restore into the data directories of `nodes`, and reports its progress and its result.

@@ -12,6 +12,7 @@ use crate::datadir;
 use crate::node::Error;
 use crate::proto::command::Revision;
 use crate::proto::restore::RestoreOrigin;
+use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations, revocation_of};
 use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
 use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Pace, Rebase, Recovery, Store};
@@ -154,8 +155,7 @@ pub fn restore_in_term(
 /// The revision is advanced by `skipped`.
 ///
 /// # Errors
-/// As [`restore_state`], and [`Error::SameCluster`]: without coordination, the nodes cannot agree
-/// on an identity that excludes the old cluster's nodes, so they need a new CA.
+/// As [`restore_state`].
 pub fn restore(
     options: &OpenOptions,
     members: BTreeMap<NodeId, String>,
@@ -190,13 +190,26 @@ fn restore_member(
     origin: [u8; 16],
 ) -> Result<Revision, Error> {
     let found = state.preview()?;
-    if found.cluster == options.identity.cluster {
-        return Err(Error::SameCluster);
-    }
+    let keeps_ca = found.cluster == options.identity.cluster;
+    let revocations = if keeps_ca { other_nodes(&found, &members) } else { Revocations::new() };
     let recovery = Some(Recovery::restore(found.revision.0));
-    let rebase = Rebase { recovery, ..Rebase::to(first) };
+    let rebase = Rebase { keeps_ca, revocations, recovery, ..Rebase::to(first) };
     let new = NewCluster { members, origin, last_member_id: found.last_member_id, rebase };
     restore_state(options, &mut state, &new)
+}
+
+/// Revokes the old certificates of all nodes but `members`, because the new membership does not
+/// record which nodes were removed. Uses the replicated clock, on which all members agree.
+fn other_nodes(old: &Preview, members: &BTreeMap<NodeId, String>) -> Revocations {
+    let known = &old.users.enrollment.revocations;
+    let node = |name: &str| CertificateOwner { is_node: true, name: name.to_owned() };
+    let before = |before_ms| Revocation { before_ms, until_ms: u64::MAX };
+    let of_nodes = known.iter().filter(|(owner, _)| owner.is_node);
+    let latest_ms = of_nodes.map(|(_, it)| it.before_ms).fold(old.time_ms, u64::max);
+    let unchanged = members.values().map(|name| {
+        (node(name), before(revocation_of(known, &node(name)).map_or(0, |it| it.before_ms)))
+    });
+    unchanged.chain([(node(ALL_NODES), before(latest_ms))]).collect()
 }
 
 /// Replaces the data of a stopped member that has committed nothing since [`restore_at`] with the
@@ -211,7 +224,9 @@ pub fn adopt_origin(options: OpenOptions, origin: RestoreOrigin) -> Result<(), E
     let from = snapshots_dir(&options.disk, &data);
     let (_, path) = from.list()?.into_iter().next().ok_or_else(|| Error::Empty(data.clone()))?;
     let recovery = from.preview(&path)?.users.audit.unreported.clone();
-    let rebase = Rebase { recovery, may_rewind: true, ..Rebase::to(origin.revision()) };
+    // The restore has already dropped whatever belonged to another CA.
+    let rebase =
+        Rebase { recovery, may_rewind: true, keeps_ca: true, ..Rebase::to(origin.revision()) };
     let mut membership = snapshot_membership(&options, &from.meta(&path)?)?;
     if !membership.is_bootstrapping() {
         // A repair has just received the snapshot of a running cluster.

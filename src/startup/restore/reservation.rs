@@ -57,11 +57,12 @@ impl Reservation {
 
     /// Cancels the reservation if the restore has rejected its flags or certificates.
     pub fn on_error(&self, error: &Error) {
-        use node::Error::{SameCluster, TooManySkipped};
+        use node::Error::TooManySkipped;
         use server::Error::{Credentials, Data, DroppedCa, NotAMember, WrongCertificate};
         if let Error::Invalid(_)
+        | Error::Refused(_)
         | Error::Server(Credentials(_) | WrongCertificate { .. } | DroppedCa { .. })
-        | Error::Server(NotAMember(_) | Data(SameCluster | TooManySkipped { .. })) = error
+        | Error::Server(NotAMember(_) | Data(TooManySkipped { .. })) = error
         {
             self.cancel();
         }

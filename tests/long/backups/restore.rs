@@ -124,15 +124,15 @@ async fn an_etcd_snapshot_is_restored_and_converted_back(mode: Bootstrap) {
 // Modes: native only, because it checks the CA and `joined.toml`. `startup::crashes` covers
 // failed restores with etcd's flags.
 #[tokio::test]
-async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
-    let cluster = Cluster::start(1).await;
+async fn corrupt_backups_and_backups_of_a_running_cluster_are_not_restored() {
+    let cluster = Cluster::start(3).await;
     cluster.client().await.put("key", "value").await.unwrap();
     text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
     let fresh =
         ["snapshot", "restore", "cluster.snap", "--config", "n1.toml", "--data", "data/new"];
     let same = cluster.cli(&fresh);
     assert_eq!(same.status.code(), Some(4));
-    assert!(String::from_utf8_lossy(&same.stderr).contains("create a new CA"), "{same:?}");
+    assert!(String::from_utf8_lossy(&same.stderr).contains("has a quorum"), "{same:?}");
     fs::create_dir(cluster.path("data/joining")).unwrap();
     fs::write(cluster.path("data/joining/joined.toml"), "data = \"00000000000000ab\"\n").unwrap();
     let joining = cluster.cli(&[&fresh[..6], &["data/joining"]].concat());
