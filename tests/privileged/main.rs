@@ -9,6 +9,7 @@
 mod backup_directory;
 mod blocked_udp;
 mod cgroup;
+mod deployment;
 mod disk_states;
 mod full_disk;
 mod hung_disks;
@@ -99,6 +100,11 @@ fn root_trials() -> Vec<Trial> {
     }
     use Bootstrap::{Configuration, EtcdFlags, Tokens};
     trials![
+        deployment::the_page_works_as_written(),
+        deployment::a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished(),
+        deployment::a_restore_with_the_same_certificates_keeps_revocations(),
+        deployment::nodes_are_added_again_after_a_forced_recovery(),
+        network_namespaces::a_token_cluster_is_restored_in_its_old_directories(),
         disk_states::disks_fill_up(Configuration).await,
         disk_states::disks_fill_up(Tokens).await,
         disk_states::disks_fill_up(EtcdFlags).await,

@@ -62,6 +62,27 @@ pub(crate) fn machines_in_separate_namespaces_join_are_replaced_and_leave() {
     assert!(!endpoints.contains("10.0.0.4"), "{endpoints}");
 }
 
+pub(crate) fn a_token_cluster_is_restored_in_its_old_directories() {
+    let machines = Machines::isolated(2).unwrap();
+    let admin = machines.machine(1);
+    let on_first = |line: &str| format!("{}{line}", machines.exec_prefix(1));
+    let bootstrap = |line: &str| {
+        let first = machines.start(1, line);
+        let second = machines.start(2, &first.next);
+        run_until(&admin, &on_first("quicraft member list"), |list| voters(list) == 2);
+        [first, second]
+    };
+    let nodes = bootstrap(blocks(PAGE, "sh")[0][0]);
+    run_until(&admin, &on_first("quicraft put greeting hello"), |_| true);
+    run_until(&admin, &on_first("quicraft snapshot save backup"), |_| true);
+    drop(nodes);
+    (1..=2).for_each(|number| fs::remove_dir_all(machines.machine(number).join("data")).unwrap());
+    let (ok, advice) = run(&admin, &on_first("quicraft snapshot restore backup"));
+    assert!(!ok, "{advice}");
+    let _nodes = bootstrap(advice.split('`').nth(1).unwrap());
+    run_until(&admin, &on_first("quicraft get greeting"), |value| value == "hello");
+}
+
 pub(crate) fn a_node_whose_machine_lost_its_address_says_so() {
     let machines = Machines::on_loopback();
     let dir = machines.machine(1);

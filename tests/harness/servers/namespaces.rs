@@ -2,6 +2,7 @@
 //! namespace. Requires root and the `ip` command.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A set of bridged network namespaces that are deleted on drop.
 pub(crate) struct Namespaces {
@@ -16,7 +17,10 @@ impl Namespaces {
     /// # Errors
     /// Fails if an `ip` command fails, for example without root privileges.
     pub(crate) fn create(count: usize, net: &str) -> Result<Namespaces, String> {
-        let namespaces = Namespaces { name: format!("quicraft-{}-", std::process::id()), count };
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let set = NEXT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("quicraft-{}-{set}-", std::process::id());
+        let namespaces = Namespaces { name, count };
         let hub = namespaces.name_of(0);
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link add bridge type bridge"))?;
