@@ -90,7 +90,7 @@ impl Client {
             let id = first.status.member.id;
             let later = again.iter().find(|report| report.status.member.id == id);
             let later = later.filter(|report| report.facts.is_some() || first.facts.is_none());
-            later.filter(|report| report.status.status.is_ok()).cloned().unwrap_or(first)
+            later.filter(|it| it.status.status.is_ok() || it.is_closed).cloned().unwrap_or(first)
         };
         reports.into_iter().map(newest).collect()
     }

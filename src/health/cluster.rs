@@ -133,13 +133,16 @@ const BOOTSTRAP_EFFECT: &str =
 fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Finding {
     let reason = |seen: &&MemberView| {
         let silence = seen.report.as_ref().err()?;
+        // A distant or busy observer can time out before it learns that the port is closed.
+        let mut peers = facts.members.iter().filter_map(|it| it.peer(seen.member.id));
+        let witness = peers.find(|peer| peer.is_closed && !silence.is_closed);
         let why = match facts.replacement(seen) {
             Some(new) if new.status().is_some_and(|it| it.is_disk_full) => {
                 "it has rejoined as a learner, and needs free disk space to become a voter"
             }
             Some(_) => "it has rejoined as a learner, and becomes a voter when it has caught up",
             None if facts.is_foreign(seen) => "it belongs to another cluster",
-            None => &silence.why,
+            None => witness.and_then(|peer| peer.why.as_deref()).unwrap_or(&silence.why),
         };
         Some(format!(
             "{}: {}",

@@ -14,16 +14,15 @@ use std::time::Duration;
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::stalls::{Stalls, Traffic};
 use super::wire::{self, Probe};
 use crate::lock::Mutex;
 use crate::quic::Error;
-use crate::quic::endpoint::connected_socket;
 use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::task;
@@ -398,13 +397,17 @@ impl Route {
         if !self.is_tcp_refused.load(Ordering::Relaxed) || addr.ip().is_loopback() {
             return false;
         }
-        let Ok(socket) = connected_socket(addr).await else { return false };
+        let local = if addr.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let Ok(socket) = UdpSocket::bind(local).await else { return false };
+        let mut deadline = Instant::now();
         for _ in 0..SILENT_PROBES {
+            deadline += (SILENT_FOR + rtt) / SILENT_PROBES;
             let exchange = async {
+                socket.connect(addr).await?;
                 socket.send(&wire::probe(self.probe_id)).await?;
                 socket.recv(&mut [0; 1]).await
             };
-            if let Ok(result) = timeout((SILENT_FOR + rtt) / SILENT_PROBES, exchange).await {
+            if let Ok(result) = timeout_at(deadline, exchange).await {
                 return result.is_err_and(|error| error.kind() == ConnectionRefused);
             }
         }
