@@ -10,6 +10,7 @@
 //! - With `--watch`, the reload command follows every change of the files, even one by another
 //!   process, and a slow or failing reload command never delays a renewal.
 
+use std::cell::LazyCell;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -29,6 +30,7 @@ use crate::pki::{
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
+use crate::proto::users::{Revocation, Revocations, revocation_of};
 use crate::text::sanitize_line;
 
 /// Arguments of `quicraft cert renew`.
@@ -130,11 +132,12 @@ impl Renewal<'_> {
         Ok(renewal)
     }
 
-    /// The certificates that the directory's CA has issued manually. Fails if there are none.
+    /// The unrevoked certificates that the directory's CA has issued manually; at least one.
     fn all(args: &RenewArgs) -> Result<Vec<Renewal<'_>>> {
         let dir = &args.cluster.certs;
         let files = certificates_in(dir)?;
         let authority = Authority::load(dir)?;
+        let revocations = LazyCell::new(|| fetch_revocations(&args.cluster));
         let mut all = Vec::new();
         for file in files {
             let certificate = match read(&file) {
@@ -147,7 +150,12 @@ impl Renewal<'_> {
             if identity.cluster != authority.cluster() || renewal.path() != file {
                 eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
             } else if !certificate.is_auto_renewed() {
-                all.push(renewal);
+                let revocation = revocation_of(&revocations, &identity.owner());
+                if revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms())) {
+                    eprint_line(format_args!("skipping {}: it is revoked", file.display()));
+                } else {
+                    all.push(renewal);
+                }
             }
         }
         if all.is_empty() {
@@ -210,11 +218,6 @@ impl Renewal<'_> {
             "Copy {each}{name}.crt{key} to the machine that uses the old certificate. A running \
              node reloads it within seconds, or immediately on SIGHUP."
         ));
-        if self.args.all {
-            eprint_line(
-                "Delete the files of revoked clients: a renewed certificate is valid again.",
-            );
-        }
         short_validity_warning(&self.path(), self.args.days).into_iter().for_each(eprint_line);
     }
 
@@ -306,6 +309,24 @@ impl Renewal<'_> {
         Ok(ours.iter().any(|it| it.is_own && it.id != theirs.own)
             || !ours.iter().map(|it| &it.id).eq(theirs.trusted.iter().map(|it| &it.id)))
     }
+}
+
+/// The cluster's revocations. A failure only causes a warning, because the CA may be kept offline,
+/// and expired certificates cannot connect.
+fn fetch_revocations(cluster: &ClientFlags) -> Revocations {
+    let request = CertificateRequest::Authority(AuthorityStep::Status);
+    let fetched = cluster.with_client(false, async |client, _| {
+        Ok(client.query_leader::<Authorities>(request).await?.revoked)
+    });
+    let revoked = fetched.unwrap_or_else(|_| {
+        eprint_line(
+            "warning: cannot read the cluster's revocations. Delete the files of revoked clients \
+             and removed nodes, because their renewed certificates are valid again",
+        );
+        Vec::new()
+    });
+    let before = |before_ms| Revocation { before_ms, until_ms: u64::MAX };
+    revoked.into_iter().map(|it| (it.owner, before(it.before_ms))).collect()
 }
 
 /// Whether retrying is futile. Any other rejection may be the fault of a single node.
