@@ -42,6 +42,7 @@ mod status;
 mod transfer;
 mod value_read_job;
 mod value_reads;
+mod value_repair;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -72,8 +73,9 @@ pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Slot};
 pub use settings::{MemoryLimits, Retention, Settings};
 pub use status::{Outcomes, Stats};
-pub use transfer::{InstallError, Transfer};
+pub use transfer::{DiscardPolicy, InstallError, Transfer};
 pub use value_read_job::{ValueReadJob, ValueReadResult};
+pub use value_repair::{ValueRepairOutcome, ValueRepairPass, ValueRepairStep};
 pub use wire::{check_membership, decode_message};
 
 use crate::proto::client::Refusal;

@@ -5,25 +5,23 @@
 //! which collects them in its next turn. A slow disk therefore never delays a heartbeat, read or
 //! tick.
 
+mod checkpointer;
 mod file_check;
 mod scrubber;
 mod spare_memory;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use self::file_check::FileCheck;
-use self::scrubber::Scrubber;
+pub use self::checkpointer::{CheckpointError, Checkpointer, FileEvent, Positions};
 use self::spare_memory::{SPARE_RETENTION, SpareMemory};
 use super::{CheckpointJob, CompactionJob, Node, SnapshotAt};
 use crate::lock::Mutex;
 use crate::metrics::{Metrics, WalMetrics};
-use crate::proto;
 use crate::raft::Index;
-use crate::store;
-use crate::store::snapshot::{self, Copies, SnapshotMeta};
+use crate::store::snapshot;
 use crate::store::{CatchUp, CompactedShards, Pace, UnusedArena};
 use crate::wal::{self, DiskSpace, Ordinal, Persisted, Record, Writer};
 
@@ -106,21 +104,13 @@ impl<W> WorkQueue<W> {
     }
 }
 
-/// The log indexes that the node reports to the checkpoint thread.
-#[derive(Default)]
-struct Positions {
-    /// The last entry that has been purged from the WAL.
-    log_base: AtomicU64,
-    newest_snapshot: AtomicU64,
-}
-
 /// Handles to the background threads. Use [`Threads::stop`] to shut them down.
 pub struct Threads {
     sync: Arc<WorkQueue<(Ordinal, Record)>>,
     checkpoint: Arc<WorkQueue<Job>>,
     reports: Arc<Mutex<Reports>>,
     cancel: Arc<AtomicBool>,
-    positions: Arc<Positions>,
+    positions: Arc<Mutex<Positions>>,
     handles: Vec<JoinHandle<()>>,
     snapshots: snapshot::Dir,
     cluster: [u8; 16],
@@ -152,32 +142,28 @@ impl Threads {
         })?);
         let queue = Arc::clone(&checkpoint);
         let positions = Arc::default();
-        let mut checkpointer = Checkpointer {
-            dir: snapshots.clone(),
-            cluster,
+        let pace = Pace {
+            bytes_per_second: Some(CHECKPOINT_RATE),
+            cancel: Arc::clone(&cancel),
+            ..Pace::default()
+        };
+        let checkpointer = Checkpointer::new(snapshots.clone(), cluster, pace.clone(), clock_ns());
+        let thread = CheckpointThread {
+            queue,
             reports: Arc::clone(&reports),
-            pace: Pace {
-                bytes_per_second: Some(CHECKPOINT_RATE),
-                cancel: Arc::clone(&cancel),
-                is_short_lived: false,
-                is_loaded_next: false,
-            },
+            pace,
             notifier,
             spare_memory: SpareMemory::default(),
-            file_check: FileCheck::default(),
             positions: Arc::clone(&positions),
-            has_pinned_files: false,
             metrics: Arc::clone(metrics),
         };
-        handles.push(spawn("checkpoint", move || checkpointer.run(&queue))?);
+        handles.push(spawn("checkpoint", move || thread.run(checkpointer))?);
         Ok(Threads { sync, checkpoint, reports, cancel, positions, handles, snapshots, cluster })
     }
 
     /// Reports the node's newest snapshot, and how far back its WAL reaches.
     pub fn set_positions(&self, node: &Node) {
-        let Positions { log_base, newest_snapshot } = &*self.positions;
-        log_base.store(node.log.base().0.0, Ordering::Relaxed);
-        newest_snapshot.store(node.snapshots.newest_index().0, Ordering::Relaxed);
+        *self.positions.lock() = Positions::of(node);
     }
 
     /// Queues records for the sync thread, in order.
@@ -221,28 +207,12 @@ impl Threads {
         std::mem::take(&mut self.reports.lock())
     }
 
-    /// Like [`Threads::stop`], and then rewrites any deleted snapshot files, whose contents would
-    /// otherwise be lost with the process. Also makes the second copies that are still missing.
+    /// Like [`Threads::stop`], and then completes the snapshot files.
     pub(crate) fn shut_down(self, finishes_checkpoints: bool, node: &mut Node) -> Reports {
-        let (dir, cluster) = (self.snapshots.clone(), self.cluster);
+        let last = Checkpointer::new(self.snapshots.clone(), self.cluster, Pace::default(), 0);
         let reports = self.stop(finishes_checkpoints);
-        if reports.failure.is_some() || reports.restart_from.is_some() {
-            return reports;
-        }
-        let (log_base, pace) = (node.log.base().0, Pace::default());
-        if finishes_checkpoints {
-            copy_main_file(&dir, log_base, &pace);
-            copy_key_files(&dir, log_base, &pace, &mut || {});
-        }
-        if FileCheck::default().step(&dir, node.snapshots.newest_index())
-            && let Some(mut job) = node.start_checkpoint(false)
-            && !matches!(job.last_copy_after.map(|it| dir.revert_to_intact(it)), Some(Ok(Some(_))))
-        {
-            // Reading all intact files would take too long, unless they become the only copy.
-            job.checkpoint.verify_all = node.is_dropping_copy();
-            if let Err(error) = write(job, cluster, &dir, &pace, &mut || {}) {
-                tracing::error!(%error, "the snapshot could not be rewritten");
-            }
+        if reports.failure.is_none() && reports.restart_from.is_none() {
+            last.shut_down(node, finishes_checkpoints);
         }
         reports
     }
@@ -335,65 +305,51 @@ fn run_sync(
     }
 }
 
-struct Checkpointer {
-    dir: snapshot::Dir,
-    cluster: [u8; 16],
+struct CheckpointThread {
+    queue: Arc<WorkQueue<Job>>,
     reports: Arc<Mutex<Reports>>,
     pace: Pace,
     notifier: Notifier,
     spare_memory: SpareMemory,
-    file_check: FileCheck,
-    positions: Arc<Positions>,
-    has_pinned_files: bool,
+    positions: Arc<Mutex<Positions>>,
     metrics: Arc<Metrics>,
 }
 
-impl Checkpointer {
-    fn run(&mut self, queue: &WorkQueue<Job>) {
+impl CheckpointThread {
+    fn run(mut self, mut checkpointer: Checkpointer) {
         if let Err(error) = rustix::process::setpriority_process(None, CHECKPOINT_NICENESS) {
             tracing::debug!(%error, "cannot lower the priority of the checkpoint thread");
         }
         let mut worked_ns = clock_ns();
-        let mut scrubber = Scrubber::new(worked_ns);
-        while let Some(jobs) = queue.take(self.file_check.due_in().min(scrubber.due_in(clock_ns())))
-        {
+        while let Some(jobs) = self.queue.take(checkpointer.due_in(clock_ns())) {
             for job in jobs {
-                self.work(job, queue);
+                match job {
+                    Job::Checkpoint(job) => self.checkpoint(*job, &mut checkpointer),
+                    job => self.work(job),
+                }
                 worked_ns = clock_ns();
             }
             if Duration::from_nanos(clock_ns() - worked_ns) >= SPARE_RETENTION {
                 self.spare_memory.release();
             }
-            if self.has_pinned_files {
-                self.report_remainder();
-            }
-            if self.file_check.due_in().is_zero() && self.maintain_key_copies() {
-                continue;
-            }
-            let newest = Index(self.positions.newest_snapshot.load(Ordering::Relaxed));
-            if self.file_check.step(&self.dir, newest) || scrubber.step(&self.dir, clock_ns()) {
+            let positions = *self.positions.lock();
+            if checkpointer.step(positions, clock_ns()).is_some_and(FileEvent::is_corruption) {
                 self.report(|reports| reports.snapshot_is_corrupt = true);
+            }
+            if let Some(remainder) = checkpointer.remainder() {
+                self.report(|reports| reports.remainder = Some(remainder));
             }
         }
     }
 
-    /// Makes the second copies that no checkpoint has made, or that were lost. Copies at most one
-    /// key file, and returns whether more may need a copy.
-    fn maintain_key_copies(&mut self) -> bool {
-        let log_base = Index(self.positions.log_base.load(Ordering::Relaxed));
-        copy_main_file(&self.dir, log_base, &self.pace);
-        let has_copied = copy_key_file(&self.dir, log_base, &self.pace).is_some();
-        self.report_remainder();
-        has_copied
-    }
-
-    fn work(&mut self, job: Job, queue: &WorkQueue<Job>) {
+    /// Runs a job that may overlap a checkpoint.
+    fn work(&mut self, job: Job) {
         match job {
             Job::Compaction(job) => {
                 let compacted = self.compact(*job);
                 self.report(|reports| reports.compacted.push(compacted));
             }
-            Job::Checkpoint(job) => self.checkpoint(*job, queue),
+            Job::Checkpoint(_) => unreachable!("the node starts one checkpoint at a time"),
             Job::CatchUp(shard) => {
                 let shard = shard.run();
                 self.spare_memory.on_caught_up(&shard);
@@ -421,71 +377,29 @@ impl Checkpointer {
 
     /// Writes a snapshot file. Other queued jobs run in between, so that memory is freed long
     /// before the file is durable.
-    fn checkpoint(&mut self, job: CheckpointJob, queue: &WorkQueue<Job>) {
-        let started_ns = clock_ns();
-        if let Some(Ok(Some(index))) = job.last_copy_after.map(|it| self.dir.revert_to_intact(it)) {
-            tracing::warn!("restoring the values of a corrupt file from the WAL: check the disk");
-            return self.report(|reports| reports.restart_from = Some(index));
-        }
-        // Remove files left by an interrupted snapshot transfer if they are no longer needed.
-        if let Err(error) = self.dir.remove_unused() {
-            tracing::warn!(%error, "an unused snapshot file could not be removed");
-        }
-        let needed = job.checkpoint.live_bytes();
-        let reusable = || match job.checkpoint.copies {
-            Copies::One => self.dir.sizes().first().copied().unwrap_or(0),
-            Copies::Two => 0,
-        };
-        if !job.is_for_growth && needed.saturating_sub(reusable()) > self.dir.available_bytes() {
-            let why = format!("not enough disk space for a snapshot of {needed} bytes");
-            tracing::error!("{why}");
-            self.metrics.checkpoints.end(clock_ns(), Some((why, needed)));
-            // Release the checkpoint before reporting, since the node may then start the next one.
-            drop(job);
-            return self.report(|reports| reports.checkpoints.push(None));
-        }
-        let index = job.at.index;
-        let cluster = self.cluster;
-        let dir = self.dir.clone();
-        let is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
-        let pace = Pace { is_short_lived, ..self.pace.clone() };
-        let mut while_waiting =
-            || queue.waiting().into_iter().for_each(|job| self.work(job, queue));
-        let written = write(job, cluster, &dir, &pace, &mut while_waiting);
-        self.file_check.on_checkpoint();
+    fn checkpoint(&mut self, job: CheckpointJob, checkpointer: &mut Checkpointer) {
+        let (started_ns, needed) = (clock_ns(), job.checkpoint.live_bytes());
+        checkpointer.pace.is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
+        let mut others = || self.queue.waiting().into_iter().for_each(|job| self.work(job));
+        let written = checkpointer.checkpoint(job, &mut others);
+        checkpointer.pace.is_short_lived = false;
         let counts = &self.metrics.checkpoints;
-        counts.duration.observe(clock_ns().saturating_sub(started_ns), 1);
-        let error = written.as_ref().err().map(|error| {
-            let is_full = matches!(error, store::Error::Disk(crate::disk::Error::NoSpace { .. }));
-            (error.to_string(), if is_full { needed } else { 0 })
-        });
-        counts.end(clock_ns(), error);
-        if let Err(error) = &written
-            && !self.pace.cancel.load(Ordering::Relaxed)
-        {
-            tracing::error!(%error, "the snapshot at index {index} failed");
+        match written {
+            Err(CheckpointError::Reverted(index)) => {
+                return self.report(|reports| reports.restart_from = Some(index));
+            }
+            Err(CheckpointError::NoSpace(_)) => {}
+            _ => counts.duration.observe(clock_ns().saturating_sub(started_ns), 1),
         }
+        let error = written.as_ref().err();
+        let error = error.map(|it| (it.to_string(), if it.is_disk_full() { needed } else { 0 }));
+        counts.end(clock_ns(), error);
         // Without the remainder, the node would underestimate the free space.
-        let remainder = self.measure_remainder();
+        let remainder = checkpointer.remainder();
         self.report(|reports| {
             reports.checkpoints.push(written.ok());
-            reports.remainder = Some(remainder);
+            reports.remainder = remainder;
         });
-    }
-
-    fn report_remainder(&mut self) {
-        let remainder = self.measure_remainder();
-        self.report(|reports| reports.remainder = Some(remainder));
-    }
-
-    /// Removes the files that are no longer pinned, and returns what is left.
-    fn measure_remainder(&mut self) -> snapshot::Remainder {
-        if let Err(error) = self.dir.remove_released() {
-            tracing::warn!(%error, "an unused snapshot file could not be removed");
-        }
-        let remainder = self.dir.remainder();
-        self.has_pinned_files = remainder.is_pinned;
-        remainder
     }
 
     fn report(&self, add: impl FnOnce(&mut Reports)) {
@@ -494,86 +408,12 @@ impl Checkpointer {
     }
 }
 
-/// Writes a checkpoint's snapshot file, and removes all but the two newest snapshots. Runs on the
-/// caller's thread.
-///
-/// # Errors
-/// If the write is canceled or fails.
-pub fn write(
-    job: CheckpointJob,
-    cluster: [u8; 16],
-    dir: &snapshot::Dir,
-    pace: &Pace,
-    while_waiting: &mut dyn FnMut(),
-) -> Result<SnapshotAt, store::Error> {
-    let CheckpointJob { checkpoint, at, membership, replaces_older, .. } = job;
-    if replaces_older.is_some_and(|bytes| bytes > dir.free_bytes()) {
-        dir.remove_older()?;
-    }
-    // The checkpoint pins both copies of the files that it reuses, and the WAL grows meanwhile.
-    if replaces_older.is_some_and(|bytes| bytes + bytes / 2 > dir.free_bytes()) {
-        dir.remove_second_copies()?;
-    }
-    let mut encoded = Vec::new();
-    proto::encode(&membership, &mut encoded);
-    let meta = SnapshotMeta { cluster, index: at.index, term: at.term, membership: encoded };
-    let copies = checkpoint.copies;
-    let info = checkpoint.write(dir, &meta, pace, while_waiting)?;
-    let snapshot::SnapshotInfo { bytes, new_bytes, .. } = info;
-    tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
-    // With one copy, the node does not count the older snapshot as available disk space.
-    let is_short = replaces_older.is_some()
-        || copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
-    if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
-        tracing::warn!(%error, "an old snapshot could not be removed");
-    }
-    if is_short {
-        copy_main_file(dir, at.index, pace);
-    }
-    // The WAL still reaches back to the previous snapshot.
-    copy_key_files(dir, Index(0), pace, while_waiting);
-    Ok(at)
-}
-
-/// Makes the second copies of key files, up to [`KEY_COPY_BYTES_MAX`].
-fn copy_key_files(
-    dir: &snapshot::Dir,
-    log_base: Index,
-    pace: &Pace,
-    while_waiting: &mut dyn FnMut(),
-) {
-    let mut copied_bytes = 0;
-    while copied_bytes < KEY_COPY_BYTES_MAX
-        && let Some(bytes) = copy_key_file(dir, log_base, pace)
-    {
-        copied_bytes += bytes;
-        while_waiting();
-    }
-}
-
-fn copy_main_file(dir: &snapshot::Dir, log_base: Index, pace: &Pace) {
-    // The next file check tries again, and the snapshot is complete without the copy.
-    if let Err(error) = dir.update_main_copy(log_base, pace) {
-        tracing::debug!(%error, "cannot copy the main file of the snapshot");
-    }
-}
-
-/// Gives one key file its second copy, if any needs one, and returns its size.
-fn copy_key_file(dir: &snapshot::Dir, log_base: Index, pace: &Pace) -> Option<u32> {
-    let copied = dir.copy_key_file(log_base, pace);
-    copied.inspect_err(|error| tracing::debug!(%error, "cannot copy a key file")).ok()?
-}
-
-/// The key copies for which a snapshot or a shutdown waits. The rest follow later.
-const KEY_COPY_BYTES_MAX: u32 = 64 << 20;
 /// The idle time after which the WAL's durable position is recorded in `wal.mark`.
 const IDLE: Duration = Duration::from_millis(100);
 /// After this many idle rounds, a WAL with enough disk space is checked this much less often.
 const IDLE_ROUNDS: u32 = 10;
 /// How often an idle node writes to its disk, so that it detects a hung disk before a client does.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
-const SNAPSHOTS_KEPT: usize = 2;
 /// The checkpoint thread has a lower priority than all others, but must not starve because it frees
 /// memory. On Linux, niceness is per thread.
 const CHECKPOINT_NICENESS: i32 = 5;

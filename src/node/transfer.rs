@@ -5,9 +5,12 @@
 //! be skipped.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::{ReceivedSnapshot, SnapshotAt, check_membership};
 use crate::disk::{self, SpaceLimit};
+use crate::lock::Mutex;
+use crate::proto::client::Status;
 use crate::proto::peer::SnapshotHeader;
 use crate::proto::{self, Malformed};
 use crate::raft::{DataId, Index, NodeId, Term};
@@ -123,6 +126,32 @@ impl Transfer {
             proto::decode(&meta.membership, "membership").and_then(check_membership)?;
         let at = SnapshotAt { index: meta.index, term: meta.term };
         Ok(ReceivedSnapshot { from, data, term: self.header.term, at, membership, store })
+    }
+}
+
+/// Decides when a node discards its own snapshot files to make space for a peer's snapshot. The
+/// caller must first read that entire snapshot, because the files may hold a last copy otherwise.
+#[derive(Clone, Default)]
+pub struct DiscardPolicy {
+    /// The end of this node's log when it last rejected a snapshot for lack of disk space.
+    lacked_space_at: Arc<Mutex<Option<u64>>>,
+}
+
+impl DiscardPolicy {
+    pub fn on_no_space(&self, status: &Status) {
+        *self.lacked_space_at.lock() = Some(status.last_log_index);
+    }
+
+    /// Whether the leader's snapshot needs the space. The first offer is always rejected, so that
+    /// the leader probes whether its log would suffice.
+    pub fn is_due(&self, header: &SnapshotHeader, status: &Status, dir: &snapshot::Dir) -> bool {
+        let is_repeated = self.lacked_space_at.lock().take() == Some(status.last_log_index);
+        is_repeated && Self::is_safe(header, status) && dir.fits_only_after_discarding(header.bytes)
+    }
+
+    /// The snapshot must end after this node's log, so that a quorum of others has all its entries.
+    pub fn is_safe(header: &SnapshotHeader, status: &Status) -> bool {
+        status.last_log_index < header.index.0 && status.level >= proto::level::MUTUAL_REPAIR
     }
 }
 

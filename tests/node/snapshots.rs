@@ -44,9 +44,10 @@ pub(crate) fn checkpoint(cell: &mut TestNode, job: CheckpointJob, lost: Lost) {
             let dir = node::snapshots_dir(&disk(&cell.disk), &cell.dir);
             let (_, writer) = cell.running.as_ref().expect("the node is running");
             let dir = dir.with_reserve(writer.reserve());
-            let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ());
+            let mut checkpointer = node::run::Checkpointer::new(dir, CLUSTER, Pace::default(), 0);
+            let written = checkpointer.checkpoint(job, &mut || ());
             cell.input.checkpoints.push(written.ok());
-            cell.input.remainder = Some(dir.remainder());
+            cell.input.remainder = checkpointer.remainder();
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quicraft::compression::Compressor;
 use quicraft::disk::{Disk, MemDisk, SectorFate};
+use quicraft::node::run::Checkpointer;
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
@@ -79,6 +80,7 @@ pub(crate) struct Host {
     /// The feature levels of the Quicraft version that the node runs.
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
+    pub(crate) snapshot_copies: Option<snapshot::Copies>,
     pub(crate) images: Images,
     pub(crate) location: Location,
 }
@@ -116,6 +118,7 @@ impl Host {
             other_bootstrap: None,
             levels: versions::first(id, options),
             tuning: options.tuning[id],
+            snapshot_copies: None,
             images: Images::default(),
             location: Location::original(id, options),
         }
@@ -203,8 +206,13 @@ impl Host {
         };
         count_recovery(&opened, coverage);
         self.durable = self.durable.max(opened.node.core().durable_index().0);
+        let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
         self.process = Some(Process {
-            snapshots: self.snapshots().with_reserve(opened.writer.reserve()),
+            checkpointer: Checkpointer::new(snapshots.clone(), CLUSTER, store::Pace::default(), 0),
+            uptime_ns: 0,
+            value_repair: Default::default(),
+            discard: Default::default(),
+            snapshots,
             node: opened.node,
             writer: opened.writer,
             compressor: Compressor::default(),
@@ -357,7 +365,7 @@ impl Host {
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
                 // Nodes with different policies must work together.
                 replay_bytes: (self.id % 3 == 2).then_some(protocol.snapshot_log_bytes / 2),
-                snapshot_copies: None,
+                snapshot_copies: self.snapshot_copies,
                 retention: node::Retention {
                     revisions: protocol.history_revisions,
                     interval_ms: 0,

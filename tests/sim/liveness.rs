@@ -258,7 +258,7 @@ impl World {
     }
 
     /// Sends a write to the leader. Returns false, because the write has yet to commit.
-    fn submit(&mut self, op: Op<'_>) -> bool {
+    pub(crate) fn submit(&mut self, op: Op<'_>) -> bool {
         let Some(leader) = self.leader() else { return false };
         self.next_request += 1;
         let id = self.next_request;
@@ -276,7 +276,7 @@ impl World {
 
     /// Announces each running node to all others, as its connections would. Raft messages alone do
     /// not introduce followers to each other.
-    fn connect_all(&mut self) {
+    pub(crate) fn connect_all(&mut self) {
         let all: Vec<_> =
             self.running().map(|(at, _)| (at, self.hosts[at].levels.highest)).collect();
         for host in &mut self.hosts {

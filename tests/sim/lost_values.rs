@@ -4,12 +4,23 @@
 //! nothing from a node until it has replaced its corrupt files.
 
 use quicraft::disk::Disk;
+use quicraft::node::{Request, RequestBody, Responder, Response, ValueRepairPass, ValueRepairStep};
 use quicraft::proto::peer::FetchSnapshot;
-use quicraft::store::Reader;
+use quicraft::raft::Index;
+use quicraft::store::{LostValue, Reader};
+use tokio::sync::oneshot;
 
 use crate::event::Event;
 use crate::host::Host;
 use crate::world::World;
+
+#[derive(Default)]
+pub(crate) struct ValueRepair {
+    pass: Option<ValueRepairPass>,
+    /// The response to the pass's request for a snapshot.
+    saving: Option<oneshot::Receiver<Response>>,
+    unavailable: u64,
+}
 
 impl Host {
     /// Whether a reader of this host's store has corrupt files.
@@ -75,27 +86,78 @@ impl World {
         true
     }
 
-    /// Fetches a node's lost values from a random peer, or else a snapshot if an entry needs one.
+    /// Performs one step of the repair of a node's lost values.
     pub(crate) fn repair_values(&mut self, at: usize) -> Option<()> {
-        let node = &self.hosts[at].process.as_ref()?.node;
-        let (reader, blocked) = (node.reader(), node.blocked_entry());
-        (reader.has_corrupt_files() && self.rng.permille(200)).then_some(())?;
+        let hosts = self.hosts.len();
+        let process = self.hosts[at].process.as_mut()?;
+        let repair = &mut process.value_repair;
+        if let Some(saving) = &mut repair.saving {
+            let is_saved = matches!(saving.try_recv().ok()?, Response::Snapshot(_));
+            repair.pass.take_if(|_| !is_saved);
+            repair.saving = None;
+        }
+        let start = || ValueRepairPass::start(&process.node, hosts - 1, repair.unavailable);
+        let Some(mut pass) = repair.pass.take().or_else(start) else {
+            repair.unavailable = 0;
+            return None;
+        };
+        match pass.next_step(&process.node.reader()) {
+            None => return self.finish_pass(at, pass),
+            Some(ValueRepairStep::Save) => {
+                self.coverage.count("repair: values replaced");
+                let (responder, response) = Responder::oneshot();
+                let body = RequestBody::FetchSnapshot(FetchSnapshot { at_least: Index(0) });
+                process.input.snapshot_is_corrupt = true;
+                process.input.requests.push(Request { responder, body });
+                repair.saving = Some(response);
+            }
+            Some(ValueRepairStep::FetchByKey(peer)) => {
+                self.fetch_by_key(at, (at + 1 + peer) % hosts, pass.lost());
+            }
+            Some(ValueRepairStep::FetchByPosition(peer)) => {
+                self.fetch_by_position(at, (at + 1 + peer) % hosts, pass.lost());
+            }
+        }
+        self.hosts[at].process.as_mut()?.value_repair.pass = Some(pass);
+        Some(())
+    }
+
+    fn fetch_by_key(&mut self, at: usize, peer: usize, lost: &[LostValue]) -> Option<()> {
+        (self.reaches(at, peer) && self.rng.permille(800)).then_some(())?;
+        let source = self.hosts[peer].process.as_ref()?.node.reader();
+        for value in lost {
+            if let Some(export) = source.clone().export(&value.want) {
+                export.send(|fetched| !value.supply(fetched));
+            }
+        }
+        Some(())
+    }
+
+    /// As in the server, only a peer that is under repair responds from its snapshot files.
+    fn fetch_by_position(&mut self, at: usize, peer: usize, lost: &[LostValue]) {
+        if !self.reaches(at, peer) || self.hosts[peer].repair.is_none() {
+            return;
+        }
+        let dir = self.hosts[peer].snapshots();
+        for value in lost {
+            let bytes = value.position().and_then(|position| dir.read_value(position));
+            if bytes.is_some_and(|bytes| value.replace(&bytes)) {
+                self.coverage.count("repair: value fetched by position");
+            }
+        }
+    }
+
+    fn finish_pass(&mut self, at: usize, pass: ValueRepairPass) -> Option<()> {
+        let (outcome, process) = (pass.finish(), self.hosts[at].process.as_mut()?);
+        process.value_repair.unavailable = outcome.unavailable;
+        process.input.snapshot_is_corrupt |= outcome.needs_rewrite;
+        let at_least = outcome.needs_snapshot.filter(|entry| *entry > process.node.applied().0)?;
         let peer = self.rng.below(self.hosts.len() as u64) as usize;
         (peer != at && self.reaches(at, peer)).then_some(())?;
-        let source = self.hosts[peer].process.as_ref()?.node.reader();
-        let lost: Vec<_> = reader.lost_values().collect();
-        for value in &lost {
-            source.clone().export(&value.want)?.send(|fetched| !value.supply(fetched));
-        }
-        if lost.is_empty() || lost.iter().any(|value| value.is_supplied()) {
-            self.coverage.count("repair: values replaced");
-            self.hosts[at].process.as_mut()?.input.snapshot_is_corrupt = true;
-        } else {
-            self.fetch_snapshot(at, peer, FetchSnapshot { at_least: blocked? })?;
-            self.coverage.count("repair: snapshot fetched for a blocked entry");
-            self.crash(at, false);
-            self.restart_later(at);
-        }
+        self.fetch_snapshot(at, peer, FetchSnapshot { at_least })?;
+        self.coverage.count("repair: snapshot fetched for a blocked entry");
+        self.crash(at, false);
+        self.restart_later(at);
         Some(())
     }
 }

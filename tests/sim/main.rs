@@ -36,6 +36,7 @@ mod liveness;
 mod lockers;
 mod lost_values;
 mod machines;
+mod maintenance;
 mod member_rules;
 mod members;
 mod model;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quicraft::compression::Compressor;
+use quicraft::node::run::Checkpointer;
 use quicraft::node::{
     self, Admission, CheckpointJob, CompactionJob, Input, Mailbox, MembersVersion, Node, Promise,
     RequestBody, Responder, Transfer,
@@ -13,6 +14,7 @@ use quicraft::store::{UnusedArena, snapshot};
 use quicraft::wal::{self, Ordinal, Record, Writer};
 
 use crate::bindings::BindingChecks;
+use crate::lost_values::ValueRepair;
 use crate::oracle::NodeProgress;
 use crate::watchers::Watches;
 
@@ -31,6 +33,11 @@ pub(crate) struct Process {
     pub(crate) work: Vec<(Ordinal, Record)>,
     pub(crate) compaction: Option<CompactionJob>,
     pub(crate) checkpoint: Option<CheckpointJob>,
+    pub(crate) checkpointer: Checkpointer,
+    /// The checkpointer's clock, which the ticks advance.
+    pub(crate) uptime_ns: u64,
+    pub(crate) value_repair: ValueRepair,
+    pub(crate) discard: node::DiscardPolicy,
     /// The node's snapshot directory, which tracks the files in use.
     pub(crate) snapshots: snapshot::Dir,
     /// Memory that the next compaction can reuse.

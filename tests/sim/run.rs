@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::oracle::Violation;
 use crate::wan;
 use crate::world::World;
-use crate::{linearizability, liveness};
+use crate::{linearizability, liveness, maintenance};
 
 pub(crate) struct Arguments {
     first: u64,
@@ -90,17 +90,20 @@ struct Outcome {
 }
 
 pub(crate) fn all(arguments: &Arguments) -> ExitCode {
-    if let Err(problem) = check_before_seeds(arguments) {
-        eprintln!("{problem}");
-        return ExitCode::FAILURE;
-    }
+    let coverage = match check_before_seeds(arguments) {
+        Ok(coverage) => coverage,
+        Err(problem) => {
+            eprintln!("{problem}");
+            return ExitCode::FAILURE;
+        }
+    };
     if arguments.wan && !arguments.single {
         return ExitCode::SUCCESS;
     }
     let start = Instant::now();
     let next = AtomicU64::new(0);
     let failed = AtomicBool::new(false);
-    let totals = Mutex::new((Coverage::default(), 0_u64, 0_u64));
+    let totals = Mutex::new((coverage, 0_u64, 0_u64));
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads.min(arguments.seeds) {
             scope.spawn(|| {
@@ -153,14 +156,14 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Tests the linearizability checker, and measures multi-region latency.
-fn check_before_seeds(arguments: &Arguments) -> Result<(), Violation> {
+/// Tests the linearizability checker, measures multi-region latency, and runs the fixed scenarios.
+fn check_before_seeds(arguments: &Arguments) -> Result<Coverage, Violation> {
     let is_short = arguments.seeds <= SHORT_RUN_SEEDS && !arguments.wan;
     linearizability::self_test(if is_short { 2000 } else { 20_000 })?;
     if !arguments.single && !is_short {
         println!("{}", wan::check()?);
     }
-    Ok(())
+    if arguments.single { Ok(Coverage::default()) } else { maintenance::check() }
 }
 
 fn report(seed: u64, arguments: &Arguments, violation: &str) {

@@ -1,8 +1,9 @@
 //! Simulates compactions, checkpoints and snapshot transfers between nodes.
 
+use quicraft::node::run::{CheckpointError, FileEvent, Positions};
 use quicraft::node::{self, Output, SendResult, Transfer};
 use quicraft::proto::peer::{SnapshotHeader, StateHash};
-use quicraft::raft::{DataId, NodeId, Term};
+use quicraft::raft::{DataId, NodeId, TICK_MS, Term};
 use quicraft::store::{self, Outgoing, Pace};
 
 use crate::coverage::Coverage;
@@ -44,12 +45,27 @@ impl World {
         if job.replaces_older.is_some() {
             self.coverage.count("snapshot: frees disk space");
         }
-        let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ()).ok();
-        if written.is_some() {
-            self.coverage.count("snapshot: written");
+        let is_shared = |name: &String| name.ends_with(".values");
+        let files = || dir.names().into_iter().flatten().filter(is_shared).count();
+        let (before, mut at_start) = (files(), None);
+        let may_displace = job.replaces_older.is_some();
+        let written =
+            process.checkpointer.checkpoint(job, &mut || _ = at_start.get_or_insert_with(files));
+        if !may_displace && at_start.is_some_and(|count| count < before) {
+            self.coverage.count("snapshot: unused files removed first");
         }
-        process.input.checkpoints.push(written);
-        process.input.remainder = Some(dir.remainder());
+        self.coverage.count(match written {
+            Ok(_) => "snapshot: written",
+            Err(CheckpointError::NoSpace(_)) => "snapshot: refused for lack of space",
+            Err(CheckpointError::Store(_)) => "snapshot: failed",
+            Err(CheckpointError::Reverted(_)) => "snapshot: reverted to an intact one",
+        });
+        if let Err(CheckpointError::Reverted(_)) = written {
+            self.crash(node, false);
+            return self.restart_later(node);
+        }
+        process.input.checkpoints.push(written.ok());
+        process.input.remainder = process.checkpointer.remainder();
         // This exposes the reclaiming of space to all faults, also on a disk that is not full.
         if !self.is_healed && self.rng.permille(30) {
             let (responder, _) = node::Responder::oneshot();
@@ -57,6 +73,47 @@ impl World {
             process.input.requests.push(node::Request { responder, body });
         }
         self.wake(node, 5);
+    }
+
+    /// Runs one tick of the checkpoint thread's work between jobs.
+    pub(crate) fn maintain_files(&mut self, node: usize) {
+        let Some(process) = &mut self.hosts[node].process else { return };
+        // Most processes live for seconds, so this clock is fast while faults are injected.
+        process.uptime_ns += TICK_MS * 1_000_000 * if self.is_healed { 1 } else { 10 };
+        if process.checkpoint.is_some() || process.compaction.is_some() {
+            return;
+        }
+        let event = process.checkpointer.step(Positions::of(&process.node), process.uptime_ns);
+        process.input.remainder = process.checkpointer.remainder().or(process.input.remainder);
+        let Some(event) = event else { return };
+        process.input.snapshot_is_corrupt |= event.is_corruption();
+        self.coverage.count(match event {
+            FileEvent::Copied => "files: key file copied between snapshots",
+            FileEvent::Missing => "files: missing file found",
+            FileEvent::Corrupt => "files: corrupt file found by the scrubber",
+        });
+    }
+
+    /// Removes a follower's files if the leader's snapshot needs their space.
+    fn maybe_discard(&mut self, send: &SnapshotSend) -> Option<()> {
+        // The node cannot vote until it is repaired, which the final checks must allow for.
+        let is_spare = self.may_corrupt(send.to);
+        let process = self.hosts[send.to].process.as_ref().filter(|it| it.sender.is_none())?;
+        let dir = process.snapshots.clone();
+        let is_due = process.discard.is_due(&send.header(), &process.node.status(), &dir);
+        (is_due && is_spare).then_some(())?;
+        let mut offset = 0;
+        while offset < send.file.bytes() {
+            offset += send.file.read(offset, 1 << 20).ok()?.len() as u64;
+        }
+        self.crash(send.to, false);
+        let host = &mut self.hosts[send.to];
+        (host.is_corrupt, host.has_bad_snapshot) = (true, true);
+        if host.snapshots().discard_shared_files().is_ok() {
+            self.coverage.count("snapshot: own files discarded");
+        }
+        self.restart_later(send.to);
+        Some(())
     }
 
     /// Delivers a node's state hash to the running, reachable peers for their next turn.
@@ -123,10 +180,16 @@ impl World {
             process.sender = process.sender.filter(|_| is_busy);
             return self.report(100, (from, epoch), to, SendResult::Lost);
         }
+        if self.maybe_discard(&send).is_some() {
+            return self.report(100, (from, epoch), to, SendResult::Lost);
+        }
         match self.hosts[to].receive_chunk(&send, is_changed, &mut self.coverage) {
             Some(sent) => {
                 if let Some(process) = &mut self.hosts[to].process {
                     process.sender = None;
+                    if sent == SendResult::NoSpace {
+                        process.discard.on_no_space(&process.node.status());
+                    }
                 }
                 self.wake(to, 5);
                 self.report(100, (from, epoch), to, sent);
@@ -163,19 +226,17 @@ impl Host {
         let started = match process.sender.replace(send.number) {
             Some(_) => Ok(started.expect("a transfer is in progress")),
             None => {
-                let index = send.file.index();
-                let bytes = send.file.bytes();
-                let term = send.term;
-                let digest = send.file.digest();
-                let started =
-                    Transfer::start(SnapshotHeader { term, index, bytes, digest }, started, &dir);
+                let started = Transfer::start(send.header(), started, &dir);
                 if started.as_ref().is_ok_and(|started| started.offset() > 0) {
                     coverage.count("snapshot: transfer resumed");
                 }
                 started
             }
         };
-        let Ok(mut transfer) = started else { return Some(SendResult::Lost) };
+        let mut transfer = match started {
+            Ok(transfer) => transfer,
+            Err(error) => return Some(unwritable(&error)),
+        };
         if !transfer.is_complete() {
             if transfer.skippable().is_some_and(|bytes| !bytes.is_empty()) {
                 coverage.count("snapshot: existing files skipped");
@@ -189,8 +250,8 @@ impl Host {
             };
             // Simulate a corrupt read on the sender's disk.
             chunk[0] ^= u8::from(is_changed);
-            if transfer.add(at, &chunk).is_err() {
-                return Some(SendResult::Lost);
+            if let Err(error) = transfer.add(at, &chunk) {
+                return Some(unwritable(&error));
             }
         }
         if !transfer.is_complete() {
@@ -220,6 +281,11 @@ fn unreadable(error: &store::Error) -> SendResult {
     }
 }
 
+fn unwritable(error: &store::Error) -> SendResult {
+    let is_full = matches!(error, store::Error::Disk(quicraft::disk::Error::NoSpace { .. }));
+    if is_full { SendResult::NoSpace } else { SendResult::Lost }
+}
+
 /// A snapshot transfer in progress between two nodes.
 pub(crate) struct SnapshotSend {
     number: u64,
@@ -232,6 +298,18 @@ pub(crate) struct SnapshotSend {
     file: Outgoing,
     chunk_bytes: usize,
     skips: bool,
+}
+
+impl SnapshotSend {
+    fn header(&self) -> SnapshotHeader {
+        let SnapshotSend { file, term, .. } = self;
+        SnapshotHeader {
+            term: *term,
+            index: file.index(),
+            bytes: file.bytes(),
+            digest: file.digest(),
+        }
+    }
 }
 
 /// The limit on consecutive random failures. Each file of a snapshot takes at least one chunk, so a

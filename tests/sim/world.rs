@@ -239,6 +239,7 @@ impl World {
         }
         self.update_connections(node);
         self.query_membership(node);
+        self.maintain_files(node);
         self.repair_values(node);
         // As in the real driver, idle ticks wait for the next turn.
         let is_due = |process: &Process| process.input.ticks > process.input.idle_ticks;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::clock_ns;
 use crate::raft::Index;
 use crate::store::corruption;
 use crate::store::snapshot::Dir;
@@ -18,8 +17,8 @@ pub(super) struct FileCheck {
 }
 
 impl FileCheck {
-    pub(super) fn due_in(&self) -> Duration {
-        Duration::from_nanos(self.due_ns.saturating_sub(clock_ns()))
+    pub(super) fn due_in(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(self.due_ns.saturating_sub(now_ns))
     }
 
     /// Checks again immediately if the checkpoint may have restored a file.
@@ -29,19 +28,15 @@ impl FileCheck {
         }
     }
 
-    /// Checks the files if that is due. Returns true if the newest snapshot must be rewritten.
+    /// Checks the files. Returns true if the newest snapshot must be rewritten.
     /// The node knows of a snapshot at the index `expected`.
-    pub(super) fn step(&mut self, dir: &Dir, expected: Index) -> bool {
-        let started_ns = clock_ns();
-        if started_ns < self.due_ns {
-            return false;
-        }
+    pub(super) fn run(&mut self, dir: &Dir, expected: Index, now_ns: u64) -> bool {
         let newest = dir.list().map(|all| all.first().map_or(Index(0), |(index, _)| *index));
         let main = newest.is_ok_and(|index| index < expected).then(|| dir.path().to_owned());
         let missing = dir.missing_files().into_iter().chain(main).collect();
         let known = std::mem::replace(&mut self.missing, missing);
-        let pause_ns = (clock_ns() - started_ns) * PAUSE_FACTOR;
-        self.due_ns = clock_ns() + pause_ns.clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
+        let pause_ns = dir.names().map_or(0, |names| names.len() as u64) * PAUSE_NS_PER_FILE;
+        self.due_ns = now_ns + pause_ns.clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
         let Some(path) = self.missing.difference(&known).next() else { return false };
         corruption::record();
         tracing::warn!(?path, "rewriting a snapshot file that was deleted or truncated");
@@ -49,7 +44,7 @@ impl FileCheck {
     }
 }
 
-/// A store with many files is checked less often, so that the checks take 0.2% of the time.
-const PAUSE_FACTOR: u64 = 500;
+/// A store with many files is checked less often, so that the checks take about 0.2% of the time.
+const PAUSE_NS_PER_FILE: u64 = 5_000_000;
 const PAUSE_NS_MIN: u64 = 2_000_000_000;
 const PAUSE_NS_MAX: u64 = 10_000_000_000;

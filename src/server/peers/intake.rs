@@ -5,9 +5,8 @@
 //! load it. An interrupted transfer is kept for one minute so that it can be resumed, and its
 //! complete shared files also survive a restart.
 
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::SendStream;
@@ -16,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::snapshots::{Error, RATE_MIN};
 use super::streams::{self, Frames, framed};
 use crate::disk;
-use crate::node::{ReceivedSnapshot, Transfer};
+use crate::node::{DiscardPolicy, ReceivedSnapshot, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::peer::{
     NO_SPACE, SKIP_RANGES_MAX, SnapshotDone, SnapshotHeader, SnapshotSkip, SnapshotWanted,
@@ -40,8 +39,7 @@ pub(crate) struct Receiver {
     bytes_max: u64,
     /// The state of an interrupted transfer. Locked while a transfer is in progress.
     unfinished: Arc<tokio::sync::Mutex<Option<Unfinished>>>,
-    /// The end of this node's log when it last rejected a snapshot for lack of disk space.
-    lacked_space_at: AtomicU64,
+    discard: DiscardPolicy,
 }
 
 enum Received {
@@ -67,7 +65,7 @@ impl Receiver {
             store,
             bytes_max,
             unfinished: Arc::default(),
-            lacked_space_at: AtomicU64::new(u64::MAX),
+            discard: DiscardPolicy::default(),
         };
         receiver.schedule_cleanup();
         receiver
@@ -116,8 +114,7 @@ impl Receiver {
                     frames.stop(NO_SPACE);
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
-                    let last = service.published().status.last_log_index;
-                    self.lacked_space_at.store(last, Ordering::Relaxed);
+                    self.discard.on_no_space(&service.published().status);
                     if let Some(former) = &service.former_data {
                         former.blocks_snapshot.store(true, Ordering::Relaxed);
                     }
@@ -132,21 +129,6 @@ impl Receiver {
         };
         streams::respond(send, &framed(FrameKind::SnapshotDone, &done)).await;
         restart.into_iter().for_each(|reason| service.membership.shut_down(reason));
-    }
-
-    /// Whether this node's snapshot must make space for the announced one.
-    async fn needs_own_space(
-        &self,
-        header: &SnapshotHeader,
-        service: &Service,
-    ) -> io::Result<bool> {
-        // After the first rejection, the leader probes whether its log would suffice.
-        let last = service.published().status.last_log_index;
-        let is_repeated = self.lacked_space_at.swap(u64::MAX, Ordering::Relaxed) == last;
-        let (dir, bytes) = (self.dir.clone(), header.bytes);
-        Ok(is_repeated
-            && is_superseded_by(header, service)
-            && blocking(move || dir.fits_only_after_discarding(bytes)).await?)
     }
 
     async fn transfer(
@@ -167,13 +149,15 @@ impl Receiver {
         let interrupted = unfinished.take().map(|(transfer, _)| transfer);
         let bytes = header.bytes;
         let _long = (bytes > LONG_TRANSFER_BYTES).then(|| service.activity.start_long_transfer());
-        if self.needs_own_space(&header, service).await? {
+        let (discard, offer, target) = (self.discard.clone(), header.clone(), dir.clone());
+        let status = service.published().status.clone();
+        if blocking(move || discard.is_due(&offer, &status, &target)).await? {
             send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset: 0 }))
                 .await?;
             confirm_readable(frames, bytes).await?;
             // Another leader may have brought this node up to date in the meantime.
             self.check(&header, peer, service)?;
-            if !is_superseded_by(&header, service) {
+            if !DiscardPolicy::is_safe(&header, &service.published().status) {
                 return Err(Error::NoSpace { bytes });
             }
             return Err(Error::NeedsOwnSpace { index: header.index });
@@ -269,13 +253,6 @@ impl Receiver {
             }
         });
     }
-}
-
-/// Whether this node could discard its snapshot and fetch the announced one. The announced one must
-/// end after this node's log, so that a quorum of other nodes has all its entries.
-fn is_superseded_by(header: &SnapshotHeader, service: &Service) -> bool {
-    let status = &service.published().status;
-    status.last_log_index < header.index.0 && status.level >= proto::level::MUTUAL_REPAIR
 }
 
 /// Reports the byte ranges that the sender can skip. Returns false if they are not yet known.

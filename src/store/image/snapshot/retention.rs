@@ -80,7 +80,10 @@ impl Dir {
 
     /// Removes all keys and values of a stopped node whose state a peer can replace. The main
     /// file of the newest snapshot stays, so that the next start repairs it from other nodes.
-    pub(crate) fn discard_shared_files(&self) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// [`Error::Disk`].
+    pub fn discard_shared_files(&self) -> Result<(), Error> {
         self.retain(1)?;
         self.shared_names()?.iter().try_for_each(|name| self.unlink(name))?;
         self.sync()

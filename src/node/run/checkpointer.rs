@@ -1,0 +1,240 @@
+//! Writes snapshots, and checks and copies their files in between.
+//!
+//! It has neither a thread nor a clock, so the checkpoint thread and the simulator both drive it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::file_check::FileCheck;
+use super::scrubber::Scrubber;
+use crate::node::{CheckpointJob, Node, SnapshotAt};
+use crate::raft::Index;
+use crate::store::snapshot::{Copies, Dir, Remainder, SnapshotInfo, SnapshotMeta};
+use crate::store::{self, Pace};
+use crate::{disk, proto};
+
+pub struct Checkpointer {
+    dir: Dir,
+    cluster: [u8; 16],
+    pub(super) pace: Pace,
+    file_check: FileCheck,
+    scrubber: Scrubber,
+    has_pinned_files: bool,
+    /// Whether files may have changed since the last [`Checkpointer::remainder`].
+    has_changed: bool,
+}
+
+/// How far a node's WAL and snapshots reach.
+#[derive(Clone, Copy, Default)]
+pub struct Positions {
+    /// The last entry that has been purged from the WAL.
+    log_base: Index,
+    newest_snapshot: Index,
+}
+
+/// Why a checkpoint has produced no snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckpointError {
+    #[error("not enough disk space for a snapshot of {0} bytes")]
+    NoSpace(u64),
+    /// The node must restart from the snapshot at this index.
+    #[error("restoring the values of a corrupt file from the WAL: check the disk")]
+    Reverted(Index),
+    #[error(transparent)]
+    Store(#[from] store::Error),
+}
+
+/// The result of one step between checkpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileEvent {
+    Copied,
+    Missing,
+    Corrupt,
+}
+
+impl Positions {
+    pub fn of(node: &Node) -> Positions {
+        Positions { log_base: node.log.base().0, newest_snapshot: node.snapshots.newest_index() }
+    }
+}
+
+impl CheckpointError {
+    pub(super) fn is_disk_full(&self) -> bool {
+        matches!(
+            self,
+            Self::NoSpace(_) | Self::Store(store::Error::Disk(disk::Error::NoSpace { .. }))
+        )
+    }
+}
+
+impl FileEvent {
+    /// Whether the newest snapshot must be rewritten.
+    pub fn is_corruption(self) -> bool {
+        self != FileEvent::Copied
+    }
+}
+
+impl Checkpointer {
+    pub fn new(dir: Dir, cluster: [u8; 16], pace: Pace, now_ns: u64) -> Checkpointer {
+        let (file_check, scrubber) = (FileCheck::default(), Scrubber::new(now_ns));
+        let (has_pinned_files, has_changed) = (false, false);
+        Checkpointer { dir, cluster, pace, file_check, scrubber, has_pinned_files, has_changed }
+    }
+
+    /// The time until [`Checkpointer::step`] has work.
+    pub(super) fn due_in(&self, now_ns: u64) -> Duration {
+        self.file_check.due_in(now_ns).min(self.scrubber.due_in(now_ns))
+    }
+
+    /// Makes one missing second copy, or else checks the files, if that is due.
+    pub fn step(&mut self, positions: Positions, now_ns: u64) -> Option<FileEvent> {
+        if self.file_check.due_in(now_ns).is_zero() {
+            self.has_changed = true;
+            self.copy_main_file(positions.log_base);
+            if self.copy_key_file(positions.log_base).is_some() {
+                return Some(FileEvent::Copied);
+            }
+            if self.file_check.run(&self.dir, positions.newest_snapshot, now_ns) {
+                return Some(FileEvent::Missing);
+            }
+        }
+        self.scrubber.step(&self.dir, now_ns).then_some(FileEvent::Corrupt)
+    }
+
+    /// Removes the files that are no longer pinned. Returns what is left, if that may have changed.
+    pub fn remainder(&mut self) -> Option<Remainder> {
+        if !std::mem::take(&mut self.has_changed) && !self.has_pinned_files {
+            return None;
+        }
+        if let Err(error) = self.dir.remove_released() {
+            tracing::warn!(%error, "an unused snapshot file could not be removed");
+        }
+        let remainder = self.dir.remainder();
+        self.has_pinned_files = remainder.is_pinned;
+        Some(remainder)
+    }
+
+    /// Writes a snapshot, and removes all but the two newest. Calls `on_progress` periodically.
+    ///
+    /// # Errors
+    /// See [`CheckpointError`].
+    pub fn checkpoint(
+        &mut self,
+        job: CheckpointJob,
+        on_progress: &mut dyn FnMut(),
+    ) -> Result<SnapshotAt, CheckpointError> {
+        let index = job.at.index;
+        self.has_changed = true;
+        self.file_check.on_checkpoint();
+        let written = self.prepare(&job).and_then(|()| Ok(self.write(job, on_progress)?));
+        written.inspect_err(|error| match error {
+            CheckpointError::Reverted(_) => tracing::warn!("{error}"),
+            CheckpointError::NoSpace(_) => tracing::error!("{error}"),
+            CheckpointError::Store(_) if self.pace.cancel.load(Ordering::Relaxed) => {}
+            CheckpointError::Store(_) => {
+                tracing::error!(%error, "the snapshot at index {index} failed");
+            }
+        })
+    }
+
+    /// Rewrites any deleted files, whose contents would otherwise be lost with the process. With
+    /// `makes_copies`, also makes the second copies that are still missing.
+    pub(super) fn shut_down(mut self, node: &mut Node, makes_copies: bool) {
+        let Positions { log_base, newest_snapshot } = Positions::of(node);
+        if makes_copies {
+            self.copy_main_file(log_base);
+            self.copy_key_files(log_base, &mut || {});
+        }
+        if self.file_check.run(&self.dir, newest_snapshot, 0)
+            && let Some(mut job) = node.start_checkpoint(true)
+        {
+            // Reading all intact files would take too long, unless they become the only copy.
+            job.checkpoint.verify_all = node.is_dropping_copy();
+            // Ignore the error, which has been logged.
+            let _ = self.checkpoint(job, &mut || {});
+        }
+    }
+
+    fn prepare(&self, job: &CheckpointJob) -> Result<(), CheckpointError> {
+        if let Some(Ok(Some(index))) = job.last_copy_after.map(|it| self.dir.revert_to_intact(it)) {
+            return Err(CheckpointError::Reverted(index));
+        }
+        // Remove files left by an interrupted snapshot transfer if they are no longer needed.
+        if let Err(error) = self.dir.remove_unused() {
+            tracing::warn!(%error, "an unused snapshot file could not be removed");
+        }
+        let needed = job.checkpoint.live_bytes();
+        let reusable = || match job.checkpoint.copies {
+            Copies::One => self.dir.sizes().first().copied().unwrap_or(0),
+            Copies::Two => 0,
+        };
+        if !job.is_for_growth && needed.saturating_sub(reusable()) > self.dir.available_bytes() {
+            return Err(CheckpointError::NoSpace(needed));
+        }
+        Ok(())
+    }
+
+    fn write(
+        &self,
+        job: CheckpointJob,
+        on_progress: &mut dyn FnMut(),
+    ) -> Result<SnapshotAt, store::Error> {
+        let &Checkpointer { ref dir, ref pace, cluster, .. } = self;
+        let CheckpointJob { checkpoint, at, membership, replaces_older, .. } = job;
+        if replaces_older.is_some_and(|bytes| bytes > dir.free_bytes()) {
+            dir.remove_older()?;
+        }
+        // The checkpoint pins both copies of the files that it reuses, and the WAL grows meanwhile.
+        if replaces_older.is_some_and(|bytes| bytes + bytes / 2 > dir.free_bytes()) {
+            dir.remove_second_copies()?;
+        }
+        let mut encoded = Vec::new();
+        proto::encode(&membership, &mut encoded);
+        let meta = SnapshotMeta { cluster, index: at.index, term: at.term, membership: encoded };
+        let copies = checkpoint.copies;
+        let info = checkpoint.write(dir, &meta, pace, on_progress)?;
+        let SnapshotInfo { bytes, new_bytes, .. } = info;
+        tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
+        // With one copy, the node does not count the older snapshot as available disk space.
+        let is_short = replaces_older.is_some()
+            || copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
+        if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
+            tracing::warn!(%error, "an old snapshot could not be removed");
+        }
+        if is_short {
+            self.copy_main_file(at.index);
+        }
+        // The WAL still reaches back to the previous snapshot.
+        self.copy_key_files(Index(0), on_progress);
+        Ok(at)
+    }
+
+    /// Makes the second copies of key files, up to [`KEY_COPY_BYTES_MAX`].
+    fn copy_key_files(&self, log_base: Index, on_progress: &mut dyn FnMut()) {
+        let mut copied_bytes = 0;
+        while copied_bytes < KEY_COPY_BYTES_MAX
+            && let Some(bytes) = self.copy_key_file(log_base)
+        {
+            copied_bytes += bytes;
+            on_progress();
+        }
+    }
+
+    fn copy_main_file(&self, log_base: Index) {
+        // The next file check tries again, and the snapshot is complete without the copy.
+        if let Err(error) = self.dir.update_main_copy(log_base, &self.pace) {
+            tracing::debug!(%error, "cannot copy the main file of the snapshot");
+        }
+    }
+
+    /// Gives one key file its second copy, if any needs one, and returns its size.
+    fn copy_key_file(&self, log_base: Index) -> Option<u32> {
+        let copied = self.dir.copy_key_file(log_base, &self.pace);
+        copied.inspect_err(|error| tracing::debug!(%error, "cannot copy a key file")).ok()?
+    }
+}
+
+/// The key copies for which a snapshot or a shutdown waits. The rest follow later.
+const KEY_COPY_BYTES_MAX: u32 = 64 << 20;
+/// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
+const SNAPSHOTS_KEPT: usize = 2;

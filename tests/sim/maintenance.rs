@@ -1,0 +1,190 @@
+//! Fixed scenarios for the maintenance of snapshot files. The random runs have other ways to
+//! recover from these faults, so they would not notice that one of these mechanisms is broken.
+
+use std::path::PathBuf;
+
+use quicraft::disk::Disk;
+use quicraft::node::{Node, Request, RequestBody, Responder};
+use quicraft::proto::command::Op;
+use quicraft::store::snapshot::Copies;
+
+use crate::coverage::Coverage;
+use crate::liveness;
+use crate::machines::Machine;
+use crate::oracle::Violation;
+use crate::world::World;
+
+type Result<T = ()> = std::result::Result<T, Violation>;
+
+pub(crate) fn check() -> Result<Coverage> {
+    let mut coverage = Coverage::default();
+    for scenario in [cached_store, sole_voter_with_one_copy, full_follower] {
+        coverage.add(&scenario()?.world.coverage);
+    }
+    Ok(coverage)
+}
+
+fn cached_store() -> Result<Scenario> {
+    let mut run = Scenario::start(1, u64::MAX)?;
+    run.put_and_save(8)?;
+    run.world.hosts[0].disk.remove(&run.largest_file(".a.values")).unwrap();
+    run.expect("files: missing file found", 15)?;
+    run.expect_recovery(0)?;
+
+    run.world.hosts[0].disk.tamper(&run.largest_file(".a.values"), |bytes| bytes.fill(0));
+    run.expect("files: corrupt file found by the scrubber", 130)?;
+    run.expect_recovery(0)?;
+
+    run.world.hosts[0].disk.remove(&run.largest_file(".b.values")).unwrap();
+    run.expect("files: key file copied between snapshots", 15)?;
+
+    run.put(1)?;
+    let unused = run.largest_file(".a.values").with_file_name("unused.a.values");
+    run.world.hosts[0].disk.create(&unused).unwrap();
+    run.request_snapshots();
+    run.expect("snapshot: unused files removed first", 5)?;
+
+    run.put(48)?;
+    run.leave_free(0, 0);
+    run.request_snapshots();
+    run.expect("snapshot: refused for lack of space", 15)?;
+    run.world.hosts[0].disk.set_capacity(None);
+    run.expect("snapshot: written", 70)?;
+    run.expect_recovery(0).map(|()| run)
+}
+
+/// Only the WAL still has the values.
+fn sole_voter_with_one_copy() -> Result<Scenario> {
+    let mut run = Scenario::start(1, 0)?;
+    run.put_and_save(1)?;
+    run.put_and_save(8)?;
+    run.world.hosts[0].disk.tamper(&run.largest_file(".a.values"), |bytes| bytes.fill(0));
+    run.world.hosts[0].has_bad_snapshot = true;
+    run.world.leader_node().unwrap().reader().verify_files();
+    run.expect("snapshot: reverted to an intact one", 15)?;
+    run.expect_recovery(0).map(|()| run)
+}
+
+/// The leader's snapshot fits only in the place of the follower's.
+fn full_follower() -> Result<Scenario> {
+    let mut run = Scenario::start(3, 0)?;
+    run.put_and_save(48)?;
+    // Purging its WAL must not make enough space on the follower.
+    run.put_and_save(1)?;
+    run.pause(6)?;
+    let follower = (run.world.leader().unwrap() + 1) % 3;
+    run.world.crash(follower, false);
+    // The leader retains its log for a follower until that follower is overdue.
+    run.pause(3)?;
+    (0..2).try_for_each(|_| run.put_and_save(1))?;
+    run.leave_free(follower, 100 << 10);
+    run.world.start(follower)?;
+    run.expect("snapshot: own files discarded", 30)?;
+    run.expect_recovery(follower).map(|()| run)
+}
+
+struct Scenario {
+    world: World,
+    keys: u8,
+}
+
+impl Scenario {
+    fn start(nodes: usize, cache_bytes: u64) -> Result<Scenario> {
+        let mut all = (1..).map(liveness::options);
+        let mut options = all.find(|it| it.nodes == nodes && !it.compresses).unwrap();
+        options.machines.fill(Machine {
+            store_bytes_max: 16 << 20,
+            disk_bytes: None,
+            sync_us: 100,
+        });
+        options.cache_bytes = cache_bytes;
+        options.disk.segment_bytes = 64 << 10;
+        options.protocol.snapshot_log_bytes = 8 << 20;
+        let mut world = World::new(options)?;
+        world.is_healed = true;
+        for at in 0..nodes {
+            world.crash(at, false);
+            world.hosts[at].snapshot_copies = Some(Copies::One);
+            world.start(at)?;
+        }
+        let mut run = Scenario { world, keys: 0 };
+        run.until("an election", 10, |world| world.leader().is_some())?;
+        run.put(1)?;
+        run.until("the feature level", 70, |world| world.has_due_level()).map(|()| run)
+    }
+
+    fn until(&mut self, what: &str, seconds: u64, is_done: impl Fn(&World) -> bool) -> Result {
+        let deadline = self.world.now + seconds * 1_000_000;
+        self.world.connect_all();
+        while !is_done(&self.world) {
+            if self.world.now > deadline {
+                return Err(format!("timed out waiting for {what:?}: {}", self.world.summary()));
+            }
+            self.world.step()?;
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self, seconds: u64) -> Result {
+        let end = self.world.now + seconds * 1_000_000;
+        self.until("a pause", seconds, |world| world.now > end)
+    }
+
+    fn expect(&mut self, event: &str, seconds: u64) -> Result {
+        let before = self.world.coverage.get(event);
+        self.until(event, seconds, |world| world.coverage.get(event) > before)
+    }
+
+    /// Waits until a node has all values and an intact snapshot.
+    fn expect_recovery(&mut self, at: usize) -> Result {
+        let keys = u64::from(self.keys);
+        self.until("a recovery", 30, |world| {
+            let dir = world.hosts[at].snapshots();
+            world.hosts[at].process.as_ref().is_some_and(|it| it.node.status().keys == keys)
+                && dir.verify(&dir.list().unwrap()[0].1).is_ok()
+        })?;
+        let node = &self.world.hosts[at].process.as_ref().unwrap().node;
+        self.world.oracle.check_content(at, node)
+    }
+
+    fn put(&mut self, count: u8) -> Result {
+        for _ in 0..count {
+            self.keys += 1;
+            let keys = self.keys;
+            self.world.submit(Op::Put { key: &[keys], value: &[keys; 8 << 10] });
+            self.until("a put", 5, |world| {
+                all(world, |node| node.status().keys == u64::from(keys))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn put_and_save(&mut self, count: u8) -> Result {
+        self.put(count)?;
+        let index = self.world.oracle.committed();
+        self.request_snapshots();
+        self.until("snapshots", 5, |world| all(world, |node| node.status().snapshot_index >= index))
+    }
+
+    fn request_snapshots(&mut self) {
+        for process in self.world.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+            let responder = Responder::oneshot().0;
+            process.input.requests.push(Request { responder, body: RequestBody::Snapshot });
+        }
+    }
+
+    fn leave_free(&self, at: usize, bytes: u64) {
+        let disk = &self.world.hosts[at].disk;
+        disk.set_capacity(Some(disk.used_bytes() + bytes));
+    }
+
+    fn largest_file(&self, suffix: &str) -> PathBuf {
+        let disk = &self.world.hosts[0].disk;
+        let files = disk.files().into_iter().filter(|it| it.to_string_lossy().ends_with(suffix));
+        files.max_by_key(|path| disk.dump(path).unwrap().len()).unwrap()
+    }
+}
+
+fn all(world: &World, holds: impl Fn(&Node) -> bool) -> bool {
+    world.hosts.iter().filter_map(|host| host.process.as_ref()).all(|it| holds(&it.node))
+}
