@@ -18,6 +18,7 @@ const MOVED: &[(&str, &str)] = &[
     ("quicraft::cli::host::first_start", "quicraft::cli::machine::first_start"),
     ("quicraft::cli::host::node", "quicraft::cli::machine::node"),
     ("quicraft::cli::host::stop", "quicraft::cli::machine::stop"),
+    ("quicraft::node::maintenance::disk", "quicraft::node::disk_space"),
     ("quicraft::node::run::checkpointer", "quicraft::node::run"),
     ("quicraft::node::value_repair", "quicraft::server::peers::lost_values"),
     ("quicraft::server::credentials::certificates", "quicraft::server::certificates"),

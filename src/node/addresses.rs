@@ -179,7 +179,9 @@ impl Node {
     pub(super) fn follow_addresses(&mut self, ticks: u32, output: &mut Output) {
         let logged = self.raft.membership();
         self.announcements.advance(ticks, logged);
-        if self.raft.role() != RoleKind::Leader || self.disk_space != DiskSpace::Available {
+        if self.raft.role() != RoleKind::Leader
+            || self.maintenance.disk.space() != DiskSpace::Available
+        {
             return;
         }
         let own = self.settings.configured.get(&self.settings.name);

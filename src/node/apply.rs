@@ -40,7 +40,9 @@ impl Node {
         if applied >= commit_index || self.value_reads.is_paused_at(applied.next()) {
             return;
         }
-        let Some(store_bytes_max) = self.apply_bytes_max() else { return };
+        let limit =
+            (!self.leads_own_term()).then(|| self.maintenance.apply_bytes_max(&self.usage()));
+        let Some(store_bytes_max) = limit.unwrap_or(Some(u64::MAX)) else { return };
         let last = commit_index.min(applied.plus(APPLY_ENTRIES_MAX));
         let bytes_max = self.settings.memory.unsynced_bytes_max / 8;
         let backlog = self.value_reads.resume(applied.next()).map(Ok).unwrap_or_else(|| {

@@ -24,7 +24,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::disk_space::{DISK_BYTES_PER_BYTE, THROTTLED};
+use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::{CACHE_REPORTS, RESOURCES};
@@ -133,7 +133,7 @@ impl Node {
             roster.membership_of(id).is_some()
         });
         self.limits.reports.extend(input.resources.drain(..).map(|(id, it)| (id, (it, 0))));
-        self.update_disk_space();
+        self.maintenance.update_disk_space(&self.usage());
         self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
         self.limits.key_peaks.record(self.store.applied_index(), self.store.counted_bytes_with(0));
         self.update_store_limit();
@@ -150,7 +150,7 @@ impl Node {
     /// Reports this node's resources to its peers: periodically, when its disk space changes, and
     /// when its store fills up, which peers that assume a smaller cache cannot predict.
     pub(super) fn report_resources(&mut self, output: &mut Output) {
-        let headroom_bytes = self.disk_usage.headroom_bytes;
+        let headroom_bytes = self.maintenance.disk.headroom.bytes();
         let (sent_bytes, due_ticks) = self.limits.sent;
         let max = self.settings.store_bytes_max;
         let is_full = max >= AUTO_STORE_BYTES_MIN && self.store.counted_bytes() > max;
@@ -239,12 +239,12 @@ impl Node {
 
     /// Checks that the members have space for a write of `bytes` after the pending writes.
     pub(super) fn check_cluster_limits(&self, bytes: u64) -> Result<(), Refusal> {
-        if self.limits.is_throttled || self.disk_usage.headroom_bytes == THROTTLED {
+        if self.limits.is_throttled || self.maintenance.disk.headroom.bytes() == THROTTLED {
             return Err(Refusal::BUSY);
         }
         let is_too_large = self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom);
         if is_too_large || self.disks_limited_by().is_some() {
-            return Err(self.disk_refusal());
+            return Err(self.maintenance.disk_refusal(&self.usage()));
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
@@ -296,7 +296,7 @@ impl Node {
 
     fn headroom(&self, id: NodeId) -> u64 {
         if id == self.raft.id() {
-            return self.disk_usage.headroom_bytes;
+            return self.maintenance.disk.headroom.bytes();
         }
         self.report_of(id).map_or(u64::MAX, |report| report.disk_headroom_bytes)
     }
@@ -434,8 +434,8 @@ impl Node {
                 return None;
             }
             let is_in_log =
-                position > self.snapshots.newest_index() || self.raft.term_at(position).is_some();
-            let start = if is_in_log { position } else { self.snapshots.newest_index() };
+                position > self.maintenance.newest_index() || self.raft.term_at(position).is_some();
+            let start = if is_in_log { position } else { self.maintenance.newest_index() };
             let bytes = self.peak_of(follower.id, start);
             (!self.fits(follower.id, bytes)).then_some((follower.id, bytes))
         };
@@ -472,10 +472,10 @@ impl Node {
     /// Lets paused members that can hold the current store skip its earlier sizes: takes a snapshot
     /// and purges the log before it.
     fn skip_peaks(&mut self, output: &mut Output) {
-        let newest = self.snapshots.newest_index();
+        let newest = self.maintenance.newest_index();
         let any_fits =
             |after| self.limits.too_small.keys().any(|&id| self.fits(id, self.peak_of(id, after)));
-        let has_snapshot = !self.snapshots.is_corrupt && any_fits(newest);
+        let has_snapshot = !self.maintenance.is_corrupt() && any_fits(newest);
         self.limits.needs_snapshot = !has_snapshot && any_fits(self.store.applied_index());
         if has_snapshot {
             self.purge_log(newest, output);

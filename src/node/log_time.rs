@@ -11,6 +11,7 @@
 //! replicated state, so all replicas discard the same data at the same index.
 
 use super::Node;
+use super::maintenance::Usage;
 use crate::proto::command::{Command, Revision};
 use crate::raft::RoleKind;
 use crate::wal::DiskSpace;
@@ -81,17 +82,20 @@ impl Node {
 
     /// Whether the leader must propose an entry so that old history or cached write outcomes can
     /// expire. An idle cluster writes such entries rarely, and none once nothing is left to expire.
-    pub(super) fn is_maintenance_due(&self) -> bool {
+    pub(super) fn is_maintenance_due(&self, usage: &Usage) -> bool {
         let elapsed = self.log_time.elapsed();
         let is_leader = self.raft.role() == RoleKind::Leader;
-        if !is_leader || elapsed < CLOCK_EVERY_MS || self.disk_space == DiskSpace::Exhausted {
+        if !is_leader
+            || elapsed < CLOCK_EVERY_MS
+            || self.maintenance.disk.space() == DiskSpace::Exhausted
+        {
             return false;
         }
         // A full store does not wait for the idle interval, since any expiry frees space.
-        let is_due = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
+        let is_due = elapsed >= IDLE_CLOCK_EVERY_MS || usage.is_full();
         let expires_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
         is_due && (self.store.has_cached_writes() || expires_history())
-            || self.can_replace_second_copy()
+            || self.maintenance.can_replace_second_copy(usage)
     }
 
     /// The clock entry and history compaction that are due, if any. Sessions and history expire by
@@ -110,7 +114,7 @@ impl Node {
     }
 
     fn compacts_early(&self) -> bool {
-        !self.settings.retention.is_strict() && self.is_under_pressure()
+        !self.settings.retention.is_strict() && self.maintenance.is_under_pressure(&self.usage())
     }
 
     /// Notes that a compaction from [`Node::internal_commands`] was appended to the log.

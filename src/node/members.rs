@@ -380,7 +380,7 @@ impl Node {
         }
         let is_new = now_ms < self.leader_transfer.leader_since.1 + RESPONSE_TIMEOUT_MS;
         let is_stalled = !is_new && self.is_stalled_by_read();
-        if !is_leader || self.disk_space == DiskSpace::Available && !is_stalled {
+        if !is_leader || self.maintenance.disk.space() == DiskSpace::Available && !is_stalled {
             return;
         }
         match self.next_transferee() {

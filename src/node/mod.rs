@@ -21,13 +21,13 @@ mod authorization;
 mod checkpoints;
 mod cluster_limits;
 mod commit_index;
-mod disk_space;
 mod divergence;
 mod error;
 mod io;
 mod layout;
 mod lessor;
 mod log_time;
+mod maintenance;
 mod members;
 mod open;
 mod promise;
@@ -86,20 +86,20 @@ use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
     self, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
 };
-use crate::store::{Reader, Store};
-use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
+use crate::store::{CompactedShards, Reader, Store};
+use crate::wal::{self, Batch, BatchBuilder, Entry, Log, Ordinal};
 use addresses::Announcements;
 use authorization::Restrictions;
-use checkpoints::Snapshots;
+use checkpoints::{LogRetention, Waiters};
 use cluster_limits::ClusterLimits;
 use commit_index::{CommitDemand, CommitHints};
-use disk_space::DiskUsage;
 use divergence::StateComparison;
 use lessor::Lessor;
 use log_time::LogTime;
+use maintenance::{Growth, Maintenance};
 use members::{LeaderTransfer, WaitingChange};
 use reads::Reads;
-use requests::{Growth, Proposal};
+use requests::Proposal;
 use value_reads::ValueReads;
 
 /// The state of one node: its Raft core, WAL and store, and the requests in progress.
@@ -127,14 +127,16 @@ pub struct Node {
     levels: BTreeMap<NodeId, Level>,
     /// The term and level of this leader's last proposal to raise the feature level.
     raised: (Term, Level),
-    snapshots: Snapshots,
+    maintenance: Maintenance,
+    /// Compacted shards that have yet to replace the originals; `None` for a failed compaction.
+    compacted: Vec<Option<CompactedShards>>,
+    waiters: Waiters,
+    log_retention: LogRetention,
     comparison: StateComparison,
     log_time: LogTime,
     lessor: Lessor,
     /// Lease keep-alives that must be proposed to the log in the next event-loop iteration.
     renewals: Vec<(Responder, LeaseId)>,
-    disk_space: DiskSpace,
-    disk_usage: DiskUsage,
     limits: ClusterLimits,
     archive_hold: ArchiveHold,
     outcomes: Outcomes,
@@ -174,26 +176,10 @@ impl Node {
             }
         }
         self.take_peer_events(input, output);
-        for (to, sent) in input.snapshots_sent.drain(..) {
-            let index = self.snapshots.on_sent(sent, self.log.base().0);
-            self.step(Event::SnapshotSent { to, index }, None, output);
-        }
         self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
-        self.snapshots.queue_compacted(&mut input.compacted);
-        for checkpoint in input.checkpoints.drain(..) {
-            self.on_checkpoint(checkpoint, output);
-        }
-        input.remainder.take().into_iter().for_each(|it| self.disk_usage.on_remainder(it));
-        // The corruption may have been found in a snapshot that has just been rewritten.
-        self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
+        self.take_maintenance_input(input, output);
         let ticks = std::mem::take(&mut input.ticks);
-        self.snapshots.advance(ticks);
-        self.disk_usage.advance(ticks);
         self.value_reads.advance(ticks);
-        self.count_pinned_ticks(ticks);
-        if std::mem::take(&mut input.was_read) {
-            self.snapshots.on_read();
-        }
         for _ in idle_ticks..ticks {
             self.step(Event::Tick, None, output);
         }
@@ -245,17 +231,22 @@ impl Node {
     /// The second half of an event-loop iteration: applies committed entries and sends responses.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
-        self.take_compacted(output);
-        let is_leader = self.raft.role() == RoleKind::Leader && self.has_applied_earlier_terms();
-        self.lessor.follow(is_leader, &mut self.store);
+        std::mem::take(&mut self.compacted)
+            .into_iter()
+            .for_each(|it| self.on_compacted(it, output));
+        self.lessor.follow(self.leads_own_term(), &mut self.store);
         self.complete_changes();
         self.complete_reads();
         output.has_more_work |= !self.renewals.is_empty();
-        self.respond_to_snapshots();
-        self.maybe_checkpoint(output);
+        self.maintain(output);
         if output.failure.is_none() {
             self.check_invariants();
         }
+    }
+
+    /// Whether this node is the leader, and has admitted every entry that it has yet to apply.
+    fn leads_own_term(&self) -> bool {
+        self.raft.role() == RoleKind::Leader && self.has_applied_earlier_terms()
     }
 
     /// Steps the Raft core and queues its effects. `batch` holds the entries of `event`.
@@ -325,7 +316,7 @@ impl Node {
     }
 
     fn append(&mut self, batch: Batch) -> Ordinal {
-        self.snapshots.on_append(batch.byte_len());
+        self.maintenance.on_activity(batch.byte_len());
         self.log.append(batch)
     }
 
@@ -343,7 +334,9 @@ impl Node {
     }
 
     fn on_persisted(&mut self, persisted: crate::wal::Persisted, output: &mut Output) {
-        self.on_disk_space(&persisted);
+        if self.maintenance.disk.on_persisted(&persisted) {
+            self.maintenance.update_disk_space(&self.usage());
+        }
         self.log.on_persisted(persisted);
         let ordinal = self.log.persisted();
         let mut durable = None;
@@ -406,7 +399,7 @@ impl Node {
     }
 
     pub fn newest_snapshot(&self) -> Option<&SnapshotAt> {
-        self.snapshots.newest.as_ref()
+        self.maintenance.newest()
     }
 
     pub fn term(&self) -> Term {
@@ -427,7 +420,7 @@ impl Node {
         assert_eq!(logged, known, "the WAL and the Raft core end at different entries");
         let (base, _) = self.log.base();
         assert!(base <= applied, "the log base {base} exceeds the applied index {applied}");
-        let covered = self.snapshots.newest.as_ref().map(|at| at.index);
+        let covered = self.maintenance.newest().map(|at| at.index);
         assert!(covered.is_none_or(|it| base <= it), "no snapshot covers the log base {base}");
         self.check_waiting();
     }

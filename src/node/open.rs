@@ -20,15 +20,15 @@ use self::create::is_blank;
 use self::repair::Repair;
 use super::addresses::Announcements;
 use super::cluster_limits::ClusterLimits;
-use super::disk_space::DiskUsage;
 use super::divergence::StateComparison;
 use super::error::Error;
 use super::layout::snapshots_dir;
+use super::maintenance::{DiskUsage, Maintenance};
 use super::reads::Reads;
 use super::recorded::{self, Recorded};
 use super::{
     CommitHints, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
-    SnapshotAt, Snapshots, wire,
+    SnapshotAt, wire,
 };
 use crate::datadir;
 use crate::disk::Disk;
@@ -329,11 +329,10 @@ fn ready(
     let newest_bytes = newest.as_ref().map_or(0, |_| store.bytes());
     let (free, remainder) = (writer.free_bytes(), snapshots.remainder());
     let disk_usage = DiskUsage::new(free, newest_bytes, store.mutable_bytes(), remainder);
-    let mut snapshots = Snapshots::new(newest, log_bytes, &store);
-    if options.settings.retention.is_strict() {
-        snapshots.assume_unreclaimed();
-    }
-    let node = assemble(options.settings, raft, log, store, snapshots, disk_usage, next_read);
+    let settings = options.settings;
+    let planner =
+        Maintenance::new(settings.clone(), disk_usage, newest, log_bytes, &store.measures());
+    let node = assemble(settings, raft, log, store, planner, next_read);
     Ok(Opened { node, writer, notes, promise })
 }
 
@@ -356,8 +355,7 @@ fn assemble(
     raft: Raft,
     log: wal::Log,
     store: Store,
-    snapshots: Snapshots,
-    disk_usage: DiskUsage,
+    maintenance: Maintenance,
     next_read: ReadId,
 ) -> Node {
     Node {
@@ -381,10 +379,11 @@ fn assemble(
         announcements: Announcements::default(),
         levels: BTreeMap::new(),
         raised: (Term(0), Level::FIRST),
-        snapshots,
+        maintenance,
+        compacted: Vec::new(),
+        waiters: Default::default(),
+        log_retention: Default::default(),
         comparison: StateComparison::default(),
-        disk_space: wal::DiskSpace::Available,
-        disk_usage,
         limits: ClusterLimits::default(),
         archive_hold: super::ArchiveHold::default(),
         outcomes: Outcomes::default(),

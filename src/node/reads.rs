@@ -130,11 +130,11 @@ impl Node {
                     responder.refuse(self.not_leader());
                 }
                 ReadKind::ReadView => {
-                    self.snapshots.on_read();
+                    self.maintenance.on_activity(0);
                     responder.respond(Response::ReadView(view.clone()));
                 }
                 ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
-                ReadKind::Snapshot => self.snapshots.request(responder, applied),
+                ReadKind::Snapshot => self.waiters.snapshots.push((responder, applied)),
                 ReadKind::Lease(request, client) => {
                     let access = client.and_then(|client| self.lease_access(&client));
                     self.handle_lease_request(responder, request, access.as_ref());

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::maintenance::{Growth, Usage, WRITE_OVERHEAD_BYTES};
 use super::reads::{ReadKind, WaitingRead};
 use super::value_read_job::ClientWrite;
 use super::{
@@ -53,36 +54,6 @@ struct PendingWrite {
     command: Bytes,
     growth: Growth,
     grants: Vec<LeaseId>,
-}
-
-/// An upper bound on what writes may add to the store. Even a short append copies the whole value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Growth {
-    /// The plain length of the values.
-    value_bytes: PlainBytes,
-    /// Bytes of store memory, including keys and overhead.
-    pub(super) store_bytes: u64,
-    /// How much more memory the values would take without compression.
-    pub(super) saved_bytes: u64,
-}
-
-impl Growth {
-    pub(super) fn add(&mut self, other: Growth) {
-        self.value_bytes += other.value_bytes;
-        self.store_bytes += other.store_bytes;
-        self.saved_bytes += other.saved_bytes;
-    }
-
-    /// Whether no capacity is reserved.
-    pub(super) fn is_none(&self) -> bool {
-        *self == Growth::default()
-    }
-
-    pub(super) fn remove(&mut self, other: Growth) {
-        self.value_bytes.0 -= other.value_bytes.0;
-        self.store_bytes -= other.store_bytes;
-        self.saved_bytes -= other.saved_bytes;
-    }
 }
 
 /// The store capacity that a write needs.
@@ -141,7 +112,10 @@ impl Node {
         if !input.requests.is_empty() || !deferred.is_empty() {
             self.update_restrictions();
         }
-        writes.extend(deferred.into_iter().filter_map(|write| self.admit_write(write, true)));
+        // No request changes the store before it is applied.
+        let usage = &self.usage();
+        writes
+            .extend(deferred.into_iter().filter_map(|write| self.admit_write(usage, write, true)));
         for Request { responder, body } in input.requests.drain(..) {
             let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
                 continue;
@@ -153,9 +127,11 @@ impl Node {
             match body {
                 RequestBody::Write { client, command }
                 | RequestBody::WriteAnywhere { client, command } => {
-                    writes.extend(
-                        self.admit_write(ClientWrite { responder, client, command }, false),
-                    );
+                    writes.extend(self.admit_write(
+                        usage,
+                        ClientWrite { responder, client, command },
+                        false,
+                    ));
                 }
                 RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                     self.manage(responder, manage, output);
@@ -169,7 +145,7 @@ impl Node {
                     responder.refuse(Refusal::BUSY);
                 }
                 RequestBody::FetchSnapshot(want) => {
-                    self.snapshots.request(responder, want.at_least);
+                    self.waiters.snapshots.push((responder, want.at_least));
                 }
                 RequestBody::Committed { after, bytes_max } => {
                     responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
@@ -193,7 +169,7 @@ impl Node {
             self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
         }
         let has_internal = self.is_clock_overdue()
-            || self.is_maintenance_due()
+            || self.is_maintenance_due(usage)
             || self.raise_level_command(false).is_some()
             || self.lessor.is_due();
         if !writes.is_empty() || has_internal {
@@ -212,9 +188,14 @@ impl Node {
     }
 
     /// Checks a client's write, and rejects it, defers it, or counts it toward the store's growth.
-    fn admit_write(&mut self, write: ClientWrite, was_deferred: bool) -> Option<PendingWrite> {
+    fn admit_write(
+        &mut self,
+        usage: &Usage,
+        write: ClientWrite,
+        was_deferred: bool,
+    ) -> Option<PendingWrite> {
         let ClientWrite { responder, client, command } = write;
-        match self.check_command(&client, &command, was_deferred) {
+        match self.check_command(usage, &client, &command, was_deferred) {
             Ok(None) => {
                 self.defer_write(ClientWrite { responder, client, command });
                 None
@@ -411,6 +392,7 @@ impl Node {
     /// leases that it may grant; `None` if it must be deferred until its values have been read.
     fn check_command(
         &mut self,
+        usage: &Usage,
         client: &ClientIdentity,
         bytes: &[u8],
         was_deferred: bool,
@@ -446,16 +428,16 @@ impl Node {
         {
             return Ok(None);
         }
-        let growth = self.check_capacity(need)?;
+        let growth = self.check_capacity(usage, need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
             return Err(Refusal::BUSY);
         }
         if matches!(op, Op::Transact(_)) {
-            self.check_deletion(need.deleted_keys)?;
+            self.maintenance.check_deletion(usage, self.growth, need.deleted_keys)?;
         }
         if need.adds {
             let own_bytes = growth.store_bytes - need.deleted_keys * DELETION_BYTES;
-            self.check_memory(own_bytes, growth.saved_bytes)?;
+            self.maintenance.check_memory(usage, self.growth, own_bytes, growth.saved_bytes)?;
         }
         self.restrictions.record(&command, self.store.users());
         Ok(Some((growth, grants)))
@@ -589,37 +571,34 @@ impl Node {
         (known + self.proposals.len()) as u64
     }
 
-    /// Whether the store has no capacity for more data.
-    pub(super) fn is_store_full(&self) -> bool {
-        let bytes = self.store.bytes();
-        bytes > self.arena_bytes_max() || bytes + WRITE_OVERHEAD_BYTES > self.store.capacity()
-    }
-
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn check_capacity(
         &mut self,
+        usage: &Usage,
         RequiredCapacity { growth, adds, .. }: RequiredCapacity,
     ) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
-        let is_full = self.disk_space != DiskSpace::Available && stays_leader;
-        if is_full
-            && self.leader_transfer.is_due
-            && (adds || self.disk_space == DiskSpace::Exhausted)
-        {
+        let space = self.maintenance.disk.space();
+        let is_full = space != DiskSpace::Available && stays_leader;
+        if is_full && self.leader_transfer.is_due && (adds || space == DiskSpace::Exhausted) {
             return Err(Refusal::BUSY);
         }
-        if is_full && self.disk_space == DiskSpace::Exhausted {
-            return Err(self.disk_refusal());
+        if is_full && space == DiskSpace::Exhausted {
+            return Err(self.maintenance.disk_refusal(usage));
         }
         if !adds {
             return Ok(growth);
         }
         if is_full {
-            return Err(self.disk_refusal());
+            return Err(self.maintenance.disk_refusal(usage));
         }
-        if self.is_store_full() {
-            return Err(if self.will_free_space() { Refusal::BUSY } else { Refusal::NoSpace });
+        if usage.is_full() {
+            return Err(if self.maintenance.will_free_space(usage) {
+                Refusal::BUSY
+            } else {
+                Refusal::NoSpace
+            });
         }
         if stays_leader {
             self.check_cluster_limits(growth.value_bytes.stored(growth.saved_bytes).0)?;
@@ -629,7 +608,9 @@ impl Node {
             return Err(Refusal::NoSpace);
         }
         let store_bytes = self.store.bytes() + self.growth.store_bytes + growth.store_bytes;
-        if store_bytes > capacity || self.should_throttle(growth.store_bytes) {
+        if store_bytes > capacity
+            || self.maintenance.should_throttle(usage, store_bytes - usage.store.bytes)
+        {
             return Err(Refusal::BUSY);
         }
         Ok(growth)
@@ -670,6 +651,3 @@ const STAMP_BYTES_ESTIMATE: usize = 32;
 const VISITS_MAX: u64 = 4;
 /// The number of keys that a transaction may always scan, however small the store is.
 const VISITS_MIN: u64 = 1 << 20;
-/// The memory that a write needs in addition to its key and value: the skiplist node and its links,
-/// the version record and the index entry.
-const WRITE_OVERHEAD_BYTES: u64 = 256;

@@ -71,25 +71,26 @@ pub struct Outcomes {
 
 impl Node {
     pub fn stats(&self) -> Stats {
+        let usage = &self.usage();
         Stats {
             outcomes: self.outcomes,
             operations: self.store.operations(),
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
-            dead_bytes: self.store.dead_bytes(),
+            dead_bytes: usage.store.dead,
             transient_bytes: self.store.unsaved_bytes() + self.store.retired_bytes(),
             saved_bytes: self.store.saved_bytes() + self.store.uncached_bytes(),
-            store_available_bytes: self.store_available_bytes(),
-            restorable_bytes: self.restorable_bytes(),
+            store_available_bytes: self.maintenance.store_available_bytes(usage),
+            restorable_bytes: self.maintenance.restorable_bytes(usage),
             dictionaries: self.store.used_dictionaries(),
-            is_disk_full: self.disk_space != DiskSpace::Available,
-            is_store_full: self.is_store_full(),
+            is_disk_full: self.maintenance.disk.space() != DiskSpace::Available,
+            is_store_full: usage.is_full(),
             store_limited_by: self.store_limited_by().map(|NodeId(id)| id),
             disks_limited_by: self.disks_limited_by().map(|NodeId(id)| id),
             full_voter: self.full_voter().map(|NodeId(id)| id),
             store_bytes_needed: self.store_bytes_needed(),
-            waits_for_space: self.disk_space == DiskSpace::Exhausted,
-            pinned_ms: u64::from(self.pinned_ticks()) * TICK_MS,
+            waits_for_space: self.maintenance.disk.space() == DiskSpace::Exhausted,
+            pinned_ms: u64::from(self.maintenance.pinned_ticks()) * TICK_MS,
             log_base: self.log.base().0.0,
         }
     }
@@ -118,13 +119,13 @@ impl Node {
         status.leases = self.store.leases() as u64;
         status.last_log_index = self.raft.last_index().0;
         status.durable_index = self.raft.durable_index().0;
-        status.snapshot_index = self.snapshots.newest_index().0;
+        status.snapshot_index = self.maintenance.newest_index().0;
         status.log_bytes = self.raft.log_bytes();
         status.keys = self.store.keys();
         status.store_bytes = self.store.counted_bytes();
         status.oldest_revision = self.store.oldest().0;
         status.state_hash = self.store.state_hash();
-        status.is_disk_full = self.disk_space != DiskSpace::Available;
+        status.is_disk_full = self.maintenance.disk.space() != DiskSpace::Available;
         let followers = self.raft.followers().into_iter();
         status.peers.clear();
         status.peers.extend(followers.map(|follower| PeerStatus {

@@ -36,6 +36,7 @@ pub use self::image::compaction::{
 pub use self::image::disk_usage::{VALUE_FILE_BYTES, with_parity};
 pub use self::image::files::Pace;
 pub use self::image::files::pool::VALUE_DESCRIPTORS_MAX;
+pub use self::image::measures::Measures;
 pub use self::image::repair::SnapshotRepair;
 pub use self::image::repair::export::Export;
 pub use self::image::repair::lost_values::{CorruptExtents, LostValue};

@@ -153,6 +153,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "cache.rs",
             "disk_usage.rs",
             "compaction",
+            "measures.rs",
             "snapshot",
             "transfer",
             "repair",

@@ -54,7 +54,7 @@ pub enum FileEvent {
 
 impl Positions {
     pub fn of(node: &Node) -> Positions {
-        Positions { log_base: node.log.base().0, newest_snapshot: node.snapshots.newest_index() }
+        Positions { log_base: node.log.base().0, newest_snapshot: node.maintenance.newest_index() }
     }
 }
 
@@ -149,7 +149,7 @@ impl Checkpointer {
             && let Some(mut job) = node.start_checkpoint(true)
         {
             // Reading all intact files would take too long, unless they become the only copy.
-            job.checkpoint.verify_all = node.is_dropping_copy();
+            job.checkpoint.verify_all = node.maintenance.is_dropping_copy();
             // Ignore the error, which has been logged.
             let _ = self.checkpoint(job, &mut || {});
         }

@@ -7,6 +7,7 @@
 //! | `shared` | the content-addressed files that successive snapshots reuse |
 //! | `cache` | how much of the store counts as memory |
 //! | `compaction` | frees the memory of unreadable versions |
+//! | `measures` | the sizes on which the node bases its maintenance |
 //! | `snapshot` | writes, loads, restores and removes snapshots |
 //! | `transfer` | sends and receives a snapshot |
 //! | `repair` | fetches corrupt shards and values from peers |
@@ -41,6 +42,7 @@ pub(super) mod compaction;
 pub(crate) mod disk_usage;
 pub(super) mod files;
 pub(super) mod format;
+pub(super) mod measures;
 pub(super) mod repair;
 mod shared;
 pub mod snapshot;

@@ -1,0 +1,281 @@
+//! Keeps the store within its share of the memory budget while it is written and compacted.
+//!
+//! A leader rejects writes that do not fit. Committed entries cannot be rejected, so a node that
+//! replays its WAL or follows a leader pauses applying them until a memory compaction has freed
+//! space. The leader's store fitted at every log index, so a compacted store fits there too.
+//!
+//! # Invariants
+//!
+//! - Applying is paused only while a compaction, a snapshot or a reader can still free memory. A
+//!   store that is above its limit with nothing to reclaim therefore opens, and applies deletions.
+//! - A leader never pauses applying the entries of its own term for lack of memory.
+
+use super::{COMPACT_BYTES_MIN, Maintenance, Usage};
+use crate::proto::client::Refusal;
+use crate::proto::size::{PlainBytes, StoredBytes};
+
+/// An upper bound on what writes may add to the store. Even a short append copies the whole value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Growth {
+    /// The plain length of the values.
+    pub(crate) value_bytes: PlainBytes,
+    /// Bytes of store memory, including keys and overhead.
+    pub(crate) store_bytes: u64,
+    /// How much more memory the values would take without compression.
+    pub(crate) saved_bytes: u64,
+}
+
+impl Growth {
+    pub(crate) fn add(&mut self, other: Growth) {
+        self.value_bytes += other.value_bytes;
+        self.store_bytes += other.store_bytes;
+        self.saved_bytes += other.saved_bytes;
+    }
+
+    /// Whether no capacity is reserved.
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Growth::default()
+    }
+
+    pub(crate) fn remove(&mut self, other: Growth) {
+        self.value_bytes.0 -= other.value_bytes.0;
+        self.store_bytes -= other.store_bytes;
+        self.saved_bytes -= other.saved_bytes;
+    }
+}
+
+/// The state of the backpressure on writes and on applying entries.
+#[derive(Default)]
+pub(super) struct Backpressure {
+    /// The store size that compaction could not reduce, which replaces a lower `store_max`.
+    floor_bytes: u64,
+    /// The size of the shards at the start of the round that applying is waiting for.
+    forced_from: Option<u64>,
+    /// The size of the unsaved values when they first exceeded their limit at a failed snapshot.
+    unsaved_at_failure: u64,
+    pin: Option<Pin>,
+}
+
+/// A period in which readers hold replaced shards, and the store cannot grow or be compacted.
+#[derive(Clone, Copy)]
+struct Pin {
+    /// The store size at the start of the period.
+    store_bytes: u64,
+    /// The number of writes that had been rejected at the start of the period.
+    refused: u64,
+    /// Ticks since a write was first rejected, or applying was first paused.
+    needed_ticks: u32,
+}
+
+impl Maintenance {
+    /// Checks that a write fits in memory and in the quota, after all pending proposals. It adds
+    /// `own_bytes`, and would add `saved_bytes` more without compression.
+    pub(crate) fn check_memory(
+        &self,
+        usage: &Usage,
+        pending: Growth,
+        own_bytes: u64,
+        saved_bytes: u64,
+    ) -> Result<(), Refusal> {
+        let saved_before = usage.store.saved + pending.saved_bytes;
+        let max = usage.bytes_max_at(saved_before);
+        let bytes = usage.store.bytes + pending.store_bytes;
+        // The write that fills the store may exceed the limit by one value.
+        let excess_max = self.settings.value_bytes_max as u64 + EXCESS_BYTES;
+        let plain_bytes = StoredBytes(bytes + own_bytes).plain(saved_before + saved_bytes);
+        let is_too_large = bytes + own_bytes > max.saturating_add(excess_max)
+            || usage.shard_quota().is_some_and(|it| plain_bytes > it + PlainBytes(excess_max));
+        if is_too_large && pending.is_none() && !self.will_free_space(usage) {
+            return Err(Refusal::NoSpace);
+        }
+        let is_log_full = self.is_running()
+            && self.entries_after_snapshot(usage) / 3 >= self.settings.memory.snapshot_entries;
+        if is_too_large
+            || bytes > max.min(self.compaction_bytes_max.unwrap_or(u64::MAX))
+            || is_log_full
+        {
+            return Err(Refusal::BUSY);
+        }
+        let unsaved = usage.store.unsaved;
+        let must_evict = unsaved > 0 && unsaved > self.unsaved_bytes_max(usage);
+        if must_evict || self.is_pinned(usage) { Err(Refusal::BUSY) } else { Ok(()) }
+    }
+
+    /// Whether to throttle a write of this size so that the running memory compaction can finish. A
+    /// compaction frees memory only after it has caught up with all writes since it started. Once
+    /// the store has grown by more than an allowance, an increasing share of writes is throttled,
+    /// reaching 100% at twice the allowance, so writes slow down gradually instead of stopping.
+    /// This check precedes the full-store check, since the compaction will free memory.
+    pub(crate) fn should_throttle(&mut self, usage: &Usage, own_bytes: u64) -> bool {
+        if !self.is_running() {
+            return false;
+        }
+        let start_bytes = self.start_bytes;
+        let free = usage.bytes_max_at(usage.store.saved).saturating_sub(start_bytes);
+        let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
+        let bytes = usage.store.bytes + own_bytes;
+        let excess = bytes.saturating_sub(start_bytes + allowance).min(allowance);
+        if excess == 0 {
+            return false;
+        }
+        self.last_round.throttle += excess;
+        let must_wait = self.last_round.throttle >= allowance;
+        if must_wait {
+            self.last_round.throttle -= allowance;
+        }
+        must_wait
+    }
+
+    /// Checks that the tombstones of this many keys fit in memory. They always do in a store within
+    /// `store_max`, but the store may have been filled with a higher limit.
+    pub(crate) fn check_deletion(
+        &self,
+        usage: &Usage,
+        pending: Growth,
+        keys: u64,
+    ) -> Result<(), Refusal> {
+        let bytes = usage.store.memory + usage.store.metadata;
+        let needed = keys.min(usage.store.keys) * TOMBSTONE_BYTES;
+        let free = self.settings.memory.deleting_bytes_max.saturating_sub(bytes);
+        if needed <= free.max(EXCESS_BYTES) {
+            return Ok(());
+        }
+        let keys_max = free.max(bytes / 16) / TOMBSTONE_BYTES;
+        if needed > keys_max * TOMBSTONE_BYTES {
+            let reason = format!(
+                "the store is above its limit, and the leader has too little memory to delete \
+                 {keys} keys at once: delete ranges of at most {keys_max} keys"
+            );
+            return Err(Refusal::Invalid { reason });
+        }
+        if self.will_free_space(usage) || !pending.is_none() { Err(Refusal::BUSY) } else { Ok(()) }
+    }
+
+    /// The size of the shards above which this event-loop iteration stops applying entries, or
+    /// `None` if applying must wait for memory.
+    pub(crate) fn apply_bytes_max(&self, usage: &Usage) -> Option<u64> {
+        let bytes = usage.store.bytes;
+        if self.must_compact(usage)
+            || self.has_outgrown_pin(usage)
+            || bytes > self.compaction_bytes_max.unwrap_or(u64::MAX)
+        {
+            return None;
+        }
+        let unsaved = usage.store.unsaved;
+        if self.blocks_applying(usage, unsaved) {
+            // While snapshots fail, deletes and compactions are still applied.
+            let is_unchanged = self.failures > 0 && unsaved <= self.backpressure.unsaved_at_failure;
+            return is_unchanged.then_some(bytes + EXCESS_BYTES);
+        }
+        let used = usage.store.counted() + usage.store.retired;
+        let free = self.ceiling_bytes().saturating_sub(used);
+        let step =
+            free.max(self.limit_bytes() / RECLAIM_DIVISOR).min(self.disk_apply_bytes_max(usage)?);
+        Some(bytes.saturating_add(step).min(self.compaction_bytes_max.unwrap_or(u64::MAX)))
+    }
+
+    fn blocks_applying(&self, usage: &Usage, unsaved_bytes: u64) -> bool {
+        unsaved_bytes / 5 > self.unsaved_bytes_max(usage) / 4
+    }
+
+    /// Lets entries that add no long values pass, because a failed snapshot has evicted nothing.
+    pub(super) fn tolerate_unsaved(&mut self, usage: &Usage) {
+        let tolerated = self.backpressure.unsaved_at_failure;
+        if self.failures == 0 || !self.blocks_applying(usage, tolerated) {
+            self.backpressure.unsaved_at_failure = usage.store.unsaved;
+        }
+    }
+
+    /// The most memory for values beyond the cache, which the next snapshot will evict.
+    pub(super) fn unsaved_bytes_max(&self, usage: &Usage) -> u64 {
+        let limit = self.limit_bytes();
+        limit.saturating_sub(usage.store.counted()).max(limit / 8)
+    }
+
+    /// Whether a snapshot must start now, so that it evicts values before they reach that limit.
+    pub(super) fn should_evict(&self, usage: &Usage) -> bool {
+        usage.store.unsaved > self.unsaved_bytes_max(usage) / 4 && self.pause_ticks == 0
+    }
+
+    /// Whether the store is so far above its limit that it must be compacted before it grows.
+    pub(super) fn must_compact(&self, usage: &Usage) -> bool {
+        usage.store.counted() > self.ceiling_bytes()
+            && !self.last_round.has_failed
+            && usage.store.reclaimable > self.limit_bytes() / RECLAIM_DIVISOR
+    }
+
+    /// Evaluates the last compaction round. Call while none is running, before the next is planned.
+    pub(super) fn settle_forced_round(&mut self, usage: &Usage) {
+        let counted = usage.store.counted();
+        let least = self.limit_bytes() / RECLAIM_DIVISOR;
+        let left = self.last_round.store_bytes;
+        let state = &mut self.backpressure;
+        let freed = state.forced_from.take().map(|from| from.saturating_sub(left));
+        let is_futile = freed.is_some_and(|freed| freed <= least);
+        state.floor_bytes = if is_futile { counted } else { state.floor_bytes.min(counted) };
+    }
+
+    /// Records whether applying is waiting for the compaction round that is starting.
+    pub(super) fn note_forced_round(&mut self, usage: &Usage) {
+        self.backpressure.forced_from = self.must_compact(usage).then(|| usage.store.bytes);
+    }
+
+    /// Whether readers hold replaced shards whose memory is needed.
+    pub(super) fn is_pinned(&self, usage: &Usage) -> bool {
+        let retired = usage.store.retired;
+        retired > 0 && usage.store.counted() + retired > self.ceiling_bytes()
+    }
+
+    /// Whether the store has grown noticeably while readers hold needed memory. Entries that add
+    /// little are still applied, so that a follower keeps serving reads.
+    fn has_outgrown_pin(&self, usage: &Usage) -> bool {
+        let allowance = self.limit_bytes() / RECLAIM_DIVISOR;
+        let has_grown = |pin: Pin| usage.store.counted() > pin.store_bytes + allowance;
+        self.backpressure.pin.is_some_and(has_grown)
+    }
+
+    /// Tracks how long writes have been waiting for the memory that readers hold.
+    pub(crate) fn count_pinned_ticks(
+        &mut self,
+        usage: &Usage,
+        ticks: u32,
+        refused: u64,
+        may_pause: bool,
+    ) {
+        if !self.is_pinned(usage) {
+            self.backpressure.pin = None;
+            return;
+        }
+        let is_paused = may_pause && self.apply_bytes_max(usage).is_none();
+        let new = Pin { store_bytes: usage.store.counted(), refused, needed_ticks: 0 };
+        let pin = self.backpressure.pin.get_or_insert(new);
+        if is_paused || refused > pin.refused {
+            pin.needed_ticks = pin.needed_ticks.saturating_add(ticks);
+        }
+    }
+
+    pub(crate) fn pinned_ticks(&self) -> u32 {
+        self.backpressure.pin.map_or(0, |pin| pin.needed_ticks)
+    }
+
+    pub(super) fn entries_after_snapshot(&self, usage: &Usage) -> u64 {
+        usage.applied.0.saturating_sub(self.newest_index().0)
+    }
+
+    fn limit_bytes(&self) -> u64 {
+        self.settings.store_bytes_max.max(self.backpressure.floor_bytes)
+    }
+
+    /// The limit plus a tolerance, because nodes compact their memory at different times.
+    fn ceiling_bytes(&self) -> u64 {
+        let limit = self.limit_bytes();
+        limit.saturating_add(limit / 16)
+    }
+}
+
+/// How far one write may exceed a limit, in addition to its value.
+const EXCESS_BYTES: u64 = 1 << 20;
+/// The memory of a tombstone and its change log entry.
+const TOMBSTONE_BYTES: u64 = 32;
+/// Applying waits for a compaction only if that may free 1/64 of the store.
+const RECLAIM_DIVISOR: u64 = 64;

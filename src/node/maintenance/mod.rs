@@ -1,0 +1,401 @@
+//! The maintenance planner: decides when to compact memory, write a snapshot and delay writes.
+//!
+//! It sees only a [`Usage`], ticks and the results of its jobs; `checkpoints` connects it to the
+//! node. A *round* compacts, one at a time, the shards that have enough dead data, and then writes
+//! a snapshot if one is needed. `triggers` has every [`Reason`] for a round.
+
+mod disk;
+mod memory;
+mod reclaim;
+#[cfg(test)]
+mod tests;
+mod triggers;
+mod usage;
+
+pub(super) use self::disk::{DISK_BYTES_PER_BYTE, DiskUsage, THROTTLED};
+use self::memory::Backpressure;
+pub(super) use self::memory::Growth;
+use self::reclaim::Reclaim;
+pub(super) use self::reclaim::SETTLE_TICKS;
+use self::triggers::Reason;
+pub(super) use self::usage::{Usage, WRITE_OVERHEAD_BYTES};
+use super::{Settings, SnapshotAt};
+use crate::proto::command::Revision;
+use crate::raft::Index;
+use crate::store::snapshot::Copies;
+use crate::store::{CopyReport, Measures};
+
+/// `round` and the running jobs are independent: installing a snapshot cancels only the round, and
+/// the shutdown checkpoint may overlap a compaction.
+pub(super) struct Maintenance {
+    settings: Settings,
+    pub(super) disk: DiskUsage,
+    newest: Option<SnapshotAt>,
+    /// The index of the snapshot before `newest`; 0 until this process has taken a snapshot.
+    older: Index,
+    /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
+    is_corrupt: bool,
+    round: Option<Round>,
+    last_round: LastRound,
+    /// While a compaction is running, the size to which the shards may grow. The compaction
+    /// duplicates all writes made in the meantime.
+    compaction_bytes_max: Option<u64>,
+    checkpoint: CheckpointState,
+    /// The copies with which the last checkpoint of this process was started.
+    started_with: Option<Copies>,
+    /// The number of consecutive failed checkpoints, and the ticks until the next attempt.
+    failures: u32,
+    pause_ticks: u32,
+    /// Ticks for which the next job waits for the previous compaction's memory to be freed.
+    freeing_ticks: u32,
+    backpressure: Backpressure,
+    reclaim: Reclaim,
+    /// Bytes appended to the log since the last checkpoint started.
+    log_bytes: u64,
+    /// The store's count of changed keys when the last checkpoint started.
+    changes: u64,
+    /// The store size at the start of the last two checkpoints, whose files are retained.
+    retained_bytes: [u64; 2],
+    /// The store size at the start of the latest round, minus the bytes freed since.
+    start_bytes: u64,
+    /// Ticks since the last appended entry or client read.
+    quiet_ticks: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    /// Compact a shard whose last compaction has a sequence number of at most `since`.
+    Compaction {
+        selection: Selection,
+        since: u64,
+        disk_bytes_max: u64,
+    },
+    Snapshot,
+}
+
+/// Which shards and extents a compaction copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Selection {
+    /// Those that free enough to justify the snapshot writes that the copy causes.
+    Profitable,
+    /// Those with noticeable dead data, because memory or disk space is not plentiful.
+    Thorough { is_aggressive: bool },
+    /// The emptiest files.
+    Reclaim,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    reason: Reason,
+    /// Whether heavy writes triggered this round, so that another is likely to follow.
+    is_for_growth: bool,
+    needs_file: bool,
+    is_selective: bool,
+    /// Whether the round's last job was a compaction, so that a snapshot cannot starve the round.
+    has_compacted: bool,
+    /// The maximum number of compactions that this round may still start.
+    left: usize,
+    /// The number of compactions that the store had completed when this round started.
+    compactions: u64,
+}
+
+/// The state at the start of the last compaction round, used to decide when the next one is due.
+#[derive(Default)]
+struct LastRound {
+    age_ticks: u32,
+    /// The store size at the start of the compaction round, minus the bytes freed since.
+    store_bytes: u64,
+    /// The oldest readable revision at the start of the compaction round.
+    examined: Revision,
+    /// The same for the last compaction round that was not selective.
+    oldest: Revision,
+    /// A running sum that spreads write throttling evenly; see [`Maintenance::should_throttle`].
+    throttle: u64,
+    /// Whether a memory compaction failed, so that it must be retried after a delay.
+    has_failed: bool,
+}
+
+impl LastRound {
+    fn new(&Measures { bytes, oldest, .. }: &Measures) -> LastRound {
+        LastRound { store_bytes: bytes, examined: oldest, oldest, ..LastRound::default() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CheckpointState {
+    Idle,
+    Writing(Layout),
+    /// A snapshot has been installed since the checkpoint started.
+    Obsolete,
+}
+
+/// How a checkpoint treats the existing files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Layout {
+    pub(super) copies: Copies,
+    pub(super) replaces_older: bool,
+    /// Whether the newest snapshot was found corrupt before the checkpoint started.
+    pub(super) is_rewrite: bool,
+}
+
+impl Maintenance {
+    /// Starts from a newly loaded store, with `log_bytes` of log after the `newest` snapshot.
+    pub(super) fn new(
+        settings: Settings,
+        disk: DiskUsage,
+        newest: Option<SnapshotAt>,
+        log_bytes: u64,
+        store: &Measures,
+    ) -> Maintenance {
+        let mut last_round = LastRound::new(store);
+        if settings.retention.is_strict() {
+            // The snapshot may have been taken between a history and a memory compaction.
+            (last_round.examined, last_round.oldest) = Default::default();
+        }
+        Maintenance {
+            settings,
+            disk,
+            newest,
+            older: Index(0),
+            is_corrupt: false,
+            round: None,
+            last_round,
+            compaction_bytes_max: None,
+            checkpoint: CheckpointState::Idle,
+            started_with: None,
+            failures: 0,
+            pause_ticks: 0,
+            freeing_ticks: 0,
+            backpressure: Backpressure::default(),
+            reclaim: Reclaim::default(),
+            log_bytes,
+            changes: 0,
+            retained_bytes: [store.bytes, 0],
+            start_bytes: store.bytes,
+            quiet_ticks: 0,
+        }
+    }
+
+    /// The next job, the reason for its round, and whether heavy writes have caused it. The caller
+    /// reports the start of the job, or calls [`Maintenance::end_compactions`].
+    pub(super) fn poll(&mut self, usage: &Usage) -> Option<(Job, Reason, bool)> {
+        if self.is_settling() {
+            return None;
+        }
+        if !self.is_running() {
+            self.settle_forced_round(usage);
+            self.round = self.start_round(usage);
+        }
+        let is_freeing = self.freeing_ticks > 0 && usage.store.retired > 0 || self.is_pinned(usage);
+        if self.compaction_bytes_max.is_some() || self.is_writing() || is_freeing {
+            return None;
+        }
+        let round = self.round.take()?;
+        let job = if round.has_compacted && self.should_interrupt_round(usage) {
+            self.round = Some(Round { needs_file: false, has_compacted: false, ..round });
+            Job::Snapshot
+        } else if let Some(left) = round.left.checked_sub(1) {
+            self.round = Some(Round { left, has_compacted: false, ..round });
+            self.compaction(usage, round)
+        } else {
+            let frees_files = self.would_remove_files(usage) && self.pause_ticks == 0;
+            (round.needs_file || frees_files).then_some(Job::Snapshot)?
+        };
+        Some((job, round.reason, round.is_for_growth))
+    }
+
+    fn start_round(&mut self, usage: &Usage) -> Option<Round> {
+        let (compaction, snapshot) = (self.compaction_reason(usage), self.snapshot_reason(usage));
+        let reason = compaction.or(snapshot)?;
+        let is_for_growth = self.is_log_long(usage)
+            || self.minor_reason(usage).is_some()
+            || compaction.is_some()
+            || usage.is_full()
+            || self.is_reclaiming(usage);
+        let is_selective = reason != Reason::Garbage
+            && self.may_be_selective(usage)
+            && !self.has_compacted_history(usage);
+        self.start_bytes = usage.store.bytes;
+        if !reason.is_minor() {
+            self.note_forced_round(usage);
+            let oldest = if is_selective { self.last_round.oldest } else { usage.store.oldest };
+            self.last_round = LastRound { oldest, ..LastRound::new(&usage.store) };
+        }
+        if reason == Reason::Garbage {
+            self.reclaim.on_round(usage.store.oldest);
+        }
+        Some(Round {
+            reason,
+            is_for_growth,
+            needs_file: snapshot.is_some(),
+            is_selective,
+            has_compacted: false,
+            // Each shard may be compacted, and then merged with a neighbor.
+            left: 2 * usage.store.shards - 1,
+            compactions: usage.store.compactions,
+        })
+    }
+
+    fn compaction(&self, usage: &Usage, round: Round) -> Job {
+        let (selection, disk_bytes_max) = if round.reason == Reason::Garbage {
+            (Selection::Reclaim, self.step_bytes_max(usage))
+        } else if round.reason.is_minor() || round.is_selective && self.may_be_selective(usage) {
+            (Selection::Profitable, self.copy_bytes_max(usage))
+        } else {
+            (
+                Selection::Thorough { is_aggressive: usage.is_nearly_full() },
+                self.copy_bytes_max(usage),
+            )
+        };
+        Job::Compaction { selection, since: round.compactions, disk_bytes_max }
+    }
+
+    /// Skips the remaining compactions of the round.
+    pub(super) fn end_compactions(&mut self) {
+        self.round.iter_mut().for_each(|round| round.left = 0);
+    }
+
+    /// The compaction copies at most `disk_bytes` out of files, and the shards may grow to `bytes_max`.
+    pub(super) fn on_compaction_started(&mut self, disk_bytes: u64, bytes_max: u64) {
+        self.round.iter_mut().for_each(|round| round.has_compacted = true);
+        self.compaction_bytes_max = Some(bytes_max);
+        self.on_copy_measured(disk_bytes);
+    }
+
+    pub(super) fn on_copy_measured(&mut self, disk_bytes: u64) {
+        self.reclaim.planned_bytes = disk_bytes;
+    }
+
+    /// `freed_bytes` is `None` if the store has declined the copy.
+    pub(super) fn on_compacted(&mut self, copy: CopyReport, freed_bytes: Option<u64>) {
+        (self.compaction_bytes_max, self.freeing_ticks) = (None, FREEING_TICKS);
+        self.reclaim.on_compacted(copy, freed_bytes.is_some());
+        let Some(freed) = freed_bytes else { return };
+        if self.wants_disk_space() {
+            // A snapshot that did not fit may fit now.
+            self.pause_ticks = 0;
+        }
+        self.start_bytes = self.start_bytes.saturating_sub(freed);
+        self.last_round.store_bytes = self.last_round.store_bytes.saturating_sub(freed);
+    }
+
+    /// Memory has run out. The round's snapshot still follows, because it needs none.
+    pub(super) fn on_compaction_failed(&mut self) {
+        (self.compaction_bytes_max, self.last_round.has_failed) = (None, true);
+        self.reclaim.on_compaction_failed();
+        self.end_compactions();
+    }
+
+    pub(super) fn start_checkpoint(&mut self, usage: &Usage) -> Layout {
+        // Record the headroom now: the previous checkpoint may have ended in this same turn.
+        self.update_disk_space(usage);
+        let copies = self.snapshot_copies(usage);
+        let replaces_older = copies == Copies::One
+            && (self.wants_disk_space()
+                || self.disk.may_displace_key_copies(usage.store.unwritten));
+        let layout = Layout { copies, replaces_older, is_rewrite: self.is_corrupt };
+        (self.checkpoint, self.started_with) = (CheckpointState::Writing(layout), Some(copies));
+        (self.log_bytes, self.changes) = (0, usage.store.changes);
+        self.retained_bytes = [usage.store.bytes, self.retained_bytes[0]];
+        self.disk.saved_arena_bytes = usage.store.mutable;
+        self.reclaim.has_unused_files = false;
+        layout
+    }
+
+    /// Records the end of a checkpoint. Returns its snapshot if that is now the newest.
+    pub(super) fn on_checkpoint(
+        &mut self,
+        usage: &Usage,
+        done: Option<SnapshotAt>,
+    ) -> Option<SnapshotAt> {
+        self.reclaim.on_checkpoint(done.is_some());
+        let state = std::mem::replace(&mut self.checkpoint, CheckpointState::Idle);
+        let Some(at) = done else {
+            self.tolerate_unsaved(usage);
+            self.pause_ticks = RETRY_TICKS << self.failures.min(RETRY_DOUBLINGS);
+            self.failures += 1;
+            return None;
+        };
+        self.failures = 0;
+        let CheckpointState::Writing(layout) = state else { return None };
+        let newest = self.newest_index();
+        // A checkpoint at the same index overwrites the corrupt file.
+        self.is_corrupt &= at.index < newest || !layout.is_rewrite;
+        self.disk.on_snapshot(self.retained_bytes[0], layout.copies, at.index > newest);
+        if layout.replaces_older && !self.is_corrupt {
+            self.older = at.index;
+        } else if at.index > newest {
+            self.older = newest;
+        }
+        Some(self.newest.insert(at).clone())
+    }
+
+    /// Starts again from an installed snapshot, except for the running jobs.
+    pub(super) fn on_installed(&mut self, usage: &Usage, at: SnapshotAt) {
+        self.disk.on_snapshot(usage.store.bytes, self.snapshot_copies(usage), true);
+        self.disk.saved_arena_bytes = usage.store.mutable;
+        *self = Maintenance {
+            checkpoint: if self.is_writing() { CheckpointState::Obsolete } else { self.checkpoint },
+            compaction_bytes_max: self.compaction_bytes_max.map(|_| 0),
+            last_round: LastRound::new(&usage.store),
+            reclaim: self.reclaim.after_install(),
+            ..Maintenance::new(self.settings.clone(), self.disk, Some(at), 0, &usage.store)
+        };
+    }
+
+    pub(super) fn advance(&mut self, ticks: u32) {
+        self.reclaim.advance(ticks);
+        self.disk.advance(ticks);
+        self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
+        self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);
+        self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
+        self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
+    }
+
+    /// Records a client read, or the size of new entries.
+    pub(super) fn on_activity(&mut self, log_bytes: usize) {
+        self.log_bytes += log_bytes as u64;
+        self.quiet_ticks = 0;
+    }
+
+    pub(super) fn on_corruption(&mut self) {
+        self.is_corrupt = true;
+    }
+
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt
+    }
+
+    pub(super) fn newest(&self) -> Option<&SnapshotAt> {
+        self.newest.as_ref()
+    }
+
+    pub(super) fn older_index(&self) -> Index {
+        self.older
+    }
+
+    /// The index of the newest snapshot, or 0 if there is none.
+    pub(super) fn newest_index(&self) -> Index {
+        self.newest.as_ref().map_or(Index(0), |at| at.index)
+    }
+
+    fn is_writing(&self) -> bool {
+        self.checkpoint != CheckpointState::Idle
+    }
+
+    /// Whether a compaction round, a shard compaction or a checkpoint is in progress.
+    fn is_running(&self) -> bool {
+        self.round.is_some() || self.compaction_bytes_max.is_some() || self.is_writing()
+    }
+}
+
+/// How long the next compaction waits for readers to release the shard memory that the previous
+/// compaction replaced. Starting earlier would hold the memory of two extra shards.
+const FREEING_TICKS: u32 = 10;
+/// Ticks until a failed compaction is retried: 30 seconds.
+const COMPACTION_RETRY_TICKS: u32 = 3000;
+/// The backoff after a failed checkpoint, which doubles from one second to about a minute.
+const RETRY_TICKS: u32 = 100;
+const RETRY_DOUBLINGS: u32 = 6;
+/// Growth of the store below this amount does not trigger a compaction.
+const COMPACT_BYTES_MIN: u64 = 64 << 20;

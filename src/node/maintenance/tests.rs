@@ -1,0 +1,113 @@
+//! The planner's decisions, without a node.
+
+use super::*;
+use crate::node::{MemoryLimits, Retention};
+use crate::proto::level::Levels;
+use crate::raft::Term;
+use crate::store::snapshot::{KeyFileBytes, Remainder};
+use crate::wal::FreeBytes;
+
+const MIB: u64 = 1 << 20;
+
+/// A store of 400 MiB, of which 100 MiB are in memory, shortly after its snapshot.
+fn settled() -> (Maintenance, Usage) {
+    let settings = Settings {
+        name: String::new(),
+        cluster: String::new(),
+        configured: Default::default(),
+        seeds: Default::default(),
+        value_bytes_max: 1 << 20,
+        txn_operations_max: 128,
+        store_bytes_max: 1000 * MIB,
+        quota_bytes: None,
+        memory: MemoryLimits::default(),
+        snapshot_log_bytes: 256 * MIB,
+        replay_bytes: Some(32 * MIB),
+        snapshot_copies: None,
+        retention: Retention { revisions: 1000, age_ms: 1000, interval_ms: 0 },
+        levels: Levels::OWN,
+    };
+    let store = Measures {
+        bytes: 400 * MIB,
+        memory: 100 * MIB,
+        mutable: 10 * MIB,
+        capacity: u64::MAX,
+        shards: 1,
+        revision: Revision(100),
+        shares_files: true,
+        ..Measures::default()
+    };
+    let usage = Usage {
+        store,
+        store_bytes_max: settings.store_bytes_max,
+        exempt_bytes: 300 * MIB,
+        applied: Index(100),
+        log_base: Index(50),
+        ..Usage::default()
+    };
+    let newest = Some(SnapshotAt { index: Index(90), term: Term(1) });
+    (Maintenance::new(settings, disk(100_000 * MIB), newest, 0, &store), usage)
+}
+
+fn disk(free_bytes: u64) -> DiskUsage {
+    let free = FreeBytes { for_data: free_bytes, for_snapshot: free_bytes, segment: MIB };
+    let key_files = KeyFileBytes { originals: 0, copies: 0 };
+    DiskUsage::new(free, 400 * MIB, 0, Remainder { older_bytes: 0, is_pinned: false, key_files })
+}
+
+fn compact_history(usage: &mut Usage, garbage: u64) {
+    let store = &mut usage.store;
+    (store.oldest, store.is_worth_compacting) = (store.revision, true);
+    (store.garbage, store.dead, store.reclaimable) = (garbage, garbage, garbage);
+}
+
+type Change = fn(&mut Maintenance, &mut Usage);
+
+/// The reason for the round after a change, and whether the round ends with a snapshot.
+const ROWS: &[(Option<Reason>, bool, Change)] = &[
+    (None, false, |_, _| ()),
+    (None, false, |_, usage| compact_history(usage, 30 * MIB)),
+    (Some(Reason::Garbage), false, |planner, usage| {
+        planner.disk = disk(40 * MIB);
+        compact_history(usage, 30 * MIB);
+    }),
+    (Some(Reason::Garbage), true, |planner, usage| planner.defragment(usage)),
+    (Some(Reason::Resharding), false, |_, usage| usage.store.needs_resharding = true),
+    (Some(Reason::Memory), false, |_, usage| {
+        usage.store_bytes_max = 110 * MIB;
+        compact_history(usage, 30 * MIB);
+    }),
+    (Some(Reason::LongLog), true, |_, usage| usage.applied = Index(9 << 20)),
+    (Some(Reason::Requested), true, |_, usage| usage.is_snapshot_requested = true),
+    (Some(Reason::Retry), true, |planner, _| planner.on_corruption()),
+    (None, false, |planner, usage| _ = planner.on_checkpoint(usage, None)),
+    (Some(Reason::Retry), true, |planner, usage| {
+        planner.on_checkpoint(usage, None);
+        planner.advance(RETRY_TICKS);
+    }),
+    (Some(Reason::DiskSpace), true, |_, usage| {
+        (usage.store.bytes, usage.exempt_bytes) = (100 * MIB, 0)
+    }),
+    (Some(Reason::SecondCopy), true, |_, usage| usage.is_sole_voter = true),
+    (None, false, |planner, _| planner.on_activity(30 << 20)),
+    (Some(Reason::Idle), true, |planner, _| {
+        planner.on_activity(30 << 20);
+        planner.advance(300);
+    }),
+    (Some(Reason::Eviction), true, |_, usage| usage.store.unsaved = 250 * MIB),
+    (Some(Reason::Replay), true, |planner, _| planner.on_activity(32 << 20)),
+    (Some(Reason::Replay), true, |_, usage| usage.store.changes = 300_000),
+];
+
+#[test]
+fn each_state_has_its_reason() {
+    for (row, &(reason, has_snapshot, change)) in ROWS.iter().enumerate() {
+        let (mut planner, mut usage) = settled();
+        change(&mut planner, &mut usage);
+        planner.update_disk_space(&usage);
+        assert_eq!(planner.poll(&usage).map(|it| it.1), reason, "row {row}");
+        planner.end_compactions();
+        let last = planner.poll(&usage).map(|it| it.0);
+        assert_eq!(last, has_snapshot.then_some(Job::Snapshot), "row {row}");
+    }
+}

@@ -1,0 +1,70 @@
+//! The planner's view of a node, and the limits of the store that follow from it alone.
+
+use crate::proto::size::{CompressionRatio, PlainBytes, StoredBytes};
+use crate::raft::Index;
+use crate::store::Measures;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) store: Measures,
+    /// The cluster's `store_max`, and the size of the values that do not count against it.
+    pub(crate) store_bytes_max: u64,
+    pub(crate) exempt_bytes: u64,
+    pub(crate) quota: Option<PlainBytes>,
+    pub(crate) applied: Index,
+    /// The last entry that has been purged from the WAL.
+    pub(crate) log_base: Index,
+    /// The size of the committed entries that are not applied; 0 if the disk has ample space.
+    pub(crate) backlog_bytes: u64,
+    /// Whether purging the WAL up to the newest snapshot, or up to `applied`, frees a segment.
+    pub(crate) newest_frees_wal: bool,
+    pub(crate) applied_frees_wal: bool,
+    pub(crate) is_leader: bool,
+    pub(crate) is_sole_voter: bool,
+    pub(crate) is_snapshot_requested: bool,
+    pub(crate) member_needs_snapshot: bool,
+    pub(crate) awaits_member_compaction: bool,
+}
+
+impl Usage {
+    /// Whether the store has no capacity for more data.
+    pub(crate) fn is_full(&self) -> bool {
+        let bytes = self.store.bytes;
+        bytes > self.bytes_max() || bytes + WRITE_OVERHEAD_BYTES > self.store.capacity
+    }
+
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.store.bytes > self.bytes_max() / 4 * 3
+    }
+
+    /// The size limit of the shards. The quota is converted at the store's compression ratio, and
+    /// the memory limit at its ratio of total size to memory.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let bytes = self.store.bytes;
+        let compression = CompressionRatio::of(StoredBytes(bytes), self.store.saved);
+        let memory = match self.exempt_bytes {
+            0 => self.memory_max(),
+            exempt => (self.memory_max() as f64 * (bytes as f64 / (bytes - exempt) as f64)) as u64,
+        };
+        memory.min(self.shard_quota().map_or(u64::MAX, |quota| compression.stored(quota).0))
+    }
+
+    /// The same limit if the shards save this much, and further values are not compressed.
+    pub(super) fn bytes_max_at(&self, saved_bytes: u64) -> u64 {
+        let quota = self.shard_quota().map_or(u64::MAX, |quota| quota.stored(saved_bytes).0);
+        self.memory_max().saturating_add(self.exempt_bytes).min(quota)
+    }
+
+    /// The share of the quota that is left for the shards.
+    pub(super) fn shard_quota(&self) -> Option<PlainBytes> {
+        self.quota.map(|quota| quota.saturating_sub(PlainBytes(self.store.overhead)))
+    }
+
+    pub(super) fn memory_max(&self) -> u64 {
+        self.store_bytes_max.saturating_sub(self.store.overhead)
+    }
+}
+
+/// The memory that a write needs in addition to its key and value: the skiplist node and its links,
+/// the version record and the index entry.
+pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;

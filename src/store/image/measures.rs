@@ -1,0 +1,97 @@
+//! The measures of a store that its maintenance depends on.
+
+use crate::proto::command::Revision;
+use crate::proto::level;
+use crate::store::Store;
+
+/// Each size is in stored bytes, and is that of the [`Store`] method with the suffix `_bytes`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Measures {
+    /// All shards, including dead versions and values in files.
+    pub bytes: u64,
+    /// `bytes` without the values beyond the cache.
+    pub memory: u64,
+    /// Sessions, leases and other state outside the shards.
+    pub metadata: u64,
+    /// `metadata`, and the memory that is set aside for deletes.
+    pub overhead: u64,
+    /// The arenas and `metadata`, which any snapshot may have to write again.
+    pub mutable: u64,
+    /// What compression saves.
+    pub saved: u64,
+    /// The values beyond the cache that are in memory until a snapshot evicts them.
+    pub unsaved: u64,
+    /// The most that the next snapshot writes, and the long values among that.
+    pub unwritten: u64,
+    pub unwritten_value: u64,
+    /// Old versions and deleted keys, readable or not.
+    pub reclaimable: u64,
+    /// The part of `reclaimable` that is cheap to free.
+    pub dead: u64,
+    /// An estimate of what no readable revision needs.
+    pub garbage: u64,
+    /// The part of `garbage` that compactions have counted exactly, and left in the extents.
+    pub leftover: u64,
+    /// The memory of replaced shards that readers still hold.
+    pub retired: u64,
+    /// The disk space in which a compaction can replace any one file.
+    pub reclaim_step: u64,
+    /// What compacting all shards would copy, normally and aggressively.
+    pub copied: [u64; 2],
+    pub capacity: u64,
+    pub keys: u64,
+    /// The keys, including deleted ones.
+    pub nodes: u64,
+    /// The puts and deletes since the store was loaded.
+    pub changes: u64,
+    pub shards: usize,
+    pub compactions: u64,
+    pub oldest: Revision,
+    pub revision: Revision,
+    /// Whether the feature level lets successive snapshots use the same files.
+    pub shares_files: bool,
+    pub is_worth_compacting: bool,
+    pub needs_resharding: bool,
+}
+
+impl Measures {
+    /// The size that counts against `store_max`.
+    pub fn counted(&self) -> u64 {
+        self.memory + self.overhead
+    }
+}
+
+impl Store {
+    /// Takes constant time per shard.
+    pub fn measures(&self) -> Measures {
+        Measures {
+            memory: self.memory_bytes(),
+            metadata: self.metadata_bytes(),
+            overhead: self.overhead_bytes(),
+            mutable: self.mutable_bytes(),
+            saved: self.saved_bytes(),
+            unsaved: self.unsaved_bytes(),
+            unwritten: self.unwritten_bytes(),
+            unwritten_value: self.unwritten_value_bytes(),
+            reclaimable: self.reclaimable_bytes(),
+            dead: self.dead_bytes(),
+            garbage: self.garbage_bytes(),
+            leftover: self.leftover_bytes(),
+            retired: self.retired_bytes(),
+            reclaim_step: self.reclaim_step_bytes(),
+            bytes: self.bytes(),
+            capacity: self.capacity(),
+            keys: self.keys(),
+            nodes: self.nodes(),
+            shards: self.shards(),
+            compactions: self.compactions(),
+            oldest: self.oldest(),
+            revision: self.revision(),
+            is_worth_compacting: self.is_worth_compacting(),
+            needs_resharding: self.needs_resharding(),
+            copied: [false, true].map(|aggressive| self.copied_bytes(aggressive)),
+            changes: self.operations.puts + self.operations.deletes,
+            shares_files: self.level >= level::PARITY,
+        }
+    }
+}
