@@ -9,7 +9,7 @@ use super::file_check::FileCheck;
 use super::scrubber::Scrubber;
 use crate::node::{CheckpointJob, Node, SnapshotAt};
 use crate::raft::Index;
-use crate::store::snapshot::{Copies, Dir, Remainder, SnapshotInfo, SnapshotMeta};
+use crate::store::snapshot::{Copies, Dir, Purpose, Remainder, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Pace};
 use crate::{disk, proto};
 
@@ -90,8 +90,7 @@ impl Checkpointer {
     pub fn step(&mut self, positions: Positions, now_ns: u64) -> Option<FileEvent> {
         if self.file_check.due_in(now_ns).is_zero() {
             self.has_changed = true;
-            self.copy_main_file(positions.log_base);
-            if self.copy_key_file(positions.log_base).is_some() {
+            if self.add_copies(positions.log_base, 1, &mut || {}) {
                 return Some(FileEvent::Copied);
             }
             if self.file_check.run(&self.dir, positions.newest_snapshot, now_ns) {
@@ -142,8 +141,7 @@ impl Checkpointer {
     pub(super) fn shut_down(mut self, node: &mut Node, makes_copies: bool) {
         let Positions { log_base, newest_snapshot } = Positions::of(node);
         if makes_copies {
-            self.copy_main_file(log_base);
-            self.copy_key_files(log_base, &mut || {});
+            self.add_copies(log_base, KEY_COPY_BYTES_MAX, &mut || {});
         }
         if self.file_check.run(&self.dir, newest_snapshot, 0)
             && let Some(mut job) = node.start_checkpoint(true)
@@ -181,11 +179,10 @@ impl Checkpointer {
     ) -> Result<SnapshotAt, store::Error> {
         let &Checkpointer { ref dir, ref pace, cluster, .. } = self;
         let CheckpointJob { checkpoint, at, membership, replaces_older, .. } = job;
-        if replaces_older.is_some_and(|bytes| bytes > dir.free_bytes()) {
+        if replaces_older.is_some_and(|bytes| !dir.fits(Purpose::Snapshot, bytes)) {
             dir.remove_older()?;
         }
-        // The checkpoint pins both copies of the files that it reuses, and the WAL grows meanwhile.
-        if replaces_older.is_some_and(|bytes| bytes + bytes / 2 > dir.free_bytes()) {
+        if replaces_older.is_some_and(|bytes| !dir.fits(Purpose::SnapshotWithCopies, bytes)) {
             dir.remove_second_copies()?;
         }
         let mut encoded = Vec::new();
@@ -195,42 +192,30 @@ impl Checkpointer {
         let info = checkpoint.write(dir, &meta, pace, on_progress)?;
         let SnapshotInfo { bytes, new_bytes, .. } = info;
         tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
-        // With one copy, the node does not count the older snapshot as available disk space.
         let is_short = replaces_older.is_some()
-            || copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
+            || copies == Copies::One && !dir.fits(Purpose::OlderSnapshot, dir.sizes().iter().sum());
         if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
             tracing::warn!(%error, "an old snapshot could not be removed");
         }
-        if is_short {
-            self.copy_main_file(at.index);
-        }
-        // The WAL still reaches back to the previous snapshot.
-        self.copy_key_files(Index(0), on_progress);
+        // The WAL still reaches back to the previous snapshot, if that is kept.
+        let log_base = if is_short { at.index } else { Index(0) };
+        self.add_copies(log_base, KEY_COPY_BYTES_MAX, on_progress);
         Ok(at)
     }
 
-    /// Makes the second copies of key files, up to [`KEY_COPY_BYTES_MAX`].
-    fn copy_key_files(&self, log_base: Index, on_progress: &mut dyn FnMut()) {
+    /// Makes the missing second copies of the main file, and of about `bytes_max` of key files.
+    /// Returns whether it has copied a key file. After an error, the next file check tries again.
+    fn add_copies(&self, log_base: Index, bytes_max: u32, on_progress: &mut dyn FnMut()) -> bool {
+        let log = |error: &store::Error| tracing::debug!(%error, "cannot copy a snapshot file");
+        let _ = self.dir.update_main_copy(log_base, &self.pace).inspect_err(log);
         let mut copied_bytes = 0;
-        while copied_bytes < KEY_COPY_BYTES_MAX
-            && let Some(bytes) = self.copy_key_file(log_base)
+        while copied_bytes < bytes_max
+            && let Ok(Some(bytes)) = self.dir.copy_key_file(log_base, &self.pace).inspect_err(log)
         {
             copied_bytes += bytes;
             on_progress();
         }
-    }
-
-    fn copy_main_file(&self, log_base: Index) {
-        // The next file check tries again, and the snapshot is complete without the copy.
-        if let Err(error) = self.dir.update_main_copy(log_base, &self.pace) {
-            tracing::debug!(%error, "cannot copy the main file of the snapshot");
-        }
-    }
-
-    /// Gives one key file its second copy, if any needs one, and returns its size.
-    fn copy_key_file(&self, log_base: Index) -> Option<u32> {
-        let copied = self.dir.copy_key_file(log_base, &self.pace);
-        copied.inspect_err(|error| tracing::debug!(%error, "cannot copy a key file")).ok()?
+        copied_bytes > 0
     }
 }
 

@@ -8,6 +8,7 @@
 
 pub(crate) mod pins;
 pub(crate) mod pool;
+pub(crate) mod space;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -16,6 +16,7 @@ use super::writer::SharedWriter;
 use crate::proto::level;
 use crate::raft::Index;
 use crate::store::Error;
+use crate::store::image::files::space::Purpose;
 use crate::store::image::files::{Dir, FileGroup, Pace};
 
 /// The disk space of the newest snapshot's key files.
@@ -43,7 +44,7 @@ impl Dir {
         let usable = self.list()?.into_iter().filter(|(index, _)| *index >= log_base);
         let mut lists = usable.map(|(_, path)| self.file_list(&path));
         let Some(Ok(Some(newest))) = lists.next() else { return Ok(None) };
-        if !self.can_keep_key_copies() && self.key_file_bytes().copies > 0 {
+        if !self.fits(Purpose::ExistingCopies, 0) && self.key_file_bytes().copies > 0 {
             return self.remove_unused().map(|()| None);
         }
         let older: Option<BTreeSet<FileId>> = lists
@@ -84,24 +85,4 @@ impl Dir {
             copies: copies + self.main_copy_bytes(),
         }
     }
-
-    pub(crate) fn can_keep_key_copies(&self) -> bool {
-        self.free_bytes() >= self.ballast_deficit_bytes()
-    }
-
-    /// Whether a second copy of this size may be written. Refills an existing ballast file first,
-    /// because the WAL cannot grow without it, and the free space does not reflect a user quota.
-    pub(crate) fn admit_copy(&self, bytes: u64) -> bool {
-        let spare = self.reserve.as_ref().map_or(STARTUP_BYTES, |ballast| ballast.bytes() / 4);
-        self.free_bytes() >= bytes + self.ballast_deficit_bytes() + spare
-            && self.reserve.as_ref().is_none_or(|ballast| ballast.refill(u64::MAX))
-    }
-
-    /// The part of the ballast file that the WAL or a snapshot has used.
-    fn ballast_deficit_bytes(&self) -> u64 {
-        self.reserve.as_ref().map_or(0, |it| it.bytes().saturating_sub(it.reserved_bytes()))
-    }
 }
-
-/// The free disk space that a restore leaves for the first WAL segments and the ballast file.
-const STARTUP_BYTES: u64 = 64 << 20;

@@ -39,6 +39,7 @@ use super::format::header::Header;
 use super::format::sections::Tag;
 use crate::raft::Index;
 use crate::store::Error;
+use crate::store::image::files::space::Purpose;
 
 /// How many copies of each shared file a directory keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,7 +235,7 @@ impl Dir {
             let set = list.set;
             let is_superseded = is_needed && age > 0;
             let has_second_copies = !is_superseded && self.has_second_copies(&path);
-            if !is_superseded && self.can_keep_key_copies() {
+            if !is_superseded && self.fits(Purpose::ExistingCopies, 0) {
                 needed.extend(list.key_files().map(|file| file.name(set.other())));
             }
             for file_id in list.files {

@@ -13,6 +13,7 @@ use super::file::FileId;
 use super::writer::SharedWriter;
 use crate::store::Error;
 use crate::store::image::files::Dir;
+use crate::store::image::files::space::Purpose;
 use crate::store::image::format::Decoder;
 use crate::store::image::format::sections::Tag;
 
@@ -26,7 +27,7 @@ impl SharedWriter {
         self.set = self.set.other();
         let copied = files.iter().try_for_each(|file| {
             on_progress();
-            let has_space = self.group.dir.free_bytes() >= file.bytes_with_parity() + SPARE_BYTES;
+            let has_space = self.group.dir.fits(Purpose::SpareValues, file.bytes_with_parity());
             if has_space { self.reuse(file).map(drop) } else { Ok(()) }
         });
         self.set = self.set.other();
@@ -66,6 +67,3 @@ impl Dir {
         Ok(files.iter().any(|file| file.open(self, set.other()).is_err()))
     }
 }
-
-/// The free disk space that second copies leave for the WAL.
-const SPARE_BYTES: u64 = 32 << 20;

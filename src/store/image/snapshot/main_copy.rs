@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::{describe, index_of, name};
 use crate::raft::Index;
+use crate::store::image::files::space::Purpose;
 use crate::store::image::files::{COPY_SUFFIX, Dir, FileGroup, Pace, SequentialReader};
 use crate::store::image::format::Decoder;
 use crate::store::{Error, corruption};
@@ -22,7 +23,7 @@ impl Dir {
         let mut usable = self.list()?;
         usable.retain(|(index, _)| *index >= log_base);
         let Some((index, path)) = usable.first() else { return self.repair_main_file() };
-        if usable.len() > 1 || !self.can_keep_key_copies() {
+        if usable.len() > 1 || !self.fits(Purpose::ExistingCopies, 0) {
             return self.release_main_copy().map(drop);
         }
         if self.digest(&self.copy_path(*index)).ok() == Some(self.digest(path)?) {

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 pub use self::retention::Remainder;
 pub use super::files::Dir;
+pub(crate) use super::files::space::Purpose;
 use super::files::{CORRUPT_EXTENSION, in_parallel};
 pub(crate) use super::format::header::Header;
 use super::format::header::{DIGEST_BYTES, FOOTER_BYTES};

@@ -1,9 +1,9 @@
-//! Removes old and unfinished snapshots, and estimates the disk space for a new one.
+//! Removes old and unfinished snapshots, and measures the disk space that they take.
 
-use crate::disk::Space;
 use crate::raft::Index;
 use crate::store::Error;
 use crate::store::image::disk_usage::with_parity;
+use crate::store::image::files::space::Purpose;
 use crate::store::image::files::{Dir, TEMPORARY};
 use crate::store::image::shared::key_copies::KeyFileBytes;
 
@@ -32,22 +32,9 @@ impl Dir {
         if has_released { self.remove_unused() } else { Ok(()) }
     }
 
-    /// Estimates the space for a new snapshot: free space, reserved space and redundant files.
-    pub fn available_bytes(&self) -> u64 {
-        let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.lendable_bytes());
-        self.free_bytes()
-            .saturating_add(reserved)
-            .saturating_add(self.older_bytes() + self.key_file_bytes().copies)
-    }
-
     /// The size of the files that only the older snapshots use.
     pub(crate) fn older_bytes(&self) -> u64 {
         self.sizes().iter().skip(1).sum::<u64>().saturating_sub(self.common_bytes())
-    }
-
-    pub(crate) fn free_bytes(&self) -> u64 {
-        let disk_space = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
-        disk_space.map_or(u64::MAX, |space| space.free_bytes)
     }
 
     /// The size of each snapshot with its shared files, newest first; 0 if it is unreadable.
@@ -99,8 +86,7 @@ impl Dir {
     /// an interrupted transfer can reuse them, unless the disk is low on space.
     pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
         self.remove_temporary()?;
-        let is_short = |space: Space| space.free_bytes < (space.size_bytes / 4).min(AMPLE_BYTES);
-        if self.disk.space(&self.path).is_ok_and(is_short) { self.remove_unused() } else { Ok(()) }
+        if self.fits(Purpose::UnusedFiles, 0) { Ok(()) } else { self.remove_unused() }
     }
 
     pub(crate) fn remove_temporary(&self) -> Result<(), Error> {
@@ -125,6 +111,3 @@ impl Dir {
         Ok(all.into_iter().take(count).map(|(index, _)| index).collect())
     }
 }
-
-/// The free disk space above which the disk is not low on space: enough to rewrite the entire WAL.
-const AMPLE_BYTES: u64 = 8 << 30;
