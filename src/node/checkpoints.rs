@@ -48,6 +48,14 @@ impl Node {
             let index = self.log_retention.on_sent(sent, self.log.base().0);
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
+        if input.written_bytes > 0 {
+            self.maintenance.on_progress(std::mem::take(&mut input.written_bytes));
+            self.store.on_eviction();
+        }
+        for write in self.delayed.advance(input.ticks) {
+            self.outcomes.refused += 1;
+            write.responder.refuse(Refusal::BUSY);
+        }
         self.compacted.append(&mut input.compacted);
         input.checkpoints.drain(..).for_each(|done| self.on_checkpoint(done, output));
         input.remainder.take().into_iter().for_each(|it| self.maintenance.disk.on_remainder(it));
@@ -90,6 +98,12 @@ impl Node {
         }
     }
 
+    /// Whether snapshot files are written at full speed, although that delays the WAL's fsyncs.
+    pub(super) fn is_snapshot_urgent(&self) -> bool {
+        let is_awaited = !self.delayed.is_empty() || !self.waiters.snapshots.is_empty();
+        is_awaited || self.maintenance.is_urgent(self.store.unsaved_bytes())
+    }
+
     fn select(&self, selection: Selection, since: u64, is_full: bool) -> Option<Compaction> {
         let store = &self.store;
         let repair = self.maintenance.is_corrupt().then(|| store.next_repair_compaction(since));
@@ -98,7 +112,9 @@ impl Node {
             Selection::Thorough { is_aggressive } => {
                 store.next_compaction(is_full, is_aggressive, since)
             }
-            Selection::Reclaim => store.next_reclaiming_compaction(since),
+            Selection::Reclaim { space_is_needed } => {
+                store.next_reclaiming_compaction(space_is_needed, since)
+            }
         })
     }
 
@@ -171,6 +187,7 @@ impl Node {
         if done.is_some() {
             self.store.on_checkpoint();
         } else {
+            self.store.on_eviction();
             self.waiters.has_failed = true;
             self.waiters.on_defragmented(&Err(Refusal::NoSpace));
         }

@@ -59,6 +59,8 @@ pub struct Input {
     pub compacted: Vec<Option<CompactedShards>>,
     /// The finished jobs of [`Output::value_reads`].
     pub value_reads: Vec<ValueReadResult>,
+    /// What the running checkpoint has written since the previous turn.
+    pub written_bytes: u64,
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.

@@ -21,6 +21,7 @@ mod authorization;
 mod checkpoints;
 mod cluster_limits;
 mod commit_index;
+mod delayed_writes;
 mod divergence;
 mod error;
 mod io;
@@ -93,6 +94,7 @@ use authorization::Restrictions;
 use checkpoints::{LogRetention, Waiters};
 use cluster_limits::ClusterLimits;
 use commit_index::{CommitDemand, CommitHints};
+use delayed_writes::DelayedWrites;
 use divergence::StateComparison;
 use lessor::Lessor;
 use log_time::LogTime;
@@ -114,6 +116,7 @@ pub struct Node {
     proposals: VecDeque<Proposal>,
     /// The store capacity reserved for `proposals`.
     growth: Growth,
+    delayed: DelayedWrites,
     restrictions: Restrictions,
     reads: Reads,
     value_reads: ValueReads,
@@ -223,7 +226,7 @@ impl Node {
     /// earlier ticks need none of their own: see [`Input::idle_ticks`].
     pub fn ticks_until_due(&self) -> u32 {
         let is_applying = self.store.applied_index() < self.raft.hard_state().commit_index;
-        let limit = if is_applying { 1 } else { SLEEP_TICKS_MAX };
+        let limit = if is_applying || !self.delayed.is_empty() { 1 } else { SLEEP_TICKS_MAX };
         let others = [self.ticks_until_hint(false), self.lessor.ticks_until_due()];
         others.into_iter().flatten().fold(self.raft.ticks_until_due(), u32::min).clamp(1, limit)
     }
@@ -366,6 +369,11 @@ impl Node {
 
     pub fn applied(&self) -> (Index, u64) {
         (self.store.applied_index(), self.store.state_hash())
+    }
+
+    /// The size of the commands that wait for storage maintenance.
+    pub fn delayed_bytes(&self) -> usize {
+        self.delayed.bytes
     }
 
     pub fn reader(&self) -> Reader {

@@ -381,6 +381,7 @@ fn assemble(
         raised: (Term(0), Level::FIRST),
         maintenance,
         compacted: Vec::new(),
+        delayed: Default::default(),
         waiters: Default::default(),
         log_retention: Default::default(),
         comparison: StateComparison::default(),

@@ -56,6 +56,22 @@ struct PendingWrite {
     grants: Vec<LeaseId>,
 }
 
+/// What a write has already waited for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    ValuesRead,
+    Delayed,
+}
+
+enum Verdict {
+    /// With the store capacity that the write may need, and the leases that it may grant.
+    Admit(Growth, Vec<LeaseId>),
+    ReadValues,
+    /// With the bytes that the write adds to the store.
+    Delay(u64),
+}
+
 /// The store capacity that a write needs.
 #[derive(Clone, Copy, Debug, Default)]
 struct RequiredCapacity {
@@ -105,17 +121,11 @@ impl Node {
     /// Batches the newly arrived requests: writes into one proposal, reads into one ReadIndex.
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
-        let mut writes = Vec::new();
         let mut reads = Vec::new();
         let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
-        let deferred = self.take_value_reads(input);
-        if !input.requests.is_empty() || !deferred.is_empty() {
-            self.update_restrictions();
-        }
         // No request changes the store before it is applied.
         let usage = &self.usage();
-        writes
-            .extend(deferred.into_iter().filter_map(|write| self.admit_write(usage, write, true)));
+        let mut writes = self.resume_writes(usage, input);
         for Request { responder, body } in input.requests.drain(..) {
             let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
                 continue;
@@ -127,11 +137,8 @@ impl Node {
             match body {
                 RequestBody::Write { client, command }
                 | RequestBody::WriteAnywhere { client, command } => {
-                    writes.extend(self.admit_write(
-                        usage,
-                        ClientWrite { responder, client, command },
-                        false,
-                    ));
+                    let write = ClientWrite { responder, client, command };
+                    writes.extend(self.admit_write(usage, write, Stage::New));
                 }
                 RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                     self.manage(responder, manage, output);
@@ -187,29 +194,46 @@ impl Node {
         committed.membership.is_unconfirmed_takeover()
     }
 
-    /// Checks a client's write, and rejects it, defers it, or counts it toward the store's growth.
+    /// Checks the writes again that have waited for maintenance or for their values.
+    fn resume_writes(&mut self, usage: &Usage, input: &mut Input) -> Vec<PendingWrite> {
+        let deferred = self.take_value_reads(input);
+        if !input.requests.is_empty() || !deferred.is_empty() || !self.delayed.is_empty() {
+            self.update_restrictions();
+        }
+        let mut writes = Vec::new();
+        while let Some(write) =
+            self.delayed.pop_if(|bytes| !self.maintenance.must_delay(usage, self.growth, bytes))
+        {
+            writes.extend(self.admit_write(usage, write, Stage::Delayed));
+        }
+        for write in deferred {
+            writes.extend(self.admit_write(usage, write, Stage::ValuesRead));
+        }
+        writes
+    }
+
+    /// Checks a client's write, and rejects it, queues it, or counts it toward the store's growth.
     fn admit_write(
         &mut self,
         usage: &Usage,
         write: ClientWrite,
-        was_deferred: bool,
+        stage: Stage,
     ) -> Option<PendingWrite> {
-        let ClientWrite { responder, client, command } = write;
-        match self.check_command(usage, &client, &command, was_deferred) {
-            Ok(None) => {
-                self.defer_write(ClientWrite { responder, client, command });
-                None
-            }
-            Ok(Some((growth, grants))) => {
+        match self.check_command(usage, &write.client, &write.command, stage) {
+            Ok(Verdict::Admit(growth, grants)) => {
                 self.growth.add(growth);
-                Some(PendingWrite { responder, client: Some(client), command, growth, grants })
+                let (responder, client, command) =
+                    (write.responder, Some(write.client), write.command);
+                return Some(PendingWrite { responder, client, command, growth, grants });
             }
+            Ok(Verdict::ReadValues) => self.defer_write(write),
+            Ok(Verdict::Delay(store_bytes)) => self.delayed.push(write, store_bytes),
             Err(refusal) => {
                 self.outcomes.refused += 1;
-                responder.refuse(refusal);
-                None
+                write.responder.refuse(refusal);
             }
         }
+        None
     }
 
     /// Forwards a request to the leader if it must and may be forwarded, and otherwise returns it.
@@ -388,15 +412,14 @@ impl Node {
         }
     }
 
-    /// Validates and authorizes a command. Returns the store capacity that it may need, and the
-    /// leases that it may grant; `None` if it must be deferred until its values have been read.
+    /// Validates and authorizes a command.
     fn check_command(
         &mut self,
         usage: &Usage,
         client: &ClientIdentity,
         bytes: &[u8],
-        was_deferred: bool,
-    ) -> Result<Option<(Growth, Vec<LeaseId>)>, Refusal> {
+        stage: Stage,
+    ) -> Result<Verdict, Refusal> {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_internal() {
@@ -405,7 +428,7 @@ impl Node {
         self.authorize(client, || accesses::of_command(&command))?;
         self.check_level(&command)?;
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
-            return Ok(Some(Default::default()));
+            return Ok(Verdict::Admit(Growth::default(), Vec::new()));
         };
         self.authorize_leases(client, op)?;
         // Another node may not have applied the end of the migration yet.
@@ -423,10 +446,10 @@ impl Node {
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
         if self.raft.role() == RoleKind::Leader
-            && !was_deferred
+            && stage == Stage::New
             && !self.store.has_cached_values(op)
         {
-            return Ok(None);
+            return Ok(Verdict::ReadValues);
         }
         let growth = self.check_capacity(usage, need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
@@ -437,10 +460,16 @@ impl Node {
         }
         if need.adds {
             let own_bytes = growth.store_bytes - need.deleted_keys * DELETION_BYTES;
+            let must_wait = !self.delayed.is_empty()
+                || self.maintenance.must_delay(usage, self.growth, own_bytes);
+            if must_wait && stage != Stage::Delayed {
+                let is_full = self.delayed.is_full(self.settings.memory.unsynced_bytes_max / 2);
+                return if is_full { Err(Refusal::BUSY) } else { Ok(Verdict::Delay(own_bytes)) };
+            }
             self.maintenance.check_memory(usage, self.growth, own_bytes, growth.saved_bytes)?;
         }
         self.restrictions.record(&command, self.store.users());
-        Ok(Some((growth, grants)))
+        Ok(Verdict::Admit(growth, grants))
     }
 
     /// The rejection of a write that an alarm forbids.
@@ -573,7 +602,7 @@ impl Node {
 
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn check_capacity(
-        &mut self,
+        &self,
         usage: &Usage,
         RequiredCapacity { growth, adds, .. }: RequiredCapacity,
     ) -> Result<Growth, Refusal> {
@@ -608,12 +637,7 @@ impl Node {
             return Err(Refusal::NoSpace);
         }
         let store_bytes = self.store.bytes() + self.growth.store_bytes + growth.store_bytes;
-        if store_bytes > capacity
-            || self.maintenance.should_throttle(usage, store_bytes - usage.store.bytes)
-        {
-            return Err(Refusal::BUSY);
-        }
-        Ok(growth)
+        if store_bytes > capacity { Err(Refusal::BUSY) } else { Ok(growth) }
     }
 
     /// The rejection that redirects a client to the leader, if one is known.

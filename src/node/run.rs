@@ -10,7 +10,7 @@ mod file_check;
 mod scrubber;
 mod spare_memory;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -43,6 +43,8 @@ pub struct Reports {
     pub persisted_ns: u64,
     /// Shards that were compacted or caught up; `None` for a compaction that failed.
     pub compacted: Vec<Option<CompactedShards>>,
+    /// The progress of the running checkpoint.
+    pub written_bytes: u64,
     /// Finished checkpoints; `None` for one that failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Whether a file of the newest snapshot was found corrupt.
@@ -109,7 +111,7 @@ pub struct Threads {
     sync: Arc<WorkQueue<(Ordinal, Record)>>,
     checkpoint: Arc<WorkQueue<Job>>,
     reports: Arc<Mutex<Reports>>,
-    cancel: Arc<AtomicBool>,
+    pace: Pace,
     positions: Arc<Mutex<Positions>>,
     handles: Vec<JoinHandle<()>>,
     snapshots: snapshot::Dir,
@@ -131,7 +133,6 @@ impl Threads {
         let sync = WorkQueue::new();
         let checkpoint = WorkQueue::new();
         let reports = Arc::new(Mutex::new(Reports::default()));
-        let cancel = Arc::new(AtomicBool::new(false));
         let mut handles = Vec::new();
         let queue = Arc::clone(&sync);
         let report = Arc::clone(&reports);
@@ -142,28 +143,25 @@ impl Threads {
         })?);
         let queue = Arc::clone(&checkpoint);
         let positions = Arc::default();
-        let pace = Pace {
-            bytes_per_second: Some(CHECKPOINT_RATE),
-            cancel: Arc::clone(&cancel),
-            ..Pace::default()
-        };
+        let pace = Pace { bytes_per_second: Some(CHECKPOINT_RATE), ..Pace::default() };
         let checkpointer = Checkpointer::new(snapshots.clone(), cluster, pace.clone(), clock_ns());
         let thread = CheckpointThread {
             queue,
             reports: Arc::clone(&reports),
-            pace,
+            pace: pace.clone(),
             notifier,
             spare_memory: SpareMemory::default(),
             positions: Arc::clone(&positions),
             metrics: Arc::clone(metrics),
         };
         handles.push(spawn("checkpoint", move || thread.run(checkpointer))?);
-        Ok(Threads { sync, checkpoint, reports, cancel, positions, handles, snapshots, cluster })
+        Ok(Threads { sync, checkpoint, reports, pace, positions, handles, snapshots, cluster })
     }
 
-    /// Reports the node's newest snapshot, and how far back its WAL reaches.
+    /// Reports the node's newest snapshot, how far back its WAL reaches, and whether it waits.
     pub fn set_positions(&self, node: &Node) {
         *self.positions.lock() = Positions::of(node);
+        self.pace.urgent.store(node.is_snapshot_urgent(), Ordering::Relaxed);
     }
 
     /// Queues records for the sync thread, in order.
@@ -204,7 +202,10 @@ impl Threads {
 
     /// The reports since the last call.
     pub fn take_reports(&self) -> Reports {
-        std::mem::take(&mut self.reports.lock())
+        // The node measures all its extents for each report of progress.
+        let is_due = self.pace.progress.load(Ordering::Relaxed) >= PROGRESS_BYTES_MIN;
+        let written_bytes = if is_due { self.pace.progress.swap(0, Ordering::Relaxed) } else { 0 };
+        Reports { written_bytes, ..std::mem::take(&mut *self.reports.lock()) }
     }
 
     /// Like [`Threads::stop`], and then completes the snapshot files.
@@ -220,7 +221,8 @@ impl Threads {
     /// Drains the sync thread's queue and joins both threads. Checkpoints are canceled unless
     /// `finishes_checkpoints` is set.
     pub fn stop(self, finishes_checkpoints: bool) -> Reports {
-        self.cancel.store(!finishes_checkpoints, Ordering::Relaxed);
+        self.pace.urgent.store(true, Ordering::Relaxed);
+        self.pace.cancel.store(!finishes_checkpoints, Ordering::Relaxed);
         self.sync.stop();
         self.checkpoint.stop();
         for handle in self.handles {
@@ -317,9 +319,6 @@ struct CheckpointThread {
 
 impl CheckpointThread {
     fn run(mut self, mut checkpointer: Checkpointer) {
-        if let Err(error) = rustix::process::setpriority_process(None, CHECKPOINT_NICENESS) {
-            tracing::debug!(%error, "cannot lower the priority of the checkpoint thread");
-        }
         let mut worked_ns = clock_ns();
         while let Some(jobs) = self.queue.take(checkpointer.due_in(clock_ns())) {
             for job in jobs {
@@ -379,10 +378,8 @@ impl CheckpointThread {
     /// before the file is durable.
     fn checkpoint(&mut self, job: CheckpointJob, checkpointer: &mut Checkpointer) {
         let (started_ns, needed) = (clock_ns(), job.checkpoint.live_bytes());
-        checkpointer.pace.is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
         let mut others = || self.queue.waiting().into_iter().for_each(|job| self.work(job));
         let written = checkpointer.checkpoint(job, &mut others);
-        checkpointer.pace.is_short_lived = false;
         let counts = &self.metrics.checkpoints;
         match written {
             Err(CheckpointError::Reverted(index)) => {
@@ -414,8 +411,6 @@ const IDLE: Duration = Duration::from_millis(100);
 const IDLE_ROUNDS: u32 = 10;
 /// How often an idle node writes to its disk, so that it detects a hung disk before a client does.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The checkpoint thread has a lower priority than all others, but must not starve because it frees
-/// memory. On Linux, niceness is per thread.
-const CHECKPOINT_NICENESS: i32 = 5;
-/// Maximum checkpoint write rate in bytes per second, which leaves disk bandwidth for the WAL.
+const PROGRESS_BYTES_MIN: u64 = 2 << 20;
+/// The bytes per second of a checkpoint that is not urgent, which leave disk bandwidth for the WAL.
 const CHECKPOINT_RATE: u64 = 256 << 20;

@@ -31,7 +31,7 @@ pub struct Stats {
     pub dead_bytes: u64,
     /// The store's memory beyond its counted size: unsaved values, and replaced shards.
     pub transient_bytes: u64,
-    /// How much larger the store would be without compression, and with all values in memory.
+    /// How much larger the store would be without compression, and with its live values in memory.
     pub saved_bytes: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
     pub store_available_bytes: StoredBytes,
@@ -53,7 +53,7 @@ pub struct Stats {
     pub store_bytes_needed: Option<u64>,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_space: bool,
-    /// Milliseconds for which readers have held replaced store memory that the node needs.
+    /// Milliseconds for which readers have held replaced memory or files that the node needs.
     pub pinned_ms: u64,
     /// The index that precedes the first entry in the WAL.
     pub log_base: u64,
@@ -79,7 +79,8 @@ impl Node {
             sessions: self.store.sessions() as u64,
             dead_bytes: usage.store.dead,
             transient_bytes: self.store.unsaved_bytes() + self.store.retired_bytes(),
-            saved_bytes: self.store.saved_bytes() + self.store.uncached_bytes(),
+            saved_bytes: self.store.saved_bytes()
+                + self.store.uncached_bytes().saturating_sub(usage.store.leftover),
             store_available_bytes: self.maintenance.store_available_bytes(usage),
             restorable_bytes: self.maintenance.restorable_bytes(usage),
             dictionaries: self.store.used_dictionaries(),

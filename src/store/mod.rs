@@ -144,6 +144,7 @@ pub struct Store {
     /// The memory regions of replaced shards, which readers may still reference.
     retired: Vec<Arc<Arena>>,
     retired_bytes: u64,
+    retired_file_bytes: u64,
     operations: OperationCounts,
 }
 
@@ -170,6 +171,7 @@ impl Store {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            retired_file_bytes: 0,
             operations: Default::default(),
         })
     }
@@ -378,14 +380,6 @@ impl Store {
     /// compaction would not free.
     pub fn dead_bytes(&self) -> u64 {
         self.space.sum(Tree::dead_bytes)
-    }
-
-    /// Estimates the most bytes that compacting all shards would copy. An `aggressive` compaction,
-    /// used when the store is nearly full, copies more long values.
-    pub fn copied_bytes(&self, aggressive: bool) -> u64 {
-        self.space.sum(|tree| {
-            tree.arena().used_bytes() + image::copied_bytes(tree.values().bytes(), aggressive)
-        })
     }
 
     /// Estimates the bytes that aggressive memory compactions would free if all history were

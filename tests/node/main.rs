@@ -268,7 +268,7 @@ fn an_idle_snapshot_waits_until_reads_stop_too() {
     assert!(cluster.status(0).snapshot_index > 0);
 }
 
-/// Memory is freed only when a compaction finishes, so writes that outpace it are throttled.
+/// Memory is freed only when a compaction finishes, so writes that outpace it wait in order.
 #[test]
 fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let value_bytes = test_size(128 << 10, 1 << 20);
@@ -277,30 +277,22 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let session = cluster.open_session(0);
     cluster.lost = snapshots::Lost::All;
     let value = "v".repeat(value_bytes as usize);
-    let mut taken = Vec::new();
-    for seq in 1..=400 {
+    let delayed = (1..=128).find_map(|seq| {
         let request = cluster.send_write(0, &put(session, seq, "k", &value));
         cluster.run(1);
-        taken.push(match cluster.response(0, request) {
-            Some(Response::Outcome(Outcome::Written { .. })) => true,
-            Some(Response::Refused(Refusal::Busy { .. })) => false,
-            other => panic!("{other:?}"),
-        });
-    }
-    // Half of the free space is accepted freely, then a falling share, and nothing at the limit.
-    let ample = taken.iter().position(|taken| !taken).unwrap();
-    assert!((64..90).contains(&ample), "{ample} values were accepted at first");
-    let in_each_fifty: Vec<_> = taken[ample..]
-        .chunks_exact(50)
-        .map(|chunk| chunk.iter().filter(|&&taken| taken).count())
-        .collect();
-    assert!(in_each_fifty.is_sorted_by(|a, b| a >= b), "{in_each_fifty:?}");
-    assert!((20..50).contains(&in_each_fifty[0]), "{in_each_fifty:?}");
-    let all = taken.iter().filter(|&&taken| taken).count();
-    assert!((110..128).contains(&all), "{all} values were accepted");
+        let Some(response) = cluster.response(0, request) else { return Some((seq, request)) };
+        assert!(matches!(response, Response::Outcome(_)), "{response:?}");
+        None
+    });
+    let (seq, first) = delayed.expect("a write waits before the store is full");
+    assert!(seq > 64, "only {seq} values were accepted");
+    let small = cluster.send_write(0, &put(session, 200, "small", "v"));
     let delete = Op::Delete { key: b"k" };
-    let delete = Command::Write { session, seq: 401, acked_below: 1, op: delete };
+    let delete = Command::Write { session, seq: 201, acked_below: 1, op: delete };
     assert!(matches!(cluster.write(0, &delete), Outcome::Written { existed: true, .. }));
+    for request in [first, small] {
+        assert_eq!(cluster.wait(0, request), Response::Refused(Refusal::BUSY));
+    }
 }
 
 /// Memory is freed before the snapshot is written, but the log is purged only afterward.

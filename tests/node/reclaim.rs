@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use harness::test_size;
-use quicraft::node::RequestBody;
+use quicraft::node::{Node, RequestBody};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
 use quicraft::proto::range::KeyRange;
@@ -124,6 +124,10 @@ impl Model {
         self.cluster.idle();
     }
 
+    fn node(&self) -> &Node {
+        &self.cluster.cells[0].running.as_ref().unwrap().0
+    }
+
     fn live_bytes(&self) -> u64 {
         self.keys.len() as u64 * VALUE_BYTES
     }
@@ -184,6 +188,40 @@ fn updates_are_never_rejected_while_live_data_takes_60_percent_of_the_disk() {
         }
     }
     model.crash_and_verify();
+}
+
+#[test]
+fn a_reader_that_holds_replaced_files_is_interrupted_before_the_disk_is_full() {
+    let mut model = Model::start(|_| ());
+    model.add(DISK_BYTES / 2);
+    let mut reader = Some(model.node().reader());
+    let keys = Vec::from_iter(model.keys.keys().copied());
+    for (update, &key) in keys.iter().enumerate() {
+        while reader.is_some() && model.node().stats().pinned_ms > 0 {
+            reader.take_if(|_| model.node().stats().pinned_ms >= 500);
+            model.cluster.run(1);
+        }
+        assert!(model.put(key), "update {update}");
+        if update % 100 == 0 {
+            model.compact();
+        }
+    }
+    assert!(reader.is_none());
+}
+
+#[test]
+fn compacted_values_do_not_count_against_the_quota() {
+    let mut model = Model::start(|cluster| cluster.quota_bytes = Some(6 << 20));
+    let capacity = model.add(DISK_BYTES);
+    // The files stay too full to be rewritten.
+    model.delete(10);
+    model.pass_second();
+    assert!(!model.node().stats().is_store_full);
+    let added = model.add(DISK_BYTES);
+    assert!((capacity / 12..capacity / 8).contains(&added), "{added} of {capacity}");
+    model.delete(50);
+    model.crash_and_verify();
+    assert!(model.put(0));
 }
 
 #[test]

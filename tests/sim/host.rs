@@ -207,8 +207,11 @@ impl Host {
         count_recovery(&opened, coverage);
         self.durable = self.durable.max(opened.node.core().durable_index().0);
         let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
+        // Urgent snapshots evict values before they are complete.
+        let urgent = Arc::new(self.id.is_multiple_of(2).into());
+        let pace = store::Pace { urgent, ..store::Pace::default() };
         self.process = Some(Process {
-            checkpointer: Checkpointer::new(snapshots.clone(), CLUSTER, store::Pace::default(), 0),
+            checkpointer: Checkpointer::new(snapshots.clone(), CLUSTER, pace, 0),
             uptime_ns: 0,
             value_repair: Default::default(),
             discard: Default::default(),

@@ -75,7 +75,7 @@ impl Process {
             _ => 0,
         });
         let deferred = self.input.value_reads.iter().map(|it| it.command_bytes() as u64);
-        let requested = requested.chain(deferred);
+        let requested = requested.chain(deferred).chain([self.node.delayed_bytes() as u64]);
         self.node.core().uncommitted_bytes().max(limit + requested.sum::<u64>() + OTHERS_BYTES)
     }
 

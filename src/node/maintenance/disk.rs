@@ -244,7 +244,7 @@ impl Maintenance {
             return u64::MAX;
         }
         let share = self.headroom_with(usage, self.snapshot_copies(usage)) / 2;
-        if self.disk.has_pinned_files {
+        if self.disk.has_pinned_files || usage.store.retired_files > 0 {
             return share;
         }
         let step = self.reclaim.reserved_bytes(usage.store.reclaim_step);

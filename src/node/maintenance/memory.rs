@@ -1,8 +1,10 @@
 //! Keeps the store within its share of the memory budget while it is written and compacted.
 //!
-//! A leader rejects writes that do not fit. Committed entries cannot be rejected, so a node that
-//! replays its WAL or follows a leader pauses applying them until a memory compaction has freed
-//! space. The leader's store fitted at every log index, so a compacted store fits there too.
+//! A leader delays writes that outpace its maintenance, and rejects those that do not fit.
+//!
+//! Committed entries cannot be rejected, so a node that replays its WAL or follows a leader pauses
+//! applying them until a memory compaction has freed space.
+//! The leader's store fitted at every log index, so a compacted store fits there too.
 //!
 //! # Invariants
 //!
@@ -10,7 +12,7 @@
 //!   store that is above its limit with nothing to reclaim therefore opens, and applies deletions.
 //! - A leader never pauses applying the entries of its own term for lack of memory.
 
-use super::{COMPACT_BYTES_MIN, Maintenance, Usage};
+use super::{Maintenance, Usage};
 use crate::proto::client::Refusal;
 use crate::proto::size::{PlainBytes, StoredBytes};
 
@@ -50,7 +52,7 @@ pub(super) struct Backpressure {
     /// The store size that compaction could not reduce, which replaces a lower `store_max`.
     floor_bytes: u64,
     /// The size of the shards at the start of the round that applying is waiting for.
-    forced_from: Option<u64>,
+    pub(super) forced_from: Option<u64>,
     /// The size of the unsaved values when they first exceeded their limit at a failed snapshot.
     unsaved_at_failure: u64,
     pin: Option<Pin>,
@@ -88,42 +90,21 @@ impl Maintenance {
         if is_too_large && pending.is_none() && !self.will_free_space(usage) {
             return Err(Refusal::NoSpace);
         }
-        let is_log_full = self.is_running()
-            && self.entries_after_snapshot(usage) / 3 >= self.settings.memory.snapshot_entries;
-        if is_too_large
-            || bytes > max.min(self.compaction_bytes_max.unwrap_or(u64::MAX))
-            || is_log_full
-        {
-            return Err(Refusal::BUSY);
-        }
-        let unsaved = usage.store.unsaved;
-        let must_evict = unsaved > 0 && unsaved > self.unsaved_bytes_max(usage);
-        if must_evict || self.is_pinned(usage) { Err(Refusal::BUSY) } else { Ok(()) }
+        let is_busy = is_too_large || bytes > max || self.is_pinned(usage);
+        if is_busy { Err(Refusal::BUSY) } else { Ok(()) }
     }
 
-    /// Whether to throttle a write of this size so that the running memory compaction can finish. A
-    /// compaction frees memory only after it has caught up with all writes since it started. Once
-    /// the store has grown by more than an allowance, an increasing share of writes is throttled,
-    /// reaching 100% at twice the allowance, so writes slow down gradually instead of stopping.
-    /// This check precedes the full-store check, since the compaction will free memory.
-    pub(crate) fn should_throttle(&mut self, usage: &Usage, own_bytes: u64) -> bool {
-        if !self.is_running() {
-            return false;
-        }
-        let start_bytes = self.start_bytes;
-        let free = usage.bytes_max_at(usage.store.saved).saturating_sub(start_bytes);
-        let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
-        let bytes = usage.store.bytes + own_bytes;
-        let excess = bytes.saturating_sub(start_bytes + allowance).min(allowance);
-        if excess == 0 {
-            return false;
-        }
-        self.last_round.throttle += excess;
-        let must_wait = self.last_round.throttle >= allowance;
-        if must_wait {
-            self.last_round.throttle -= allowance;
-        }
-        must_wait
+    /// Whether a write must wait until the running job has made progress or has freed memory.
+    pub(crate) fn must_delay(&self, usage: &Usage, pending: Growth, own_bytes: u64) -> bool {
+        let (bytes, unsaved) = (usage.store.bytes + pending.store_bytes, usage.store.unsaved);
+        let own_bytes = own_bytes.min(self.settings.value_bytes_max as u64);
+        let is_ahead = bytes
+            > self.compaction_bytes_max.unwrap_or(u64::MAX).min(self.paced_bytes_max)
+            || bytes + own_bytes > usage.bytes_max_at(usage.store.saved + pending.saved_bytes)
+            || self.entries_after_snapshot(usage) / 3 >= self.settings.memory.snapshot_entries;
+        let must_evict =
+            unsaved > 0 && unsaved + pending.store_bytes > self.unsaved_bytes_max(usage);
+        usage.is_leader && (self.is_running() && is_ahead || must_evict)
     }
 
     /// Checks that the tombstones of this many keys fit in memory. They always do in a store within
@@ -200,7 +181,7 @@ impl Maintenance {
     /// Whether the store is so far above its limit that it must be compacted before it grows.
     pub(super) fn must_compact(&self, usage: &Usage) -> bool {
         usage.store.counted() > self.ceiling_bytes()
-            && !self.last_round.has_failed
+            && self.compaction_pause_ticks == 0
             && usage.store.reclaimable > self.limit_bytes() / RECLAIM_DIVISOR
     }
 
@@ -213,11 +194,6 @@ impl Maintenance {
         let freed = state.forced_from.take().map(|from| from.saturating_sub(left));
         let is_futile = freed.is_some_and(|freed| freed <= least);
         state.floor_bytes = if is_futile { counted } else { state.floor_bytes.min(counted) };
-    }
-
-    /// Records whether applying is waiting for the compaction round that is starting.
-    pub(super) fn note_forced_round(&mut self, usage: &Usage) {
-        self.backpressure.forced_from = self.must_compact(usage).then(|| usage.store.bytes);
     }
 
     /// Whether readers hold replaced shards whose memory is needed.
@@ -234,7 +210,7 @@ impl Maintenance {
         self.backpressure.pin.is_some_and(has_grown)
     }
 
-    /// Tracks how long writes have been waiting for the memory that readers hold.
+    /// Tracks how long writes have been waiting for the memory or the files that readers hold.
     pub(crate) fn count_pinned_ticks(
         &mut self,
         usage: &Usage,
@@ -242,6 +218,7 @@ impl Maintenance {
         refused: u64,
         may_pause: bool,
     ) {
+        self.count_held_ticks(usage, ticks);
         if !self.is_pinned(usage) {
             self.backpressure.pin = None;
             return;
@@ -255,7 +232,7 @@ impl Maintenance {
     }
 
     pub(crate) fn pinned_ticks(&self) -> u32 {
-        self.backpressure.pin.map_or(0, |pin| pin.needed_ticks)
+        self.backpressure.pin.map_or(0, |pin| pin.needed_ticks).max(self.reclaim.held_ticks)
     }
 
     pub(super) fn entries_after_snapshot(&self, usage: &Usage) -> u64 {

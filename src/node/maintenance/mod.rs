@@ -46,6 +46,8 @@ pub(super) struct Maintenance {
     /// The number of consecutive failed checkpoints, and the ticks until the next attempt.
     failures: u32,
     pause_ticks: u32,
+    /// Ticks until a failed compaction is repeated.
+    compaction_pause_ticks: u32,
     /// Ticks for which the next job waits for the previous compaction's memory to be freed.
     freeing_ticks: u32,
     backpressure: Backpressure,
@@ -56,8 +58,8 @@ pub(super) struct Maintenance {
     changes: u64,
     /// The store size at the start of the last two checkpoints, whose files are retained.
     retained_bytes: [u64; 2],
-    /// The store size at the start of the latest round, minus the bytes freed since.
-    start_bytes: u64,
+    /// The size to which writes may grow the store until the running job makes further progress.
+    paced_bytes_max: u64,
     /// Ticks since the last appended entry or client read.
     quiet_ticks: u32,
 }
@@ -81,7 +83,7 @@ pub(super) enum Selection {
     /// Those with noticeable dead data, because memory or disk space is not plentiful.
     Thorough { is_aggressive: bool },
     /// The emptiest files.
-    Reclaim,
+    Reclaim { space_is_needed: bool },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +92,7 @@ struct Round {
     /// Whether heavy writes triggered this round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
-    is_selective: bool,
+    selection: Selection,
     /// Whether the round's last job was a compaction, so that a snapshot cannot starve the round.
     has_compacted: bool,
     /// The maximum number of compactions that this round may still start.
@@ -99,26 +101,13 @@ struct Round {
     compactions: u64,
 }
 
-/// The state at the start of the last compaction round, used to decide when the next one is due.
+/// The start of the last round that examined all shards.
 #[derive(Default)]
 struct LastRound {
     age_ticks: u32,
-    /// The store size at the start of the compaction round, minus the bytes freed since.
+    /// The store size at that time, minus the bytes freed since.
     store_bytes: u64,
-    /// The oldest readable revision at the start of the compaction round.
-    examined: Revision,
-    /// The same for the last compaction round that was not selective.
     oldest: Revision,
-    /// A running sum that spreads write throttling evenly; see [`Maintenance::should_throttle`].
-    throttle: u64,
-    /// Whether a memory compaction failed, so that it must be retried after a delay.
-    has_failed: bool,
-}
-
-impl LastRound {
-    fn new(&Measures { bytes, oldest, .. }: &Measures) -> LastRound {
-        LastRound { store_bytes: bytes, examined: oldest, oldest, ..LastRound::default() }
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,11 +136,10 @@ impl Maintenance {
         log_bytes: u64,
         store: &Measures,
     ) -> Maintenance {
-        let mut last_round = LastRound::new(store);
-        if settings.retention.is_strict() {
-            // The snapshot may have been taken between a history and a memory compaction.
-            (last_round.examined, last_round.oldest) = Default::default();
-        }
+        // A snapshot does not record which of its values have been compacted.
+        let has_quota = settings.retention.is_strict() || settings.quota_bytes.is_some();
+        let oldest = if has_quota { Revision::default() } else { store.oldest };
+        let last_round = LastRound { age_ticks: 0, store_bytes: store.bytes, oldest };
         Maintenance {
             settings,
             disk,
@@ -165,13 +153,14 @@ impl Maintenance {
             started_with: None,
             failures: 0,
             pause_ticks: 0,
+            compaction_pause_ticks: 0,
             freeing_ticks: 0,
             backpressure: Backpressure::default(),
             reclaim: Reclaim::default(),
             log_bytes,
             changes: 0,
             retained_bytes: [store.bytes, 0],
-            start_bytes: store.bytes,
+            paced_bytes_max: u64::MAX,
             quiet_ticks: 0,
         }
     }
@@ -183,6 +172,7 @@ impl Maintenance {
             return None;
         }
         if !self.is_running() {
+            self.paced_bytes_max = u64::MAX;
             self.settle_forced_round(usage);
             self.round = self.start_round(usage);
         }
@@ -191,16 +181,22 @@ impl Maintenance {
             return None;
         }
         let round = self.round.take()?;
-        let job = if round.has_compacted && self.should_interrupt_round(usage) {
+        let job = if round.has_compacted && self.should_interrupt_round(usage, round.reason) {
             self.round = Some(Round { needs_file: false, has_compacted: false, ..round });
             Job::Snapshot
         } else if let Some(left) = round.left.checked_sub(1) {
             self.round = Some(Round { left, has_compacted: false, ..round });
-            self.compaction(usage, round)
+            // Freeing memory and repairs must not depend on the snapshots between steps.
+            let is_step =
+                round.selection != Selection::Thorough { is_aggressive: true } && !self.is_corrupt;
+            let disk_bytes_max =
+                if is_step { self.step_bytes_max(usage) } else { self.copy_bytes_max(usage) };
+            Job::Compaction { selection: round.selection, since: round.compactions, disk_bytes_max }
         } else {
             let frees_files = self.would_remove_files(usage) && self.pause_ticks == 0;
             (round.needs_file || frees_files).then_some(Job::Snapshot)?
         };
+        self.paced_bytes_max = usage.store.bytes + usage.store.mutable + BURST_BYTES;
         Some((job, round.reason, round.is_for_growth))
     }
 
@@ -212,42 +208,26 @@ impl Maintenance {
             || compaction.is_some()
             || usage.is_full()
             || self.is_reclaiming(usage);
-        let is_selective = reason != Reason::Garbage
-            && self.may_be_selective(usage)
-            && !self.has_compacted_history(usage);
-        self.start_bytes = usage.store.bytes;
-        if !reason.is_minor() {
-            self.note_forced_round(usage);
-            let oldest = if is_selective { self.last_round.oldest } else { usage.store.oldest };
-            self.last_round = LastRound { oldest, ..LastRound::new(&usage.store) };
+        let selection = self.selection(usage, reason);
+        if let Selection::Thorough { .. } | Selection::Reclaim { space_is_needed: true } = selection
+        {
+            let Measures { bytes: store_bytes, oldest, .. } = usage.store;
+            self.backpressure.forced_from = self.must_compact(usage).then_some(store_bytes);
+            self.last_round = LastRound { age_ticks: 0, store_bytes, oldest };
         }
         if reason == Reason::Garbage {
-            self.reclaim.on_round(usage.store.oldest);
+            self.reclaim.on_round(usage.store.oldest, self.wants_disk_space());
         }
         Some(Round {
             reason,
             is_for_growth,
             needs_file: snapshot.is_some(),
-            is_selective,
+            selection,
             has_compacted: false,
             // Each shard may be compacted, and then merged with a neighbor.
             left: 2 * usage.store.shards - 1,
             compactions: usage.store.compactions,
         })
-    }
-
-    fn compaction(&self, usage: &Usage, round: Round) -> Job {
-        let (selection, disk_bytes_max) = if round.reason == Reason::Garbage {
-            (Selection::Reclaim, self.step_bytes_max(usage))
-        } else if round.reason.is_minor() || round.is_selective && self.may_be_selective(usage) {
-            (Selection::Profitable, self.copy_bytes_max(usage))
-        } else {
-            (
-                Selection::Thorough { is_aggressive: usage.is_nearly_full() },
-                self.copy_bytes_max(usage),
-            )
-        };
-        Job::Compaction { selection, since: round.compactions, disk_bytes_max }
     }
 
     /// Skips the remaining compactions of the round.
@@ -270,18 +250,20 @@ impl Maintenance {
     pub(super) fn on_compacted(&mut self, copy: CopyReport, freed_bytes: Option<u64>) {
         (self.compaction_bytes_max, self.freeing_ticks) = (None, FREEING_TICKS);
         self.reclaim.on_compacted(copy, freed_bytes.is_some());
+        self.compaction_pause_ticks = 0;
         let Some(freed) = freed_bytes else { return };
         if self.wants_disk_space() {
             // A snapshot that did not fit may fit now.
             self.pause_ticks = 0;
         }
-        self.start_bytes = self.start_bytes.saturating_sub(freed);
         self.last_round.store_bytes = self.last_round.store_bytes.saturating_sub(freed);
     }
 
     /// Memory has run out. The round's snapshot still follows, because it needs none.
     pub(super) fn on_compaction_failed(&mut self) {
-        (self.compaction_bytes_max, self.last_round.has_failed) = (None, true);
+        (self.compaction_bytes_max, self.compaction_pause_ticks) = (None, COMPACTION_RETRY_TICKS);
+        self.last_round.oldest = Revision::default();
+        self.backpressure.forced_from = None;
         self.reclaim.on_compaction_failed();
         self.end_compactions();
     }
@@ -300,6 +282,19 @@ impl Maintenance {
         self.disk.saved_arena_bytes = usage.store.mutable;
         self.reclaim.has_unused_files = false;
         layout
+    }
+
+    /// Admits 1/3 of what a snapshot has written. Even with two copies, the next snapshot is then
+    /// smaller than a large one, which bounds the memory for new values and the WAL to replay.
+    pub(super) fn on_progress(&mut self, written_bytes: u64) {
+        self.paced_bytes_max = self.paced_bytes_max.saturating_add(written_bytes / 3);
+    }
+
+    /// Whether writes may soon wait for the running snapshot.
+    pub(super) fn is_urgent(&self, unsaved_bytes: u64) -> bool {
+        self.wants_disk_space()
+            || self.log_bytes >= BURST_BYTES / 16
+            || unsaved_bytes > self.settings.store_bytes_max / 32
     }
 
     /// Records the end of a checkpoint. Returns its snapshot if that is now the newest.
@@ -337,7 +332,6 @@ impl Maintenance {
         *self = Maintenance {
             checkpoint: if self.is_writing() { CheckpointState::Obsolete } else { self.checkpoint },
             compaction_bytes_max: self.compaction_bytes_max.map(|_| 0),
-            last_round: LastRound::new(&usage.store),
             reclaim: self.reclaim.after_install(),
             ..Maintenance::new(self.settings.clone(), self.disk, Some(at), 0, &usage.store)
         };
@@ -349,6 +343,7 @@ impl Maintenance {
         self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
         self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);
         self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
+        self.compaction_pause_ticks = self.compaction_pause_ticks.saturating_sub(ticks);
         self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
     }
 
@@ -389,6 +384,8 @@ impl Maintenance {
     }
 }
 
+/// What writes may add during a job that makes no progress, in addition to the size of the keys.
+const BURST_BYTES: u64 = 64 << 20;
 /// How long the next compaction waits for readers to release the shard memory that the previous
 /// compaction replaced. Starting earlier would hold the memory of two extra shards.
 const FREEING_TICKS: u32 = 10;
@@ -397,5 +394,3 @@ const COMPACTION_RETRY_TICKS: u32 = 3000;
 /// The backoff after a failed checkpoint, which doubles from one second to about a minute.
 const RETRY_TICKS: u32 = 100;
 const RETRY_DOUBLINGS: u32 = 6;
-/// Growth of the store below this amount does not trigger a compaction.
-const COMPACT_BYTES_MIN: u64 = 64 << 20;

@@ -1,14 +1,14 @@
-//! Reclaims disk space in bounded steps, when the disk is tight or a client asks to defragment.
+//! Reclaims disk space in bounded steps, at any size of the store.
 //!
 //! A *step* is a memory compaction that copies the live values out of a shard's emptiest files, and
 //! a snapshot that then removes those files. A step copies only what fits on the disk and in
-//! memory, and frees more than it writes. Steps repeat until nothing is left to free.
+//! memory, and frees more than it writes. Steps repeat while too much garbage is left.
 
-use super::{COMPACTION_RETRY_TICKS, CheckpointState, Maintenance, Usage};
+use super::{CheckpointState, Maintenance, Usage};
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::store::snapshot::Copies;
-use crate::store::{CopyReport, VALUE_FILE_BYTES};
+use crate::store::{CopyReport, Measures, VALUE_FILE_BYTES};
 
 #[derive(Default)]
 pub(super) struct Reclaim {
@@ -18,16 +18,19 @@ pub(super) struct Reclaim {
     has_more: bool,
     /// The least disk space that the round lacked in order to replace any file.
     lacked_bytes: Option<u64>,
-    /// Ticks until a round is repeated whose compaction failed.
-    retry_ticks: Option<u32>,
+    age_ticks: u32,
+    /// Whether that round also copied the files that are nearly full.
+    was_thorough: bool,
     /// The most that the running compaction copies out of files.
     pub(super) planned_bytes: u64,
     /// What compactions have copied out of files since the newest snapshot.
-    copied_bytes: u64,
+    pub(super) copied_bytes: u64,
     /// Whether the snapshots have files that the store no longer needs.
     pub(super) has_unused_files: bool,
     /// Ticks until the space that the last snapshot freed has been released and measured.
     settle_ticks: u32,
+    /// Ticks for which readers have held replaced files that exceed the headroom.
+    pub(super) held_ticks: u32,
     defragmentation: Option<Defragmentation>,
 }
 
@@ -42,8 +45,7 @@ struct Defragmentation {
 impl Reclaim {
     pub(super) fn advance(&mut self, ticks: u32) {
         self.settle_ticks = self.settle_ticks.saturating_sub(ticks);
-        self.retry_ticks = self.retry_ticks.map(|left| left.saturating_sub(ticks));
-        self.has_more |= self.retry_ticks.take_if(|left| *left == 0).is_some();
+        self.age_ticks = self.age_ticks.saturating_add(ticks);
     }
 
     /// The disk space to keep free for the rest of a step of this size.
@@ -51,12 +53,13 @@ impl Reclaim {
         step_bytes.saturating_sub(self.copied_bytes).max(self.planned_bytes)
     }
 
-    pub(super) fn on_round(&mut self, oldest: Revision) {
+    pub(super) fn on_round(&mut self, oldest: Revision, is_thorough: bool) {
+        (self.age_ticks, self.was_thorough) = (0, is_thorough);
         (self.examined, self.has_more, self.lacked_bytes) = (oldest, false, None);
     }
 
     pub(super) fn on_compaction_failed(&mut self) {
-        self.retry_ticks = Some(COMPACTION_RETRY_TICKS);
+        self.has_more = true;
         (self.planned_bytes, self.defragmentation) = (0, None);
     }
 
@@ -98,6 +101,7 @@ impl Maintenance {
         let (oldest, left_bytes) = (usage.store.oldest, usage.store.bytes);
         self.reclaim.defragmentation = Some(Defragmentation { oldest, left_bytes });
         (self.reclaim.has_more, self.reclaim.has_unused_files, self.pause_ticks) = (true, true, 0);
+        self.compaction_pause_ticks = 0;
     }
 
     /// The result of the defragmentation, if it has just run out of work.
@@ -105,6 +109,7 @@ impl Maintenance {
         let has_work = self.is_running()
             || self.is_fragmented(usage)
             || self.reclaim.has_unused_files
+            || self.awaits_readers()
             || self.can_replace_second_copy(usage);
         self.reclaim.defragmentation.take_if(|_| !has_work)?;
         let lacks_space = self.reclaim.lacked_bytes.is_some() && !self.reclaim.has_more;
@@ -123,6 +128,7 @@ impl Maintenance {
             && !matches!(self.checkpoint, CheckpointState::Writing(it) if it.is_rewrite)
             && (self.is_running()
                 || self.is_settling()
+                || self.awaits_readers()
                 || self.has_garbage(usage)
                 || self.would_snapshot_free_space(usage))
     }
@@ -132,16 +138,19 @@ impl Maintenance {
         self.disk.is_tight && self.reclaim.settle_ticks > 0
     }
 
-    /// Whether a reclaiming round is due.
+    /// Whether a reclaiming round is due. The less disk space is left, the less garbage may stay.
     pub(super) fn has_garbage(&self, usage: &Usage) -> bool {
-        let is_worthwhile = || {
-            let (garbage, bytes) = (usage.store.garbage, usage.store.bytes);
-            garbage >= bytes / TIGHT_DIVISOR
-                || !self.disk.has_headroom()
-                    && garbage.max(usage.store.reclaimable) >= bytes / FULL_DIVISOR
+        let Measures { bytes, garbage, reclaimable, oldest, .. } = usage.store;
+        let is_much = if !self.disk.has_headroom() {
+            garbage.max(reclaimable) >= bytes / 256
+        } else if self.disk.is_tight {
+            garbage >= bytes / 16
+        } else {
+            let is_rested = self.reclaim.age_ticks >= GARBAGE_TICKS;
+            garbage >= (bytes / 4).max(if is_rested { GARBAGE_BYTES_MIN } else { STEP_BYTES_MAX })
         };
-        self.is_fragmented(usage)
-            || self.disk.is_tight && self.may_free(usage, usage.store.oldest) && is_worthwhile()
+        self.compaction_pause_ticks == 0
+            && (self.is_fragmented(usage) || is_much && self.may_free(usage, oldest))
     }
 
     /// Whether a defragmentation needs another round.
@@ -155,6 +164,7 @@ impl Maintenance {
         let reclaim = &self.reclaim;
         oldest > reclaim.examined
             || reclaim.has_more
+            || self.disk.is_tight && !reclaim.was_thorough && oldest > Revision::default()
             || reclaim.lacked_bytes.is_some_and(|bytes| bytes <= self.step_bytes_max(usage))
     }
 
@@ -166,9 +176,20 @@ impl Maintenance {
         step.saturating_sub(self.reclaim.copied_bytes).min(self.copy_bytes_max(usage))
     }
 
-    /// Whether a compaction has copied values, so that a snapshot must complete the step.
-    pub(super) fn is_step_pending(&self) -> bool {
-        self.wants_disk_space() && self.reclaim.copied_bytes > 0
+    /// Only stalled readers lose their files before writes have to wait for the space.
+    pub(super) fn count_held_ticks(&mut self, usage: &Usage, ticks: u32) {
+        let Reclaim { held_ticks, settle_ticks, .. } = &mut self.reclaim;
+        if usage.store.retired_files > self.disk.headroom.bytes() {
+            let most = if self.disk.has_headroom() { STALLED_READER_TICKS } else { READER_TICKS };
+            *held_ticks = held_ticks.saturating_add(ticks).min(most);
+        } else if std::mem::take(held_ticks) > SETTLE_TICKS && !self.disk.has_headroom() {
+            // An idle sync thread measures the free space once per second.
+            *settle_ticks = SETTLE_TICKS + 100;
+        }
+    }
+
+    fn awaits_readers(&self) -> bool {
+        (1..READER_TICKS).contains(&self.reclaim.held_ticks)
     }
 
     /// Whether a snapshot would free disk space that is wanted.
@@ -213,9 +234,12 @@ impl Maintenance {
 
 /// Covers the purge of the WAL and the sync thread's next measurement, which follows within 0.1 s.
 pub(crate) const SETTLE_TICKS: u32 = 15;
-/// On a tight disk, a round starts once 1/16 of the store is garbage; on a full disk, at 1/256.
-const TIGHT_DIVISOR: u64 = 16;
-const FULL_DIVISOR: u64 = 256;
+/// Less garbage than a step is reclaimed at most once per 30 seconds.
+const GARBAGE_BYTES_MIN: u64 = 4 << 20;
+const GARBAGE_TICKS: u32 = 3000;
+/// Readers are interrupted after 0.5 seconds if they are stalled, and otherwise after 3 seconds.
+const STALLED_READER_TICKS: u32 = 100;
+const READER_TICKS: u32 = 500;
 const STEP_BYTES_MAX: u64 = 64 << 20;
 /// The least disk space that justifies a snapshot only to replace the second copy.
 const OUTDATED_BYTES_MIN: u64 = 64 << 10;

@@ -72,6 +72,16 @@ const ROWS: &[(Option<Reason>, bool, Change)] = &[
         compact_history(usage, 30 * MIB);
     }),
     (Some(Reason::Garbage), true, |planner, usage| planner.defragment(usage)),
+    (Some(Reason::Garbage), false, |_, usage| compact_history(usage, 100 * MIB)),
+    (Some(Reason::Tombstones), false, |planner, usage| {
+        compact_history(usage, MIB);
+        usage.store.nodes = 10_000;
+        planner.advance(3000);
+    }),
+    (Some(Reason::Idle), true, |planner, usage| {
+        usage.store.changes = 40_000;
+        planner.advance(300);
+    }),
     (Some(Reason::Resharding), false, |_, usage| usage.store.needs_resharding = true),
     (Some(Reason::Memory), false, |_, usage| {
         usage.store_bytes_max = 110 * MIB;
@@ -96,8 +106,23 @@ const ROWS: &[(Option<Reason>, bool, Change)] = &[
     }),
     (Some(Reason::Eviction), true, |_, usage| usage.store.unsaved = 250 * MIB),
     (Some(Reason::Replay), true, |planner, _| planner.on_activity(32 << 20)),
-    (Some(Reason::Replay), true, |_, usage| usage.store.changes = 300_000),
+    (Some(Reason::Replay), true, |_, usage| usage.store.changes = 140_000),
 ];
+
+#[test]
+fn writes_are_admitted_in_proportion_to_the_progress_of_a_snapshot() {
+    let (mut planner, mut usage) = settled();
+    (usage.is_leader, usage.is_snapshot_requested) = (true, true);
+    planner.poll(&usage);
+    planner.start_checkpoint(&usage);
+    let admitted_mib = |planner: &Maintenance| {
+        let pending = |mib| Growth { store_bytes: mib * MIB, ..Growth::default() };
+        (0..).find(|mib| planner.must_delay(&usage, pending(*mib), 1))
+    };
+    assert_eq!(admitted_mib(&planner), Some(75));
+    planner.on_progress(30 * MIB);
+    assert_eq!(admitted_mib(&planner), Some(85));
+}
 
 #[test]
 fn each_state_has_its_reason() {

@@ -1,17 +1,18 @@
 //! The reasons for a round of maintenance.
 
-use super::{COMPACT_BYTES_MIN, COMPACTION_RETRY_TICKS, Maintenance, Usage};
+use super::{Maintenance, Selection, Usage};
 use crate::proto::command::Revision;
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::raft::Index;
 use crate::store::snapshot::Copies;
 
-/// `ARCHITECTURE.md` has the thresholds. The first three reasons need no snapshot.
+/// `ARCHITECTURE.md` has the thresholds. The first four reasons need no snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     Garbage,
     Resharding,
     Memory,
+    Tombstones,
     LongLog,
     Requested,
     Retry,
@@ -22,13 +23,6 @@ pub(crate) enum Reason {
     Replay,
 }
 
-impl Reason {
-    /// Minor rounds are frequent, so they are always selective, and postpone no other round.
-    pub(super) fn is_minor(self) -> bool {
-        matches!(self, Reason::Eviction | Reason::Replay)
-    }
-}
-
 fn first<const N: usize>(rules: [(Reason, bool); N]) -> Option<Reason> {
     rules.into_iter().find_map(|(reason, applies)| applies.then_some(reason))
 }
@@ -36,24 +30,26 @@ fn first<const N: usize>(rules: [(Reason, bool); N]) -> Option<Reason> {
 impl Maintenance {
     pub(super) fn compaction_reason(&self, usage: &Usage) -> Option<Reason> {
         let may_compact = usage.is_full() || usage.store.is_worth_compacting;
-        first([
-            (Reason::Garbage, self.has_garbage(usage)),
-            (Reason::Resharding, usage.store.needs_resharding && !self.last_round.has_failed),
+        let has_garbage = self.has_garbage(usage);
+        let reason = first([
+            (Reason::Garbage, has_garbage && self.wants_disk_space()),
             (Reason::Memory, self.must_compact(usage) || may_compact && self.should_compact(usage)),
-        ])
+            (Reason::Resharding, usage.store.needs_resharding),
+            (Reason::Tombstones, may_compact && self.slows_scans(usage)),
+            (Reason::Garbage, has_garbage),
+        ]);
+        reason.filter(|_| self.compaction_pause_ticks == 0)
     }
 
     pub(super) fn snapshot_reason(&self, usage: &Usage) -> Option<Reason> {
         let is_ready = self.pause_ticks == 0;
-        let is_due_again =
-            self.last_round.has_failed && self.last_round.age_ticks >= COMPACTION_RETRY_TICKS;
         let shrunk_from = 2 * usage.store.bytes + SHRINK_BYTES_MIN;
         let has_shrunk = self.retained_bytes.iter().any(|&bytes| bytes > shrunk_from);
         let reason = first([
             (Reason::LongLog, self.is_log_long(usage)),
             (Reason::Requested, usage.is_snapshot_requested),
             (Reason::Requested, is_ready && usage.member_needs_snapshot),
-            (Reason::Retry, is_due_again || is_ready && (self.is_corrupt || self.failures > 0)),
+            (Reason::Retry, is_ready && (self.is_corrupt || self.failures > 0)),
             (Reason::DiskSpace, is_ready && (has_shrunk || self.would_snapshot_free_space(usage))),
             (Reason::SecondCopy, self.lacks_second_copy(usage)),
             (Reason::Idle, self.quiet_ticks >= QUIET_TICKS && self.would_start_faster(usage)),
@@ -80,44 +76,38 @@ impl Maintenance {
 
     /// Whether a snapshot must evict values before the next compaction. Compactions copy values
     /// from files into memory, which would block writes for the rest of a long round.
-    pub(super) fn should_interrupt_round(&self, usage: &Usage) -> bool {
+    pub(super) fn should_interrupt_round(&self, usage: &Usage, reason: Reason) -> bool {
         let is_worthwhile = usage.store.unsaved >= self.replay_bytes_max(usage);
         !self.is_corrupt
             && self.pause_ticks == 0
             && (self.should_evict(usage)
-                || self.is_step_pending()
+                || self.reclaim.copied_bytes > 0
+                    && (reason == Reason::Garbage || self.wants_disk_space())
                 || is_worthwhile && self.needs_snapshot(usage))
     }
 
-    /// Whether dead data may stay in memory to save snapshot writes: the store is less than half
-    /// full, the disk has space for two more snapshots, and rewriting the store is not trivial.
-    pub(super) fn may_be_selective(&self, usage: &Usage) -> bool {
-        let bytes = usage.store.bytes;
-        (SELECTIVE_BYTES_MIN..usage.bytes_max() / 2).contains(&bytes)
-            && bytes < self.disk.headroom.bytes() / 2
+    /// Dead data may stay, to save snapshot writes, while the store is less than half full, the
+    /// disk has space for two more snapshots, and rewriting the store is not trivial.
+    pub(super) fn selection(&self, usage: &Usage, reason: Reason) -> Selection {
+        let bytes_max = usage.bytes_max().min(self.disk.headroom.bytes());
+        let is_plentiful = (SELECTIVE_BYTES_MIN..bytes_max / 2).contains(&usage.store.bytes);
+        // Copying values frees neither memory nor quota while they exceed the cache.
+        let is_aggressive = usage.is_nearly_full() && usage.store.leftover >= usage.exempt_bytes;
+        match reason {
+            Reason::Garbage => Selection::Reclaim { space_is_needed: self.wants_disk_space() },
+            Reason::Eviction | Reason::Replay => Selection::Profitable,
+            Reason::Memory | Reason::Tombstones => Selection::Thorough { is_aggressive },
+            _ if is_plentiful => Selection::Profitable,
+            _ => Selection::Thorough { is_aggressive },
+        }
     }
 
-    /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
-    /// the revisions since the last compaction round have been dropped from the history. Dead
-    /// values that compactions have left behind count only beyond another 25%. Many deleted keys
-    /// suffice too, however small they are, because each scan of their range has to skip them.
-    pub(super) fn has_compacted_history(&self, usage: &Usage) -> bool {
-        let oldest = usage.store.oldest.0;
-        let newest = usage.store.revision.0;
-        let is_half_compacted = oldest - self.last_round.examined.0 >= newest - oldest;
-        let is_much = || {
-            let quarter = usage.store.bytes / 4;
-            let tolerated = if self.may_be_selective(usage) { usage.store.leftover } else { 0 };
-            usage.store.dead >= quarter.max(RECLAIM_BYTES_MIN)
-                && usage.store.reclaimable >= quarter + tolerated.min(quarter)
-        };
-        let slows_scans = || {
-            let keys = usage.store.keys;
-            oldest - self.last_round.oldest.0 >= newest - oldest
-                && usage.store.nodes >= keys + (keys / 4).max(RECLAIM_KEYS_MIN)
-        };
-        self.last_round.age_ticks >= RECLAIM_TICKS
-            && (is_half_compacted && is_much() || slows_scans())
+    /// Whether many deleted keys have left the history. Each scan of their range has to skip them.
+    fn slows_scans(&self, &Usage { store, .. }: &Usage) -> bool {
+        self.last_round.age_ticks >= TOMBSTONE_TICKS
+            && store.oldest > self.last_round.oldest
+            && store.oldest.0 - self.last_round.oldest.0 >= store.revision.0 - store.oldest.0
+            && store.nodes >= store.keys + (store.keys / 4).max(TOMBSTONES_MIN)
     }
 
     /// Whether the node should have two copies of its files, but has one that the WAL cannot
@@ -139,24 +129,25 @@ impl Maintenance {
     /// Whether so much log follows the newest snapshot that a new one would speed up a restart.
     fn would_start_faster(&self, usage: &Usage) -> bool {
         self.log_bytes >= QUIET_LOG_BYTES.max(usage.store.memory / 4)
+            || usage.store.changes - self.changes >= self.replay_changes_max(usage) / 4
     }
 
-    /// Whether replaying the log after a crash would cost more than a snapshot does now. Replay
-    /// takes time per byte and per changed key.
+    /// Replay takes time per byte and per changed key.
     fn is_replay_slow(&self, usage: &Usage) -> bool {
-        let Some(least) = self.settings.replay_bytes else { return false };
-        let changes = usage.store.changes.saturating_sub(self.changes);
-        let changed_bytes = changes * CHANGE_BYTES;
-        let log_bytes = self.log_bytes;
-        log_bytes >= least && log_bytes >= self.replay_bytes_max(usage)
-            || changed_bytes >= least && changed_bytes >= usage.store.mutable / 4
+        self.log_bytes >= self.replay_bytes_max(usage)
+            || usage.store.changes - self.changes >= self.replay_changes_max(usage)
+    }
+
+    fn replay_changes_max(&self, usage: &Usage) -> u64 {
+        let least = self.settings.replay_bytes.unwrap_or(u64::MAX);
+        least.max(usage.store.mutable / 4) / CHANGE_BYTES
     }
 
     /// The amount of log that triggers a snapshot. A snapshot's cost grows with the store, so this
     /// is 2 × the store size, capped at what a restart can replay quickly.
     pub(crate) fn snapshot_interval(&self) -> u64 {
         let least = self.settings.snapshot_log_bytes;
-        let store_bytes = self.last_round.store_bytes;
+        let store_bytes = self.retained_bytes[0];
         store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
@@ -167,24 +158,16 @@ impl Maintenance {
         least.max(2 * usage.store.mutable).max(usage.store.memory / 16)
     }
 
-    /// Whether a memory compaction is due: the store is nearly full, or has much dead data. Unless
-    /// the last compaction left dead values behind, the oldest readable revision must also have
-    /// advanced since then, because otherwise there is nothing new to free.
+    /// Whether there is something new to free, and the store is nearly full or has used half of the
+    /// space that the last round left.
     fn should_compact(&self, usage: &Usage) -> bool {
         if usage.store.oldest <= self.last_round.oldest {
             return self.has_leftover_values(usage) && self.may_compact_aggressively(usage);
         }
-        let bytes = usage.store.bytes;
-        let max = usage.bytes_max();
-        let before = self.last_round.store_bytes;
-        let free = max.saturating_sub(before);
-        let copied = before.min(usage.store.copied[0]);
-        let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
-        let has_grown = bytes.saturating_sub(before) >= allowed;
-        has_grown && usage.store.is_worth_compacting
+        let (max, before) = (usage.bytes_max(), self.last_round.store_bytes);
+        usage.store.bytes >= before + (max.saturating_sub(before) / 2).max(max / 64)
             || self.is_under_pressure(usage)
             || self.may_compact_aggressively(usage)
-            || self.has_compacted_history(usage)
     }
 
     /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
@@ -192,24 +175,26 @@ impl Maintenance {
     /// memory.
     pub(crate) fn is_under_pressure(&self, usage: &Usage) -> bool {
         let max = usage.bytes_max();
-        usage.is_nearly_full() && self.discardable(usage, usage.store.dead) > max / 16
+        usage.is_nearly_full()
+            && self.discardable(usage, usage.store.dead.min(usage.history_bytes())) > max / 16
             || self.may_compact_aggressively(usage)
-                && self.discardable(usage, usage.store.reclaimable) > max / RECLAIM_DIVISOR
+                && self.discardable(usage, usage.history_bytes()) > max / RECLAIM_DIVISOR
     }
 
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
     pub(crate) fn will_free_space(&self, usage: &Usage) -> bool {
+        let has_compacted = usage.store.oldest > self.last_round.oldest;
         let has_new_revisions = usage.store.revision > self.last_round.oldest;
         self.compaction_bytes_max.is_some()
             || has_new_revisions && self.is_under_pressure(usage)
-            || self.has_compacted_to_free(usage)
+            || self.settings.retention.is_strict() && usage.is_full() && has_compacted
             || usage.awaits_member_compaction
             || self.has_leftover_values(usage)
     }
 
     /// Estimates how much the store can grow if it discards as much history as it may.
     pub(crate) fn store_available_bytes(&self, usage: &Usage) -> StoredBytes {
-        let freed = self.discardable(usage, usage.store.reclaimable);
+        let freed = self.discardable(usage, usage.history_bytes());
         let max = usage.bytes_max_at(usage.store.saved);
         StoredBytes(max.saturating_add(freed).saturating_sub(usage.store.bytes))
     }
@@ -218,7 +203,7 @@ impl Maintenance {
     /// and value files save at most as much of those values as they save in the whole store.
     pub(crate) fn restorable_bytes(&self, usage: &Usage) -> PlainBytes {
         let (saved, exempt) = (usage.store.saved, usage.exempt_bytes);
-        let freed = StoredBytes(self.discardable(usage, usage.store.reclaimable));
+        let freed = StoredBytes(self.discardable(usage, usage.history_bytes()));
         let kept = StoredBytes(usage.store.bytes).saturating_sub(freed);
         let memory = StoredBytes(usage.memory_max()) + StoredBytes(exempt);
         let quota = usage.shard_quota().unwrap_or(PlainBytes::MAX);
@@ -240,23 +225,16 @@ impl Maintenance {
 
     /// Whether the store is full and the pause between compactions that free little has elapsed.
     fn may_compact_aggressively(&self, usage: &Usage) -> bool {
-        let pause_ticks = usage.store.copied[1] / BYTES_PER_TICK;
+        let pause_ticks = usage.store.mutable / BYTES_PER_TICK;
         usage.is_full() && u64::from(self.last_round.age_ticks) >= pause_ticks
     }
 
-    /// Whether a full store with a strict retention awaits the memory compaction that frees what a
-    /// history compaction has discarded.
-    fn has_compacted_to_free(&self, usage: &Usage) -> bool {
-        self.settings.retention.is_strict()
-            && usage.is_full()
-            && usage.store.oldest > self.last_round.oldest
-    }
-
-    /// Whether the last compaction of a full store left enough dead values to justify another.
+    /// Whether the last compaction of a full store left enough dead values in memory for another.
     fn has_leftover_values(&self, usage: &Usage) -> bool {
         usage.is_full()
             && self.disk.has_headroom()
-            && usage.store.leftover > usage.bytes_max() / LEFTOVER_DIVISOR
+            && usage.store.leftover.saturating_sub(usage.exempt_bytes)
+                > usage.bytes_max() / LEFTOVER_DIVISOR
     }
 }
 
@@ -270,16 +248,14 @@ const QUIET_LOG_BYTES: u64 = 16 << 20;
 const SHRINK_BYTES_MIN: u64 = 16 << 20;
 /// The maximum snapshot interval, as a multiple of the configured `snapshot_log_bytes`.
 const SNAPSHOT_LOG_MAX: u64 = 4;
-/// The typical memory of a small key, which converts a number of changed keys to a size.
-const CHANGE_BYTES: u64 = 128;
-/// The minimum dead bytes that trigger a compaction of a store that is not growing, at most once
-/// per 30 seconds. Under load, growth of the store triggers compactions sooner.
-const RECLAIM_BYTES_MIN: u64 = 4 << 20;
-const RECLAIM_KEYS_MIN: u64 = 10_000;
-const RECLAIM_TICKS: u32 = 3000;
+/// Converts a size to a number of changes to replay: 131,072, or one per KiB of keys.
+const CHANGE_BYTES: u64 = 256;
+/// The least number of deleted keys that triggers a compaction, at most once per 30 seconds.
+const TOMBSTONES_MIN: u64 = 10_000;
+const TOMBSTONE_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const RECLAIM_DIVISOR: u64 = 4096;
 /// A full store is compacted again if dead values still exceed 1/256 of its size limit.
 const LEFTOVER_DIVISOR: u64 = 256;
-/// Limits how often a full store is compacted: a one-second pause for each 64 MiB to copy.
+/// Limits how often a full store is compacted: a one-second pause for each 64 MiB of keys.
 const BYTES_PER_TICK: u64 = (64 << 20) / 100;

@@ -55,9 +55,15 @@ impl Usage {
         self.memory_max().saturating_add(self.exempt_bytes).min(quota)
     }
 
-    /// The share of the quota that is left for the shards.
+    /// The size of the shards at which the quota is used up. Compacted values do not count.
     pub(super) fn shard_quota(&self) -> Option<PlainBytes> {
-        self.quota.map(|quota| quota.saturating_sub(PlainBytes(self.store.overhead)))
+        let Measures { leftover, overhead, .. } = self.store;
+        self.quota.map(|quota| (quota + PlainBytes(leftover)).saturating_sub(PlainBytes(overhead)))
+    }
+
+    /// The old versions and deleted keys that count against a limit.
+    pub(super) fn history_bytes(&self) -> u64 {
+        self.store.reclaimable.saturating_sub(self.store.leftover.min(self.exempt_bytes))
     }
 
     pub(super) fn memory_max(&self) -> u64 {

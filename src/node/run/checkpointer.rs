@@ -16,7 +16,7 @@ use crate::{disk, proto};
 pub struct Checkpointer {
     dir: Dir,
     cluster: [u8; 16],
-    pub(super) pace: Pace,
+    pace: Pace,
     file_check: FileCheck,
     scrubber: Scrubber,
     has_pinned_files: bool,
@@ -166,7 +166,9 @@ impl Checkpointer {
             Copies::One => self.dir.sizes().first().copied().unwrap_or(0),
             Copies::Two => 0,
         };
-        if !job.is_for_growth && needed.saturating_sub(reusable()) > self.dir.available_bytes() {
+        // A failed attempt may have left files that this one reuses.
+        let is_checked = !job.is_for_growth && !self.has_pinned_files;
+        if is_checked && needed.saturating_sub(reusable()) > self.dir.available_bytes() {
             return Err(CheckpointError::NoSpace(needed));
         }
         Ok(())

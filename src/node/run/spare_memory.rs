@@ -24,11 +24,6 @@ pub(super) struct SpareMemory {
 }
 
 impl SpareMemory {
-    /// Whether another compaction is expected soon.
-    pub(super) fn is_wanted(&self) -> bool {
-        self.is_wanted
-    }
-
     /// Returns the memory to the OS after a period without compactions.
     pub(super) fn release(&mut self) {
         *self = SpareMemory::default();
@@ -96,7 +91,7 @@ mod tests {
         for (round, (is_for_growth, is_kept)) in kept.into_iter().enumerate() {
             compact(&mut store, &mut spare, is_for_growth);
             assert_eq!(spare.memory.is_some(), is_kept, "round {round}");
-            assert_eq!(spare.is_wanted(), is_kept, "round {round}");
+            assert_eq!(spare.is_wanted, is_kept, "round {round}");
         }
         spare.last =
             spare.last.and_then(|(at, bytes)| Some((at.checked_sub(SPARE_RETENTION)?, bytes)));

@@ -171,6 +171,7 @@ impl Driver {
         input.persisted = reports.persisted;
         self.syncs.ended_ns = self.syncs.ended_ns.max(reports.persisted_ns);
         input.compacted = reports.compacted;
+        input.written_bytes = reports.written_bytes;
         input.checkpoints = reports.checkpoints;
         input.snapshot_is_corrupt |= reports.snapshot_is_corrupt;
         input.remainder = reports.remainder;

@@ -27,8 +27,11 @@ impl Store {
 
     /// Estimates the bytes in the store's files that no readable revision needs.
     pub fn garbage_bytes(&self) -> u64 {
-        let garbage = |tree: &Tree| self.expired_bytes(tree) + tree.values().leftover_bytes();
-        self.space.sum(garbage) + self.space.abandoned_bytes
+        self.space.sum(|tree| self.shard_garbage_bytes(tree)) + self.space.abandoned_bytes
+    }
+
+    pub(super) fn shard_garbage_bytes(&self, tree: &Tree) -> u64 {
+        self.expired_bytes(tree) + tree.values().leftover_bytes()
     }
 
     /// Accounts for the files that a completed checkpoint has written, and the values it evicted.
@@ -36,6 +39,13 @@ impl Store {
         self.space.trees_mut().iter_mut().for_each(Tree::on_written);
         self.space.measure();
         self.measure_retired();
+    }
+
+    /// Accounts for the values that an incomplete checkpoint has evicted.
+    pub fn on_eviction(&mut self) {
+        if self.unsaved_bytes() > 0 {
+            self.space.measure();
+        }
     }
 }
 

@@ -12,7 +12,7 @@ pub(crate) mod space;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use self::pins::PinnedFiles;
@@ -27,14 +27,20 @@ pub struct Pace {
     pub bytes_per_second: Option<u64>,
     /// A flag that cancels the operation when it is set.
     pub cancel: Arc<AtomicBool>,
-    /// Whether the snapshot will soon be superseded and should stay out of the page cache.
-    /// Allocating cache pages is the main cost of a file that is written and read only once.
-    pub is_short_lived: bool,
+    /// Set while clients may have to wait. Files are then written without a rate limit, with one
+    /// fsync each, and stay out of the page cache, because allocating pages is their main cost.
+    pub urgent: Arc<AtomicBool>,
+    /// Counts the bytes that are written or verified.
+    pub progress: Arc<AtomicU64>,
     /// Whether a node loads and verifies the snapshot next, so that it need not be read back.
     pub is_loaded_next: bool,
 }
 
 impl Pace {
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.urgent.load(Ordering::Relaxed)
+    }
+
     /// Returns [`Error::Cancelled`] if the cancel flag is set.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.cancel.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
@@ -164,8 +170,7 @@ struct GroupState {
 
 impl FileGroup {
     pub(crate) fn new(dir: &Dir, pace: Pace) -> FileGroup {
-        // Skip low-priority I/O for short-lived snapshots: under heavy writes, speed matters more.
-        let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
+        let low_priority = pace.bytes_per_second.is_some();
         let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
         FileGroup { dir, pace, is_optional: false, state: Arc::default() }
     }
@@ -174,6 +179,11 @@ impl FileGroup {
     /// otherwise displace each other endlessly.
     pub(crate) fn optional(dir: &Dir, pace: Pace) -> FileGroup {
         FileGroup { is_optional: true, ..FileGroup::new(dir, pace) }
+    }
+
+    /// The directory, with the priority that the group has now.
+    pub(crate) fn paced_dir(&self) -> Dir {
+        Dir { low_priority: self.dir.low_priority && !self.pace.is_urgent(), ..self.dir.clone() }
     }
 
     /// Creates the file `name` with the [`TEMPORARY`] suffix.
@@ -188,7 +198,10 @@ impl FileGroup {
     pub(crate) fn throttle(&self, bytes: usize) -> Result<(), Error> {
         let next = &mut self.state.lock().next;
         self.pace.check()?;
-        if let Some(rate) = self.pace.bytes_per_second.filter(|&rate| rate > 0) {
+        self.pace.progress.fetch_add(bytes as u64, Ordering::Relaxed);
+        if let Some(rate) =
+            self.pace.bytes_per_second.filter(|&it| it > 0 && !self.pace.is_urgent())
+        {
             let now = Instant::now();
             // Idle time does not permit a later burst, because the rate is an upper limit.
             let start = next.map_or(now, |next| next.max(now));
@@ -250,15 +263,17 @@ impl TemporaryFile {
         }
         self.offset += bytes.len() as u64;
         let pending = self.offset - self.written_back;
-        if pending >= self.group.dir.step_bytes() as u64 {
+        let is_urgent = self.group.pace.is_urgent();
+        let step_bytes = if is_urgent { STEP_BYTES } else { self.group.dir.step_bytes() };
+        if pending >= step_bytes as u64 {
             let is_sync_due = self.written_back / SYNC_BYTES != self.offset / SYNC_BYTES;
-            if self.group.dir.low_priority && is_sync_due {
+            if self.group.dir.low_priority && is_sync_due && !is_urgent {
                 self.file.sync()?;
             } else {
                 self.file.write_back(self.written_back, pending)?;
             }
             self.written_back = self.offset;
-            if self.group.pace.is_short_lived {
+            if is_urgent {
                 self.file.drop_cache()?;
             }
         }
@@ -296,8 +311,8 @@ impl TemporaryFile {
     pub(crate) fn sync(&mut self) -> Result<SequentialReader, Error> {
         self.file.sync()?;
         self.file.drop_cache()?;
-        let mut source = SequentialReader::open(&self.group.dir, &self.temporary)?;
-        source.is_uncached = self.group.pace.is_short_lived;
+        let mut source = SequentialReader::open(&self.group.paced_dir(), &self.temporary)?;
+        source.is_uncached = self.group.pace.is_urgent();
         Ok(source)
     }
 

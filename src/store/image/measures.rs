@@ -4,7 +4,7 @@ use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::Store;
 
-/// Each size is in stored bytes, and is that of the [`Store`] method with the suffix `_bytes`.
+/// All sizes are in bytes, after compression.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Measures {
     /// All shards, including dead versions and values in files.
@@ -34,10 +34,10 @@ pub struct Measures {
     pub leftover: u64,
     /// The memory of replaced shards that readers still hold.
     pub retired: u64,
+    /// The value files that only those shards use.
+    pub retired_files: u64,
     /// The disk space in which a compaction can replace any one file.
     pub reclaim_step: u64,
-    /// What compacting all shards would copy, normally and aggressively.
-    pub copied: [u64; 2],
     pub capacity: u64,
     pub keys: u64,
     /// The keys, including deleted ones.
@@ -89,7 +89,7 @@ impl Store {
             revision: self.revision(),
             is_worth_compacting: self.is_worth_compacting(),
             needs_resharding: self.needs_resharding(),
-            copied: [false, true].map(|aggressive| self.copied_bytes(aggressive)),
+            retired_files: self.retired_file_bytes,
             changes: self.operations.puts + self.operations.deletes,
             shares_files: self.level >= level::PARITY,
         }

@@ -47,5 +47,3 @@ pub(super) mod repair;
 mod shared;
 pub mod snapshot;
 pub(super) mod transfer;
-
-pub(super) use self::compaction::copied_bytes;

@@ -61,6 +61,10 @@ pub(crate) trait ExtentFile: Send + Sync {
         None
     }
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
+    /// Whether this is a temporary file, which belongs to no snapshot.
+    fn is_scratch(&self) -> bool {
+        false
+    }
     /// Starts reading a range into the page cache.
     fn start_read(&self, _range: Range<usize>) {}
     /// Repairs the file from local redundancy after a failed read, and repeats the read.
@@ -205,6 +209,10 @@ impl Extent {
 
     pub(crate) fn is_evicted(&self) -> bool {
         matches!(*self.storage.lock(), Storage::File(_))
+    }
+
+    pub(crate) fn is_in_scratch(&self) -> bool {
+        matches!(&*self.storage.lock(), Storage::File(file) if file.is_scratch())
     }
 
     /// Whether the extent has a file that the next snapshot can reuse.

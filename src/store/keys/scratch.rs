@@ -69,6 +69,10 @@ struct ScratchFile {
 }
 
 impl ExtentFile for ScratchFile {
+    fn is_scratch(&self) -> bool {
+        true
+    }
+
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
         let failed = |source| Error::Scratch { path: self.near.clone(), source };
         let first = range.start / BLOCK_BYTES;

@@ -238,6 +238,7 @@ impl Import {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            retired_file_bytes: 0,
             operations: Default::default(),
         }
     }

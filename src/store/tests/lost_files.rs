@@ -160,7 +160,7 @@ fn a_file_that_only_the_older_snapshot_uses_has_one_copy() {
     (0..VALUES_PER_FILE as u64).rev().for_each(|key| fixture.put(key));
     compact(&mut fixture.client.store, Revision(u64::MAX));
     let store = &mut fixture.client.store;
-    let mut shard = compacted(store.next_reclaiming_compaction(store.compactions()).unwrap());
+    let mut shard = compacted(store.next_reclaiming_compaction(true, store.compactions()).unwrap());
     shard.force = true;
     assert!(matches!(store.adopt(shard), Adoption::Adopted));
     save_and_retain(&mut fixture, Copies::Two, 2);

@@ -1,5 +1,8 @@
 //! Tests of stores whose values exceed the cache, and are read from files.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use super::history::{compact, compact_round, compacted, rows};
 use super::shared_files::{Fixture, dir_on};
 use super::{Client, OPTIONS, newest};
@@ -7,7 +10,7 @@ use crate::disk::MemDisk;
 use crate::proto::command::{Op, Revision};
 use crate::proto::txn::Sort;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::{Adoption, Options, Range, ReadAhead, Row, Store, Unreadable};
+use crate::store::{Adoption, Options, Pace, Range, ReadAhead, Row, Scratch, Store, Unreadable};
 
 const CACHED: Options = Options { cache_bytes: EXTENT_BYTES as u64, ..OPTIONS };
 const KEYS: u64 = 1000;
@@ -149,6 +152,39 @@ fn lost_values_are_errors_until_a_peer_supplies_them() {
     assert!(!store.reader().has_corrupt_files());
     fixture.save_after_corruption(true);
     restart(&mut fixture);
+    assert_intact(&fixture);
+}
+
+#[test]
+fn an_urgent_snapshot_evicts_as_it_writes_and_keeps_those_files_if_it_fails() {
+    let mut fixture = Fixture::of(Client::of(newest(CACHED)));
+    (0..KEYS).for_each(|key| fixture.put(key));
+    let store = &mut fixture.client.store;
+    let first = Arc::clone(store.space.trees()[0].arena().extents().iter().next().unwrap());
+    let (meta, unsaved) = (store.describe([0; 16]).meta, store.unsaved_bytes());
+    let pace = Pace { urgent: Arc::new(true.into()), ..Pace::default() };
+    let mut cancel = || pace.cancel.store(first.is_evicted(), Ordering::Relaxed);
+    assert!(store.checkpoint().write(&fixture.dir, &meta, &pace, &mut cancel).is_err());
+    store.on_eviction();
+    assert!(store.unsaved_bytes() < unsaved);
+    assert_eq!(fixture.dir.names().unwrap(), [file_name(&fixture, 0, "a")]);
+    save(&mut fixture);
+    restart(&mut fixture);
+    assert_intact(&fixture);
+}
+
+#[test]
+fn a_snapshot_frees_each_temporary_copy_before_it_writes_the_next_file() {
+    let mut fixture = Fixture::of(Client::of(newest(CACHED)));
+    (0..KEYS).for_each(|key| fixture.put(key));
+    let store = &mut fixture.client.store;
+    store.maybe_spill(&Scratch::Files(std::env::temp_dir())).unwrap();
+    let arena = Arc::clone(store.space.trees()[0].arena());
+    let (meta, mut counts) = (store.describe([0; 16]).meta, Vec::new());
+    let mut count = || counts.push(arena.extents().iter().filter(|it| it.is_in_scratch()).count());
+    store.checkpoint().write(&fixture.dir, &meta, &Pace::default(), &mut count).unwrap();
+    counts.dedup();
+    assert_eq!(counts, Vec::from_iter((0..=arena.extents().iter().count()).rev()));
     assert_intact(&fixture);
 }
 

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use self::copy::{CopyOptions, ShardBuilder};
 pub(super) use self::plan::shard_address_bytes;
 pub use self::sharing::CopyReport;
-pub(crate) use self::sharing::copied_bytes;
 use self::sharing::{Budget, Effort};
+use super::disk_usage::VALUE_FILE_BYTES;
 use super::files::Pace;
 use crate::proto::command::Revision;
 use crate::proto::level;
@@ -115,7 +115,8 @@ impl Compaction {
         self.budget.disk_bytes = bytes_max;
         self.budget.report.disk_bytes_max = bytes_max;
         let is_split = self.options.split_bytes.is_some();
-        let effort = if is_split { Effort::Reclaim } else { self.options.effort };
+        let effort =
+            if is_split { Effort::Reclaim { space_is_needed: true } } else { self.options.effort };
         effort.copied_bytes(self.source.bytes).min(self.budget.memory_bytes).min(bytes_max)
     }
 
@@ -183,12 +184,14 @@ impl CompactedShards {
 
     fn is_worth_adopting(&self, old: &[Tree]) -> bool {
         let freed = self.freed_bytes;
-        let least = DEAD_BYTES_MIN.max(self.source.bytes / FREED_DIVISOR);
+        // In a shard with many value files, one step frees less than its share.
+        let cost = self.bytes().max(VALUE_FILE_BYTES);
+        let least = DEAD_BYTES_MIN.max((self.source.bytes / FREED_DIVISOR).min(cost));
         let is_resharding = old.len() > 1 || self.new.len() > 1;
         // The quota counts plain bytes, which a copy can free without being smaller.
         let new_saved: u64 = self.trees().map(|tree| tree.saved_bytes).sum();
         let frees_any = freed > 0 || new_saved < old.iter().map(|tree| tree.saved_bytes).sum();
-        let frees_files = self.effort == Effort::Reclaim
+        let frees_files = matches!(self.effort, Effort::Reclaim { .. })
             && (self.copy.has_replaced || freed > self.bytes() / FREED_DIVISOR);
         is_resharding
             || self.source.is_repair
@@ -352,16 +355,20 @@ impl Store {
     /// Updates [`Store::retired_bytes`]. Extents that a live shard shares are not included.
     pub(crate) fn measure_retired(&mut self) {
         let extents = self.retired.iter().flat_map(|arena| arena.extents().iter());
-        let mut extents: BTreeMap<_, _> = extents
-            .filter(|it| !it.is_evicted())
-            .map(|it| (Arc::as_ptr(it), it.len() as u64))
-            .collect();
+        let mut extents: BTreeMap<_, _> = extents.map(|it| (Arc::as_ptr(it), it)).collect();
         if !extents.is_empty() {
             let live = self.space.trees().iter().flat_map(|tree| tree.arena().extents().iter());
             live.for_each(|extent| _ = extents.remove(&Arc::as_ptr(extent)));
         }
-        let arenas = self.retired.iter().map(|arena| arena.used_bytes());
-        self.retired_bytes = arenas.chain(extents.into_values()).sum();
+        let bytes = |is_evicted| -> u64 {
+            extents
+                .values()
+                .filter(|it| it.is_evicted() == is_evicted)
+                .map(|it| it.len() as u64)
+                .sum()
+        };
+        let arenas: u64 = self.retired.iter().map(|arena| arena.used_bytes()).sum();
+        (self.retired_bytes, self.retired_file_bytes) = (arenas + bytes(false), bytes(true));
     }
 
     /// Whether the memory of any replaced shard or discarded compacted copy is yet to be freed.

@@ -51,12 +51,20 @@ impl Store {
         })
     }
 
-    /// Plans a compaction that frees disk space, for each shard in turn.
-    pub fn next_reclaiming_compaction(&self, compactions: u64) -> Option<Compaction> {
-        let trees = self.space.trees().iter().enumerate();
-        let due = trees.filter(|(_, tree)| tree.compaction <= compactions && self.can_copy(tree));
+    /// Plans a compaction that frees garbage: in each shard in turn if `space_is_needed`, and
+    /// otherwise in those that have much of it.
+    pub fn next_reclaiming_compaction(
+        &self,
+        space_is_needed: bool,
+        compactions: u64,
+    ) -> Option<Compaction> {
+        let due = self.space.trees().iter().enumerate().filter(|(_, tree)| {
+            let has_much =
+                self.shard_garbage_bytes(tree) + self.space.abandoned_bytes >= tree.bytes() / 8;
+            tree.compaction <= compactions && self.can_copy(tree) && (space_is_needed || has_much)
+        });
         let (number, _) = due.max_by_key(|(_, tree)| tree.compactable_bytes())?;
-        Some(self.plan_shard(number, Effort::Reclaim))
+        Some(self.plan_shard(number, Effort::Reclaim { space_is_needed }))
     }
 
     /// A shard whose history is too long to copy waits until that history is compacted.

@@ -22,17 +22,21 @@ pub(super) enum Effort {
     Normal,
     /// The store is nearly full.
     Aggressive,
-    /// Disk space is needed, so only the budget limits the copying.
-    Reclaim,
+    /// Only the budget limits the copying. Nearly full files are copied if `space_is_needed`.
+    Reclaim {
+        space_is_needed: bool,
+    },
 }
 
 impl Effort {
     /// How many bytes of long values may be copied, out of a total of `bytes`.
     pub(super) fn copied_bytes(self, bytes: u64) -> u64 {
-        match self {
-            Effort::Reclaim => bytes,
-            _ => copied_bytes(bytes, self == Effort::Aggressive),
-        }
+        let divisor = match self {
+            Effort::Reclaim { .. } => 1,
+            Effort::Aggressive => 2,
+            Effort::Low | Effort::Normal => COPIED_DIVISOR,
+        };
+        (bytes / divisor).max(COPIED_BYTES_MIN).min(bytes)
     }
 }
 
@@ -53,7 +57,7 @@ pub struct CopyReport {
     pub disk_bytes: u64,
     /// The least disk space for replacing a sparse file that the budget did not cover.
     pub next_bytes: Option<u64>,
-    /// Whether any extent was replaced.
+    /// Whether any extent with dead values was replaced.
     pub has_replaced: bool,
     /// Whether other shards must copy their values too before a file can be removed.
     pub is_divided: bool,
@@ -64,7 +68,7 @@ impl Budget {
         self.memory_bytes = self.memory_bytes.saturating_sub(extent.readable);
         self.disk_bytes = self.disk_bytes.saturating_sub(extent.disk_bytes);
         self.report.disk_bytes += extent.disk_bytes.min(with_parity(extent.readable));
-        self.report.has_replaced = true;
+        self.report.has_replaced |= extent.readable < extent.bytes || extent.old.portion.is_some();
         self.report.is_divided |= extent.old.portion.is_some();
     }
 
@@ -114,7 +118,8 @@ impl Sharing {
             Effort::Low => SPARSE_PERMILLE,
             Effort::Normal => FULL_PERMILLE,
             Effort::Aggressive => AGGRESSIVE_PERMILLE,
-            Effort::Reclaim => RECLAIM_PERMILLE,
+            Effort::Reclaim { space_is_needed: true } => RECLAIM_PERMILLE,
+            Effort::Reclaim { space_is_needed: false } => GARBAGE_PERMILLE,
         };
         let extents = arena.extents().references().zip(&by_shard[0]).enumerate();
         let mut extents: Vec<_> = extents
@@ -122,7 +127,8 @@ impl Sharing {
                 let len = old.extent.len() as u64;
                 let total = budget.divided.total_readable(old, readable);
                 // Small extents are treated as unused, so that they are merged.
-                let is_merged = len < SHORT_BYTES && effort != Effort::Reclaim;
+                let is_merged =
+                    len < SHORT_BYTES && effort != Effort::Reclaim { space_is_needed: true };
                 let permille = if is_merged { 0 } else { total * 1000 / len.max(1) };
                 let disk_bytes = if old.extent.is_written() { with_parity(total) } else { 0 };
                 ExtentUsage { number, old, bytes: old.bytes(), readable, permille, disk_bytes }
@@ -196,12 +202,6 @@ impl Sharing {
     }
 }
 
-/// How many bytes of long values a memory compaction may copy, out of a total of `bytes`.
-pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
-    let divisor = if aggressive { 2 } else { COPIED_DIVISOR };
-    (bytes / divisor).max(COPIED_BYTES_MIN).min(bytes)
-}
-
 /// A non-aggressive memory compaction copies at most 1/8 of a shard's long values, by size.
 const COPIED_DIVISOR: u64 = 8;
 /// A memory compaction may always copy this many bytes of long values, since that is quick.
@@ -215,4 +215,6 @@ const FULL_PERMILLE: u64 = 875;
 const AGGRESSIVE_PERMILLE: u64 = 999;
 /// The utilization, in per mille, up to which a file is rewritten in order to free disk space.
 const RECLAIM_PERMILLE: u64 = 980;
+/// The same if space is plentiful. A store with 25% garbage always has such a file.
+const GARBAGE_PERMILLE: u64 = 750;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;

@@ -135,6 +135,7 @@ impl Sections {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            retired_file_bytes: 0,
             operations: Default::default(),
         })
     }

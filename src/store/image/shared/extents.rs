@@ -8,6 +8,7 @@ use super::corrupt_file::RemainingCopies;
 use super::file::{FileId, FileSource, Location};
 use super::value_file::ValueFile;
 use super::writer::SharedWriter;
+use crate::store::image::files::space::Purpose;
 use crate::store::keys::extents::{Extent, ExtentFile};
 use crate::store::keys::frozen::FrozenKeys;
 use crate::store::{Error, Scratch};
@@ -88,12 +89,25 @@ impl PlannedExtent {
         } else if self.leaves_memory() {
             // An evicted extent switches to this snapshot's copy, because the other may be removed.
             self.file = Some(ValueFile::open(&writer.group.dir, file_id, writer.set)?);
+            self.maybe_evict_early(writer, file_id)?;
         }
         Ok(file_id)
     }
 
-    /// Evicts the extent as planned. The snapshot must be complete: after a failure, the extent
-    /// would occupy the space of a removed file, which the next attempt has to write again.
+    /// Frees memory that writes may be waiting for, or a temporary copy, before the snapshot is
+    /// complete. If the snapshot fails, the file stays for the next attempt.
+    fn maybe_evict_early(&self, writer: &SharedWriter, file_id: FileId) -> Result<(), Error> {
+        let dir = &writer.group.dir;
+        let is_urgent = self.should_evict && writer.group.pace.is_urgent();
+        if self.extent.is_in_scratch() || is_urgent && dir.fits(Purpose::SpareValues, 0) {
+            let file = ValueFile::open(dir, file_id, writer.set)?;
+            *file.pin.lock() = Some(dir.pin(&[file_id]));
+            self.extent.evict(file);
+        }
+        Ok(())
+    }
+
+    /// Evicts the extent as planned, once the snapshot is complete.
     pub(crate) fn maybe_evict(self) {
         if let Some(file) = self.file {
             self.extent.evict(file);

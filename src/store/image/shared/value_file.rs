@@ -12,6 +12,7 @@ use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::peer::FetchValue;
 use crate::store::image::files::Dir;
+use crate::store::image::files::pins::PinGuard;
 use crate::store::image::files::pool::PooledFile;
 use crate::store::keys::extents::ExtentFile;
 use crate::store::{Error, corruption};
@@ -21,6 +22,8 @@ pub(super) struct ValueFile {
     id: FileId,
     dir: Dir,
     set: FileSet,
+    /// Keeps the file under its name while no snapshot lists it.
+    pub(super) pin: Mutex<Option<PinGuard>>,
 }
 
 impl Dir {
@@ -42,7 +45,7 @@ impl ValueFile {
         let file = PooledFile::open(&dir.disk, &id.path(dir, set))?;
         let is_complete = file.with(|file| file.bytes())? == id.bytes_with_parity();
         let dir = Dir::new(Arc::clone(&dir.disk), dir.path.clone());
-        let file = ValueFile { file, id, dir, set };
+        let file = ValueFile { file, id, dir, set, pin: Mutex::default() };
         if is_complete { Ok(Arc::new(file)) } else { Err(file.corrupt(0, "wrong file length")) }
     }
 

@@ -82,8 +82,9 @@ impl SharedWriter {
         if self.is_intact(file_id)? {
             return Ok(true);
         }
-        let other_copy =
-            file_id.open(&self.group.dir, self.set.other()).and_then(SequentialReader::uncached);
+        let other_copy = file_id
+            .open(&self.group.paced_dir(), self.set.other())
+            .and_then(SequentialReader::uncached);
         match other_copy.and_then(|source| file_id.read(source)) {
             Ok(bytes) => self.write(file_id, &bytes).map(|()| true),
             Err(error) if error.is_lost() => Ok(false),
@@ -167,7 +168,7 @@ impl SharedWriter {
             return Ok(exists);
         }
         self.group.throttle(file_id.bytes as usize)?;
-        match file_id.verify(dir, self.set) {
+        match file_id.verify(&self.group.paced_dir(), self.set) {
             Err(Error::Disk(error)) if error.is_out_of_descriptors() => Err(error.into()),
             Err(error) => {
                 corruption::record();

@@ -105,7 +105,8 @@ impl Checkpoint {
     /// back. This is slow, so `on_progress` is called periodically.
     ///
     /// # Errors
-    /// [`Error::Disk`], or [`Error::Cancelled`] if `pace` is cancelled. No files are left behind.
+    /// [`Error::Disk`], or [`Error::Cancelled`] if `pace` is cancelled. Only the files of evicted
+    /// extents are left behind.
     ///
     /// # Panics
     /// If `meta.index` is not [`Checkpoint::index`], or the membership is longer than
