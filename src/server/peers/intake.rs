@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::SendStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::snapshots::{Error, RATE_MIN};
 use super::streams::{self, Frames, framed};
@@ -154,11 +154,16 @@ impl Receiver {
         if blocking(move || discard.is_due(&offer, &status, &target)).await? {
             send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset: 0 }))
                 .await?;
-            confirm_readable(frames, bytes).await?;
-            // Another leader may have brought this node up to date in the meantime.
-            self.check(&header, peer, service)?;
-            if !DiscardPolicy::is_safe(&header, &service.published().status) {
-                return Err(Error::NoSpace { bytes });
+            // Another leader may bring this node up to date, or wait to send its own snapshot.
+            let mut confirmed = std::pin::pin!(confirm_readable(frames, bytes));
+            let mut is_confirmed = false;
+            while !is_confirmed {
+                is_confirmed =
+                    timeout(RECHECK_INTERVAL, &mut confirmed).await.ok().transpose()?.is_some();
+                self.check(&header, peer, service)?;
+                if !DiscardPolicy::is_safe(&header, &service.published().status) {
+                    return Err(Error::NoSpace { bytes });
+                }
             }
             return Err(Error::NeedsOwnSpace { index: header.index });
         }
@@ -360,6 +365,8 @@ pub(super) fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a chunk that is not stored.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the sender of such chunks is checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an interrupted transfer is kept for resuming.
 const UNFINISHED_TTL: Duration = Duration::from_secs(60);
 /// The snapshot size above which a starting node sends its etcd clients to other members.
