@@ -87,6 +87,18 @@ pub fn stage_forced(node_dir: &Path) -> disk::Result<PathBuf> {
     files::create_dir(&staging).map(|()| staging)
 }
 
+/// Gives the directory from [`stage_forced`] hard links to the member's shared files, in the file
+/// set that a first snapshot uses. Also frees the member's ballast file, which a start recreates.
+pub(crate) fn share_with_staged(node_dir: &Path) -> disk::Result<()> {
+    let (from, to) = (snapshots_dir(node_dir), snapshots_dir(&node_dir.join(FORCED_STAGING)));
+    files::create_dir(&to)?;
+    for name in OsDisk.list(&from)?.iter().filter(|name| name.ends_with(SHARED_FILE_SUFFIX)) {
+        // Ignore errors: the snapshot writes any file that is missing.
+        let _ = std::fs::hard_link(from.join(name), to.join(name.replace(".b.", ".a.")));
+    }
+    Reserve::discard(&OsDisk, &wal_dir(node_dir))
+}
+
 /// Replaces the member's data with the complete data from [`stage_forced`].
 ///
 /// # Errors

@@ -43,6 +43,7 @@ use crate::store::{self, Store};
 use crate::wal::{self, Writer};
 
 /// The options of [`open`] and [`init`](super::init).
+#[derive(Clone)]
 pub struct OpenOptions {
     pub dir: PathBuf,
     /// The disk that holds the data directory.

@@ -1,6 +1,7 @@
 //! Forced recovery: turns the survivor of a cluster that has lost its quorum into a new cluster.
 //!
-//! The new data is built in a subdirectory, and then replaces the old data.
+//! The new data is built in a subdirectory, and then replaces the old data. If the disk cannot hold
+//! both, they share their files until then, and the old data is not kept.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Index, Term};
 use crate::server::{self, PathProbe, Settings};
-use crate::store::Recovery;
-use crate::store::snapshot::Preview;
+use crate::store::snapshot::{Preview, Purpose};
+use crate::store::{Recovery, with_parity};
 use crate::{datadir, wal};
 
 /// What a forced recovery has kept.
@@ -35,6 +36,8 @@ pub struct Forced {
     pub others: Vec<String>,
     /// The new cluster's first revision.
     pub revision: Revision,
+    /// Whether the old data is in a `lost-N` directory.
+    pub keeps_old_data: bool,
 }
 
 /// Performs [`Intent::Force`]. Returns `None` if the flag has already taken effect: when it is left
@@ -91,10 +94,24 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
     });
     new.rebase.recovery = Some(Recovery::new("cluster.force", old.revision.0));
     let staged = Settings { data: datadir::stage_forced(data)?, ..settings.clone() };
+    let snapshots = node::snapshots_dir(&options.disk, data);
+    // The running node needs its reserve too, or it would reject all new data.
+    let bytes = with_parity(store.bytes() + store.mutable_bytes()) + store.reclaim_step_bytes();
+    let has_space = snapshots.fits(Purpose::Snapshot, bytes + 3 * settings.segment_bytes);
+    if !has_space {
+        snapshots.remove_second_copies().map_err(node::Error::from)?;
+        datadir::share_with_staged(data)?;
+    }
     let mut state = State::Store { store: Box::new(store), cluster: old.cluster };
     let revision = node::restore_state(&server::load_options(&staged)?, &mut state, &new)?;
     datadir::install_forced(data)?;
-    Ok(Forced { old, term: last.1, committed, corruption, others, revision })
+    // While the old data has links to the files, no delete can free their space. A corrupt WAL may
+    // have entries that the new data lacks.
+    let keeps_old_data = has_space || corruption.is_some();
+    if !keeps_old_data && let Some(lost) = datadir::lost_dirs(&OsDisk, data).first() {
+        datadir::remove_lost(&OsDisk, lost)?;
+    }
+    Ok(Forced { old, term: last.1, committed, corruption, others, revision, keeps_old_data })
 }
 
 /// The name and address of another member whose peer port responds, if there is one. The probe

@@ -28,11 +28,15 @@ pub(super) fn force_new_cluster(runtime: &Runtime, settings: &Settings) -> Resul
 
 /// Describes what the new cluster has, and what it may lack.
 pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
-    let Forced { old, term, committed, corruption, others, revision } = forced;
+    let Forced { old, term, committed, corruption, others, revision, keeps_old_data } = forced;
+    let old_data = if *keeps_old_data {
+        "The old data is kept in a lost-N directory in"
+    } else {
+        "The disk has no space for a copy, so the new data has replaced the old data in"
+    };
     let mut lines = vec![format!(
         "Forced a new cluster with {} as its only member: {} at revision {} (entry {}, term \
-         {term}). Revisions continue at {revision}. The old data is kept in a lost-N directory in \
-         {}.",
+         {term}). Revisions continue at {revision}. {old_data} {}.",
         settings.name,
         keys(old.keys),
         old.revision,

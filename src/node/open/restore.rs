@@ -72,19 +72,17 @@ impl State {
     ) -> Result<SnapshotInfo, store::Error> {
         let membership = membership.encode();
         let meta = |index| SnapshotMeta { cluster: id, index, term, membership };
-        // An interrupted attempt may have left a snapshot with a higher index.
-        to.remove_unfinished()?;
-        to.retain(0)?;
         match self {
             State::File { dir, path } => {
+                to.clear()?;
                 to.restore_from(dir, path, Some(rebase), |old| meta(old.index))
             }
             State::Store { store, .. } => {
                 store.rebase(rebase);
                 let meta = meta(store.applied_index());
-                let mut checkpoint = store.checkpoint();
-                checkpoint.copies = snapshot::Copies::One;
-                checkpoint.write(to, &meta, pace, &mut || ())
+                let info = store.checkpoint().replace_all(to, &meta, pace)?;
+                // A snapshot tolerates lost values, but a new cluster has no peer to supply them.
+                if store.has_corrupt_values() { Err(store::Unreadable.into()) } else { Ok(info) }
             }
         }
     }
@@ -131,7 +129,10 @@ pub fn restore_in_term(
         // The snapshots of a node that has lost its WAL may be the last copy of its data.
         return Err(Error::NotEmpty(options.dir.clone()));
     }
-    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
+    // The node sizes its segments and its ballast file when it starts, in the space that is left.
+    let mut small = options.clone();
+    small.log.segment_bytes = options.log.segment_bytes.min(1 << 20);
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(&small)?;
     let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term, pace);
     let written = written.inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.

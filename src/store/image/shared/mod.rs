@@ -126,7 +126,7 @@ impl Dir {
     }
 
     /// Protects both copies of the given files from removal until the returned guard is dropped.
-    fn pin(&self, files: &[FileId]) -> PinGuard {
+    pub(super) fn pin(&self, files: &[FileId]) -> PinGuard {
         let names = files.iter().flat_map(|it| [FileSet::A, FileSet::B].map(|set| it.name(set)));
         self.pins.clone().unwrap_or_default().pin(names.collect())
     }

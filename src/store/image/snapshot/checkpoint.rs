@@ -123,6 +123,19 @@ impl Checkpoint {
         self.write_files(dir, meta, pace, on_progress).inspect_err(|_| _ = dir.remove_unused())
     }
 
+    /// Like [`Checkpoint::write`], but first removes all of `dir` that the snapshot cannot reuse.
+    pub(crate) fn replace_all(
+        mut self,
+        dir: &Dir,
+        meta: &SnapshotMeta,
+        pace: &Pace,
+    ) -> Result<SnapshotInfo, Error> {
+        let _pins = dir.pin(&reusable_files(&self.frozen, self.chunk_bytes));
+        dir.clear()?;
+        (self.copies, self.verify_all) = (Copies::One, true);
+        self.write(dir, meta, pace, &mut || ())
+    }
+
     fn write_files(
         self,
         dir: &Dir,

@@ -89,6 +89,11 @@ impl Dir {
         if self.fits(Purpose::UnusedFiles, 0) { Ok(()) } else { self.remove_unused() }
     }
 
+    /// Removes all snapshots. An interrupted restore may have left one with a higher index.
+    pub(crate) fn clear(&self) -> Result<(), Error> {
+        self.remove_temporary().and_then(|()| self.retain(0)).map(drop)
+    }
+
     pub(crate) fn remove_temporary(&self) -> Result<(), Error> {
         let names = self.names()?;
         let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
