@@ -213,19 +213,12 @@ fn compact_shards(writer: &mut Writer, pace: &Pace) {
 /// Runs `work` on another thread, and keeps putting keys until it finishes.
 fn run_with_puts<T: Send>(writer: &mut Writer, work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
-        let work = scope.spawn(|| {
-            lower_priority();
-            work()
-        });
+        let work = scope.spawn(work);
         while !work.is_finished() {
             writer.put();
         }
         work.join().unwrap()
     })
-}
-
-fn lower_priority() {
-    rustix::process::setpriority_process(None, 5).unwrap();
 }
 
 /// Reads existing keys until `shared.done` is set.

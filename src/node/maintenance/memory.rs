@@ -159,7 +159,7 @@ impl Maintenance {
         unsaved_bytes / 5 > self.unsaved_bytes_max(usage) / 4
     }
 
-    /// Lets entries that add no long values pass, because a failed snapshot has evicted nothing.
+    /// Lets entries that add no long values pass, because the snapshot has failed.
     pub(super) fn tolerate_unsaved(&mut self, usage: &Usage) {
         let tolerated = self.backpressure.unsaved_at_failure;
         if self.failures == 0 || !self.blocks_applying(usage, tolerated) {

@@ -204,7 +204,7 @@ impl Maintenance {
         let (compaction, snapshot) = (self.compaction_reason(usage), self.snapshot_reason(usage));
         let reason = compaction.or(snapshot)?;
         let is_for_growth = self.is_log_long(usage)
-            || self.minor_reason(usage).is_some()
+            || self.backlog_reason(usage).is_some()
             || compaction.is_some()
             || usage.is_full()
             || self.is_reclaiming(usage);
@@ -235,7 +235,7 @@ impl Maintenance {
         self.round.iter_mut().for_each(|round| round.left = 0);
     }
 
-    /// The compaction copies at most `disk_bytes` out of files, and the shards may grow to `bytes_max`.
+    /// It copies at most `disk_bytes` out of files, while the shards may grow to `bytes_max`.
     pub(super) fn on_compaction_started(&mut self, disk_bytes: u64, bytes_max: u64) {
         self.round.iter_mut().for_each(|round| round.has_compacted = true);
         self.compaction_bytes_max = Some(bytes_max);

@@ -54,10 +54,10 @@ impl Maintenance {
             (Reason::SecondCopy, self.lacks_second_copy(usage)),
             (Reason::Idle, self.quiet_ticks >= QUIET_TICKS && self.would_start_faster(usage)),
         ]);
-        reason.filter(|_| self.needs_snapshot(usage)).or_else(|| self.minor_reason(usage))
+        reason.filter(|_| self.needs_snapshot(usage)).or_else(|| self.backlog_reason(usage))
     }
 
-    pub(super) fn minor_reason(&self, usage: &Usage) -> Option<Reason> {
+    pub(super) fn backlog_reason(&self, usage: &Usage) -> Option<Reason> {
         first([
             (Reason::Eviction, self.should_evict(usage)),
             (Reason::Replay, self.is_replay_slow(usage) && self.needs_snapshot(usage)),
