@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::maintenance::{Growth, Usage, WRITE_OVERHEAD_BYTES};
 use super::reads::{ReadKind, WaitingRead};
 use super::value_read_job::ClientWrite;
 use super::{
@@ -55,34 +56,20 @@ struct PendingWrite {
     grants: Vec<LeaseId>,
 }
 
-/// An upper bound on what writes may add to the store. Even a short append copies the whole value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Growth {
-    /// The plain length of the values.
-    value_bytes: PlainBytes,
-    /// Bytes of store memory, including keys and overhead.
-    pub(super) store_bytes: u64,
-    /// How much more memory the values would take without compression.
-    pub(super) saved_bytes: u64,
+/// What a write has already waited for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    ValuesRead,
+    Delayed,
 }
 
-impl Growth {
-    pub(super) fn add(&mut self, other: Growth) {
-        self.value_bytes += other.value_bytes;
-        self.store_bytes += other.store_bytes;
-        self.saved_bytes += other.saved_bytes;
-    }
-
-    /// Whether no capacity is reserved.
-    pub(super) fn is_none(&self) -> bool {
-        *self == Growth::default()
-    }
-
-    pub(super) fn remove(&mut self, other: Growth) {
-        self.value_bytes.0 -= other.value_bytes.0;
-        self.store_bytes -= other.store_bytes;
-        self.saved_bytes -= other.saved_bytes;
-    }
+enum Verdict {
+    /// With the store capacity that the write may need, and the leases that it may grant.
+    Admit(Growth, Vec<LeaseId>),
+    ReadValues,
+    /// With the bytes that the write adds to the store.
+    Delay(u64),
 }
 
 /// The store capacity that a write needs.
@@ -134,14 +121,11 @@ impl Node {
     /// Batches the newly arrived requests: writes into one proposal, reads into one ReadIndex.
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
-        let mut writes = Vec::new();
         let mut reads = Vec::new();
         let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
-        let deferred = self.take_value_reads(input);
-        if !input.requests.is_empty() || !deferred.is_empty() {
-            self.update_restrictions();
-        }
-        writes.extend(deferred.into_iter().filter_map(|write| self.admit_write(write, true)));
+        // No request changes the store before it is applied.
+        let usage = &self.usage();
+        let mut writes = self.resume_writes(usage, input);
         for Request { responder, body } in input.requests.drain(..) {
             let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
                 continue;
@@ -153,9 +137,8 @@ impl Node {
             match body {
                 RequestBody::Write { client, command }
                 | RequestBody::WriteAnywhere { client, command } => {
-                    writes.extend(
-                        self.admit_write(ClientWrite { responder, client, command }, false),
-                    );
+                    let write = ClientWrite { responder, client, command };
+                    writes.extend(self.admit_write(usage, write, Stage::New));
                 }
                 RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                     self.manage(responder, manage, output);
@@ -169,7 +152,7 @@ impl Node {
                     responder.refuse(Refusal::BUSY);
                 }
                 RequestBody::FetchSnapshot(want) => {
-                    self.snapshots.request(responder, want.at_least);
+                    self.waiters.snapshots.push((responder, want.at_least));
                 }
                 RequestBody::Committed { after, bytes_max } => {
                     responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
@@ -193,7 +176,7 @@ impl Node {
             self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
         }
         let has_internal = self.is_clock_overdue()
-            || self.is_maintenance_due()
+            || self.is_maintenance_due(usage)
             || self.raise_level_command(false).is_some()
             || self.lessor.is_due();
         if !writes.is_empty() || has_internal {
@@ -211,24 +194,46 @@ impl Node {
         committed.membership.is_unconfirmed_takeover()
     }
 
-    /// Checks a client's write, and rejects it, defers it, or counts it toward the store's growth.
-    fn admit_write(&mut self, write: ClientWrite, was_deferred: bool) -> Option<PendingWrite> {
-        let ClientWrite { responder, client, command } = write;
-        match self.check_command(&client, &command, was_deferred) {
-            Ok(None) => {
-                self.defer_write(ClientWrite { responder, client, command });
-                None
-            }
-            Ok(Some((growth, grants))) => {
+    /// Checks the writes again that have waited for maintenance or for their values.
+    fn resume_writes(&mut self, usage: &Usage, input: &mut Input) -> Vec<PendingWrite> {
+        let deferred = self.take_value_reads(input);
+        if !input.requests.is_empty() || !deferred.is_empty() || !self.delayed.is_empty() {
+            self.update_restrictions();
+        }
+        let mut writes = Vec::new();
+        while let Some(write) =
+            self.delayed.pop_if(|bytes| !self.maintenance.must_delay(usage, self.growth, bytes))
+        {
+            writes.extend(self.admit_write(usage, write, Stage::Delayed));
+        }
+        for write in deferred {
+            writes.extend(self.admit_write(usage, write, Stage::ValuesRead));
+        }
+        writes
+    }
+
+    /// Checks a client's write, and rejects it, queues it, or counts it toward the store's growth.
+    fn admit_write(
+        &mut self,
+        usage: &Usage,
+        write: ClientWrite,
+        stage: Stage,
+    ) -> Option<PendingWrite> {
+        match self.check_command(usage, &write.client, &write.command, stage) {
+            Ok(Verdict::Admit(growth, grants)) => {
                 self.growth.add(growth);
-                Some(PendingWrite { responder, client: Some(client), command, growth, grants })
+                let (responder, client, command) =
+                    (write.responder, Some(write.client), write.command);
+                return Some(PendingWrite { responder, client, command, growth, grants });
             }
+            Ok(Verdict::ReadValues) => self.defer_write(write),
+            Ok(Verdict::Delay(store_bytes)) => self.delayed.push(write, store_bytes),
             Err(refusal) => {
                 self.outcomes.refused += 1;
-                responder.refuse(refusal);
-                None
+                write.responder.refuse(refusal);
             }
         }
+        None
     }
 
     /// Forwards a request to the leader if it must and may be forwarded, and otherwise returns it.
@@ -407,14 +412,14 @@ impl Node {
         }
     }
 
-    /// Validates and authorizes a command. Returns the store capacity that it may need, and the
-    /// leases that it may grant; `None` if it must be deferred until its values have been read.
+    /// Validates and authorizes a command.
     fn check_command(
         &mut self,
+        usage: &Usage,
         client: &ClientIdentity,
         bytes: &[u8],
-        was_deferred: bool,
-    ) -> Result<Option<(Growth, Vec<LeaseId>)>, Refusal> {
+        stage: Stage,
+    ) -> Result<Verdict, Refusal> {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_internal() {
@@ -423,7 +428,7 @@ impl Node {
         self.authorize(client, || accesses::of_command(&command))?;
         self.check_level(&command)?;
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
-            return Ok(Some(Default::default()));
+            return Ok(Verdict::Admit(Growth::default(), Vec::new()));
         };
         self.authorize_leases(client, op)?;
         // Another node may not have applied the end of the migration yet.
@@ -441,24 +446,30 @@ impl Node {
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
         if self.raft.role() == RoleKind::Leader
-            && !was_deferred
+            && stage == Stage::New
             && !self.store.has_cached_values(op)
         {
-            return Ok(None);
+            return Ok(Verdict::ReadValues);
         }
-        let growth = self.check_capacity(need)?;
+        let growth = self.check_capacity(usage, need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
             return Err(Refusal::BUSY);
         }
         if matches!(op, Op::Transact(_)) {
-            self.check_deletion(need.deleted_keys)?;
+            self.maintenance.check_deletion(usage, self.growth, need.deleted_keys)?;
         }
         if need.adds {
             let own_bytes = growth.store_bytes - need.deleted_keys * DELETION_BYTES;
-            self.check_memory(own_bytes, growth.saved_bytes)?;
+            let must_wait = !self.delayed.is_empty()
+                || self.maintenance.must_delay(usage, self.growth, own_bytes);
+            if must_wait && stage != Stage::Delayed {
+                let is_full = self.delayed.is_full(self.settings.memory.unsynced_bytes_max / 2);
+                return if is_full { Err(Refusal::BUSY) } else { Ok(Verdict::Delay(own_bytes)) };
+            }
+            self.maintenance.check_memory(usage, self.growth, own_bytes, growth.saved_bytes)?;
         }
         self.restrictions.record(&command, self.store.users());
-        Ok(Some((growth, grants)))
+        Ok(Verdict::Admit(growth, grants))
     }
 
     /// The rejection of a write that an alarm forbids.
@@ -595,37 +606,34 @@ impl Node {
         (known + self.proposals.len()) as u64
     }
 
-    /// Whether the store has no capacity for more data.
-    pub(super) fn is_store_full(&self) -> bool {
-        let bytes = self.store.bytes();
-        bytes > self.arena_bytes_max() || bytes + WRITE_OVERHEAD_BYTES > self.store.capacity()
-    }
-
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn check_capacity(
-        &mut self,
+        &self,
+        usage: &Usage,
         RequiredCapacity { growth, adds, .. }: RequiredCapacity,
     ) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
-        let is_full = self.disk_space != DiskSpace::Available && stays_leader;
-        if is_full
-            && self.leader_transfer.is_due
-            && (adds || self.disk_space == DiskSpace::Exhausted)
-        {
+        let space = self.maintenance.disk.space();
+        let is_full = space != DiskSpace::Available && stays_leader;
+        if is_full && self.leader_transfer.is_due && (adds || space == DiskSpace::Exhausted) {
             return Err(Refusal::BUSY);
         }
-        if is_full && self.disk_space == DiskSpace::Exhausted {
-            return Err(self.disk_refusal());
+        if is_full && space == DiskSpace::Exhausted {
+            return Err(self.maintenance.disk_refusal(usage));
         }
         if !adds {
             return Ok(growth);
         }
         if is_full {
-            return Err(self.disk_refusal());
+            return Err(self.maintenance.disk_refusal(usage));
         }
-        if self.is_store_full() {
-            return Err(if self.will_free_space() { Refusal::BUSY } else { Refusal::NoSpace });
+        if usage.is_full() {
+            return Err(if self.maintenance.will_free_space(usage) {
+                Refusal::BUSY
+            } else {
+                Refusal::NoSpace
+            });
         }
         if stays_leader {
             self.check_cluster_limits(growth.value_bytes.stored(growth.saved_bytes).0)?;
@@ -635,10 +643,7 @@ impl Node {
             return Err(Refusal::NoSpace);
         }
         let store_bytes = self.store.bytes() + self.growth.store_bytes + growth.store_bytes;
-        if store_bytes > capacity || self.should_throttle(growth.store_bytes) {
-            return Err(Refusal::BUSY);
-        }
-        Ok(growth)
+        if store_bytes > capacity { Err(Refusal::BUSY) } else { Ok(growth) }
     }
 
     /// The rejection that redirects a client to the leader, if one is known.
@@ -676,6 +681,3 @@ const STAMP_BYTES_ESTIMATE: usize = 32;
 const VISITS_MAX: u64 = 4;
 /// The number of keys that a transaction may always scan, however small the store is.
 const VISITS_MIN: u64 = 1 << 23;
-/// The memory that a write needs in addition to its key and value: the skiplist node and its links,
-/// the version record and the index entry.
-const WRITE_OVERHEAD_BYTES: u64 = 256;

@@ -105,7 +105,8 @@ impl Checkpoint {
     /// back. This is slow, so `on_progress` is called periodically.
     ///
     /// # Errors
-    /// [`Error::Disk`], or [`Error::Cancelled`] if `pace` is cancelled. No files are left behind.
+    /// [`Error::Disk`], or [`Error::Cancelled`] if `pace` is cancelled. Only the files of evicted
+    /// extents are left behind.
     ///
     /// # Panics
     /// If `meta.index` is not [`Checkpoint::index`], or the membership is longer than
@@ -120,6 +121,19 @@ impl Checkpoint {
         assert_eq!(meta.index, self.applied, "the metadata matches the checkpoint's index");
         // Ignore errors of the cleanup: the next snapshot removes any leftover files.
         self.write_files(dir, meta, pace, on_progress).inspect_err(|_| _ = dir.remove_unused())
+    }
+
+    /// Like [`Checkpoint::write`], but first removes all of `dir` that the snapshot cannot reuse.
+    pub(crate) fn replace_all(
+        mut self,
+        dir: &Dir,
+        meta: &SnapshotMeta,
+        pace: &Pace,
+    ) -> Result<SnapshotInfo, Error> {
+        let _pins = dir.pin(&reusable_files(&self.frozen, self.chunk_bytes));
+        dir.clear()?;
+        (self.copies, self.verify_all) = (Copies::One, true);
+        self.write(dir, meta, pace, &mut || ())
     }
 
     fn write_files(
