@@ -125,6 +125,19 @@ fn writes_are_admitted_in_proportion_to_the_progress_of_a_snapshot() {
 }
 
 #[test]
+fn a_full_store_expects_space_until_its_round_has_ended() {
+    let (mut planner, mut usage) = settled();
+    (usage.store_bytes_max, usage.store.shards) = (90 * MIB, 2);
+    compact_history(&mut usage, 30 * MIB);
+    assert_eq!(planner.poll(&usage).map(|it| it.1), Some(Reason::Memory));
+    planner.on_compaction_started(0, u64::MAX);
+    planner.on_compacted(CopyReport::default(), Some(0));
+    assert!(planner.will_free_space(&usage));
+    planner.end_compactions();
+    assert!(!planner.will_free_space(&usage));
+}
+
+#[test]
 fn each_state_has_its_reason() {
     for (row, &(reason, has_snapshot, change)) in ROWS.iter().enumerate() {
         let (mut planner, mut usage) = settled();

@@ -185,7 +185,9 @@ impl Maintenance {
     pub(crate) fn will_free_space(&self, usage: &Usage) -> bool {
         let has_compacted = usage.store.oldest > self.last_round.oldest;
         let has_new_revisions = usage.store.revision > self.last_round.oldest;
+        let round = self.round.filter(|it| matches!(it.reason, Reason::Memory | Reason::Garbage));
         self.compaction_bytes_max.is_some()
+            || round.is_some_and(|it| it.left > 0)
             || has_new_revisions && self.is_under_pressure(usage)
             || self.settings.retention.is_strict() && usage.is_full() && has_compacted
             || usage.awaits_member_compaction
