@@ -136,7 +136,7 @@ fn load_keys(settings: &Settings) -> Result<EtcdPeers, String> {
 
 /// Performs once the checks that a standby repeats, and returns the warnings.
 pub async fn check_cluster(
-    files: &Arc<EtcdFiles>,
+    files: &EtcdFiles,
     settings: &Settings,
     imported: &Imported,
 ) -> Result<Vec<String>, String> {
@@ -152,13 +152,25 @@ pub async fn check_cluster(
     let local = if files.is_live() { LocalMember::Etcd } else { LocalMember::Stopped };
     let mut survey = Survey::new(&files.state, settings, imported, local);
     survey.check_credentials().await?;
-    let mut findings = survey.run().await;
+    let findings = survey.run().await;
     if !findings.obstacles.is_empty() {
         return Err(findings.obstacles.join("; "));
     }
-    let running = hashes::running_members(files, settings, PROBE_TIMEOUT).await;
-    findings.warnings.extend(hashes::compare(files, settings, imported, &running).await?);
     Ok(findings.warnings)
+}
+
+/// Compares the data with the members that run etcd, which blocks the writes of each in turn.
+/// Returns the warnings.
+pub async fn compare_members(
+    files: &Arc<EtcdFiles>,
+    settings: &Settings,
+    imported: &Imported,
+) -> Result<Vec<String>, String> {
+    if !files.state.has_run {
+        return Ok(Vec::new());
+    }
+    let running = hashes::running_members(files, settings, PROBE_TIMEOUT).await;
+    hashes::compare(files, settings, imported, &running).await
 }
 
 /// Warns if a rolling replacement has a step at which neither etcd nor Quicraft has a quorum.

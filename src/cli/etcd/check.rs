@@ -17,6 +17,15 @@ use crate::startup::etcd_check;
 use crate::store::Scratch;
 use crate::text::human_bytes;
 
+/// Why a member is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// `migrate check`, which also makes the members compute their hashes.
+    Report,
+    /// A supervisor repeats its check, which therefore must not block etcd.
+    Wait,
+}
+
 /// A member that can be taken over.
 pub(super) struct Checked {
     pub(super) state: MemberState,
@@ -27,7 +36,7 @@ pub(super) struct Checked {
 }
 
 pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
-    let Checked { state, warnings, summary, keys, bytes } = validate(arguments)?;
+    let Checked { state, warnings, summary, keys, bytes } = validate(arguments, Purpose::Report)?;
     for warning in warnings.into_iter().chain(etcd_check::rollout_warning(&state)) {
         eprint_line(format_args!("warning: {warning}"));
     }
@@ -36,7 +45,7 @@ pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
 
 /// Checks the member that etcd runs with these arguments and this process's environment. The call
 /// blocks, so it must not be made from an asynchronous task.
-pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
+pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Checked> {
     let CommandLine::Start(flags) = sources::parse(arguments)? else {
         return Err(Failure::usage("specify the flags with which etcd runs"));
     };
@@ -61,7 +70,14 @@ pub(super) fn validate(arguments: &[OsString]) -> Result<Checked> {
         etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
     // A node raises its limit on open files in the same way.
     check_files(0).map_err(Failure::usage)?;
-    let checked = runtime.block_on(etcd_check::check_cluster(&files, &config.settings, &imported));
+    let checked = runtime.block_on(async {
+        let mut warnings = etcd_check::check_cluster(&files, &config.settings, &imported).await?;
+        if purpose == Purpose::Report {
+            warnings
+                .extend(etcd_check::compare_members(&files, &config.settings, &imported).await?);
+        }
+        Ok(warnings)
+    });
     runtime.shutdown_background();
     config.warnings.extend(checked.map_err(refused)?);
     let Imported { store, bytes, warnings, .. } = imported;

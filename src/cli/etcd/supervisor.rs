@@ -246,7 +246,8 @@ impl Inspector for Member {
     }
 
     fn validate(&self) -> Result<(MemberState, Vec<String>), String> {
-        let checked = check::validate(&self.arguments).map_err(|failure| failure.to_string())?;
+        let checked = check::validate(&self.arguments, check::Purpose::Wait)
+            .map_err(|failure| failure.to_string())?;
         Ok((checked.state, checked.warnings))
     }
 }

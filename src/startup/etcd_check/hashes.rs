@@ -1,7 +1,7 @@
 //! Compares a member's data with the members that run etcd, as etcd's own corruption check does.
 //!
 //! This covers the revisions that an earlier standby lacks, because etcd reports its hash even
-//! without a quorum.
+//! without a quorum. A member applies no write while it hashes, so only one is asked at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,12 +56,15 @@ pub(crate) async fn compare(
         let (files, keys) = (Arc::clone(files), imported.store.reader());
         task::spawn_blocking(move || files.key_hash(&keys, Revision(revision)).ok()?).await.ok()?
     };
-    let requests = join_all(others.iter().map(|(_, url)| request_up_to(url, settings, latest)));
-    let (at_latest, responses) = tokio::join!(own_hash(latest), requests);
-    let (mut different, mut warnings) = (Vec::new(), Vec::new());
-    for ((member, _), response) in others.into_iter().zip(responses) {
-        let hashes = match response {
-            Some((revision, theirs)) if revision == latest => at_latest.zip(Some(theirs)),
+    let (mut at_latest, mut different, mut warnings) = (None, Vec::new(), Vec::new());
+    for (member, url) in others {
+        let hashes = match request_up_to(url, settings, latest).await {
+            Some((revision, theirs)) if revision == latest => {
+                if at_latest.is_none() {
+                    at_latest = own_hash(latest).await;
+                }
+                at_latest.zip(Some(theirs))
+            }
             Some((revision, theirs)) => own_hash(revision).await.zip(Some(theirs)),
             None => None,
         };
