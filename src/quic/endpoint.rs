@@ -17,7 +17,7 @@ use quinn::TokioRuntime as EndpointRuntime;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{AsyncUdpSocket, Connection, ConnectionError, Endpoint, Incoming, Runtime};
 use rustls::pki_types::CertificateDer;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::fallback::wire::canonical;
 use super::fallback::{self, FallbackSocket};
@@ -34,8 +34,7 @@ pub const CONNECTIONS_MAX_DEFAULT: usize = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The dial timeout for peers. It is short because peers redial continuously.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clients may be far away and set their own timeout, so only QUIC's idle timeout applies.
-const CLIENT_DIAL_TIMEOUT: Duration = Duration::MAX;
+const PEER_DIAL_STEPS: u32 = 20;
 
 /// Opens a listening endpoint. Must be called in the tokio runtime that will drive it.
 ///
@@ -236,17 +235,27 @@ pub(super) async fn connect(
             }
         }
     };
-    let limit = match kind {
-        PortKind::Peer => PEER_DIAL_TIMEOUT,
-        PortKind::Client => CLIENT_DIAL_TIMEOUT,
+    let outcome = tokio::select! {
+        biased;
+        outcome = on_any_path => outcome?,
+        // Clients may be far away and set their own timeout, so only QUIC's idle timeout applies.
+        () = peer_dial_timeout(), if matches!(kind, PortKind::Peer) => Err(ConnectionError::TimedOut),
     };
-    match timeout(limit, on_any_path).await.map_err(|_| Error::TimedOut { addr })?? {
+    match outcome {
         Ok(connection) => Ok(connection),
         Err(ConnectionError::TimedOut) => Err(Error::TimedOut { addr }),
         Err(error) => Err(match rejection() {
             Some(rejection) => Error::Rejected { addr, rejection },
             None => disconnected(addr, &error),
         }),
+    }
+}
+
+/// Sleeps in steps, so that the time in which this thread cannot run extends the timeout. On a
+/// starved machine, no handshake would otherwise complete.
+async fn peer_dial_timeout() {
+    for _ in 0..PEER_DIAL_STEPS {
+        sleep(PEER_DIAL_TIMEOUT / PEER_DIAL_STEPS).await;
     }
 }
 

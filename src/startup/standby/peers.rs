@@ -1,6 +1,7 @@
 //! Publishes a standby's report, and polls the other members for theirs.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -100,8 +101,11 @@ impl Peers {
     pub(super) async fn close(mut self) {
         self.tasks.shutdown().await;
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        let is_free = || UdpSocket::bind(self.address).and(TcpListener::bind(self.address)).is_ok();
-        while !is_free() && Instant::now() < deadline {
+        // The UDP socket is this process's own, and is released once its connections have drained.
+        // Another process may hold the TCP port, without which the node can run.
+        while UdpSocket::bind(self.address).is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
+            || TcpListener::bind(self.address).is_err() && Instant::now() < deadline
+        {
             sleep(Duration::from_millis(5)).await;
         }
     }
