@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
@@ -41,6 +42,7 @@ pub(crate) struct Rollout {
     /// The minimum time from the start to a takeover.
     backoff: Duration,
     logged: String,
+    reason: watch::Sender<String>,
 }
 
 /// What a supervisor reports.
@@ -77,7 +79,13 @@ impl Rollout {
         backoff: Duration,
     ) -> Rollout {
         let checks = Checks::new(inspector, state);
-        Rollout { settings, checks, started: Instant::now(), backoff, logged: String::new() }
+        let (started, reason) = (Instant::now(), watch::Sender::new(CHECKING.to_owned()));
+        Rollout { settings, checks, started, backoff, logged: String::new(), reason }
+    }
+
+    /// What the takeover is waiting for.
+    pub(crate) fn reason(&self) -> watch::Receiver<String> {
+        self.reason.subscribe()
     }
 
     /// Completes when etcd must be stopped.
@@ -173,6 +181,7 @@ impl Rollout {
     }
 
     fn log(&mut self, why: &str) {
+        self.reason.send_replace(if why.is_empty() { CHECKING } else { why }.to_owned());
         if !why.is_empty() && why != self.logged {
             warn!("etcd keeps running, and the takeover is waiting: {why}");
             why.clone_into(&mut self.logged);
@@ -324,6 +333,7 @@ fn credentials() -> Result<Credentials> {
     Ok(Credentials::self_signed(identity, &[], &secret.map(u64::to_le_bytes).concat())?)
 }
 
+const CHECKING: &str = "the members are loading and checking their data";
 /// Long enough for several queries of each other member. etcd serves in the meantime.
 const COUNTDOWN: Duration = Duration::from_secs(1);
 /// Shortens the backoff when etcd may have no quorum.

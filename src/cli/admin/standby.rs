@@ -1,5 +1,7 @@
 //! `quicraft status` for members that are in standby for etcd, and so accept no native client.
 
+pub(crate) mod supervisor;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -20,11 +22,22 @@ pub(crate) fn status(args: &StatusArgs, flags: &ClientFlags) -> Result {
             .with_client(false, async |client, output| status::run(args, client, output).await);
         let Err(Failure::Connect(DetailedError { dials, .. })) = &shown else { return shown };
         let runtime = runtime()?;
-        let Some(first) = runtime.block_on(query(dials, flags)) else { return shown };
+        let Some(first) = runtime.block_on(query(dials, flags)) else {
+            return waiting_supervisor(dials, flags).map_or(shown, Err);
+        };
         let Some(last) = runtime.block_on(show(first, args, dials, flags))? else { continue };
         let code = if last.is_forwarding { Exit::REFUSED } else { Exit::UNAVAILABLE };
         return if args.check { Err(Failure::new(code, problem(&last))) } else { Ok(()) };
     }
+}
+
+/// Explains why an endpoint on this machine still runs etcd.
+fn waiting_supervisor(dials: &[DialError], flags: &ClientFlags) -> Option<Failure> {
+    dials.iter().filter(|dial| matches!(dial.cause, Cause::Http(_))).find_map(|dial| {
+        let why = supervisor::query(&dial.address, flags.timeout)?;
+        let text = format!("{} runs etcd, and the takeover is waiting: {why}", dial.address);
+        Some(Failure::new(Exit::UNAVAILABLE, text))
+    })
 }
 
 /// Prints the status, repeatedly for `--watch`. Returns the last one, unless the standby has ended.

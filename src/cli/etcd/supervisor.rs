@@ -29,6 +29,7 @@ use self::child::{Etcd, Event};
 use super::options::Options;
 use super::settings::{BINARY_VARIABLE, STAGE_VARIABLE};
 use super::{check, cluster};
+use crate::cli::admin::standby;
 use crate::cli::console::{Failure, Result, block_stop_signals, eprint_line, terminate_by};
 use crate::cli::host::{node, stop};
 use crate::datadir::{self, DirState, EtcdDir};
@@ -116,6 +117,8 @@ pub(super) fn maybe_supervise(
     command.args(arguments).env_remove(BINARY_VARIABLE).env_remove(STAGE_VARIABLE);
     let rollout = Rollout::new(config.settings, Arc::new(member), state, backoff(failures));
     let runtime = node::new_runtime()?;
+    let urls = options.listen_client_urls.iter().chain(&options.advertise_client_urls);
+    runtime.spawn(standby::supervisor::serve(urls.cloned().collect(), rollout.reason()));
     let outcome = runtime.block_on(supervise(&mut command, rollout));
     // Do not wait for a check.
     runtime.shutdown_background();

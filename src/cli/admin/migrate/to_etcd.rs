@@ -81,7 +81,11 @@ pub(super) fn run(data: &Path, undecided: Option<Decision>, output: &Output) -> 
             )
         }
     };
-    output.line(|| text, || json).map_err(Failure::after_change)
+    output.line(|| text, || json).map_err(Failure::after_change)?;
+    eprint_line(format_args!(
+        "Change the service or image to run etcd itself: Quicraft would take the data over again"
+    ));
+    Ok(())
 }
 
 /// Describes the settings in use that have no effect in etcd.

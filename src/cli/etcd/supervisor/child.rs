@@ -1,4 +1,5 @@
-//! The etcd process of a supervisor. It never outlives the supervisor.
+//! The etcd process of a supervisor. It is killed when the supervisor exits, unless its binary is
+//! setuid or has file capabilities, which clear the parent-death signal.
 
 use std::ffi::OsStr;
 use std::io;
