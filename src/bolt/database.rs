@@ -51,7 +51,7 @@ struct Walk<'d, V> {
     /// once, so this limit detects cycles.
     pages_left: u64,
     last_key: Option<Vec<u8>>,
-    /// Whether the rows up to `last_key` are being skipped, after an interruption.
+    /// Whether the rows up to `last_key` are being skipped.
     is_resuming: bool,
     /// Called with each row, and whether its value is a bucket.
     visit: V,
@@ -88,6 +88,19 @@ impl<'f> Database<'f> {
     pub fn rows<E: From<Error>>(
         &self,
         bucket: &[u8],
+        visit: impl FnMut(Row<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.rows_after(bucket, None, visit)
+    }
+
+    /// Like [`Database::rows`], but skips the pages and rows up to the key `after`.
+    ///
+    /// # Errors
+    /// As [`Database::rows`].
+    pub fn rows_after<E: From<Error>>(
+        &self,
+        bucket: &[u8],
+        after: Option<Vec<u8>>,
         mut visit: impl FnMut(Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let rows = |row: Row<'_>, is_bucket: bool| {
@@ -97,7 +110,7 @@ impl<'f> Database<'f> {
                 visit(row)
             }
         };
-        let mut walk = self.walk(rows);
+        let mut walk = Walk { is_resuming: after.is_some(), last_key: after, ..self.walk(rows) };
         let mut stalls = 0;
         loop {
             let walked = walk.bucket(bucket);

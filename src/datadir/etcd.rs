@@ -103,7 +103,8 @@ impl EtcdDir {
         self.member().join("quicraft.outdated")
     }
 
-    fn staged_node(&self) -> PathBuf {
+    /// Where a takeover builds the node directory.
+    pub fn staged_node(&self) -> PathBuf {
         self.member().join("quicraft.new")
     }
 
@@ -152,9 +153,13 @@ impl EtcdDir {
         remove(&self.joining_dir())
     }
 
-    /// Returns the path at which to build the node directory from etcd's data.
+    /// Creates [`EtcdDir::staged_node`], which etcd ignores.
+    pub fn create_staged_node(&self) -> disk::Result<()> {
+        create_dir(&self.staged_node())
+    }
+
+    /// Prepares for building the node directory in [`EtcdDir::staged_node`], and returns that path.
     pub fn stage_takeover(&self) -> disk::Result<PathBuf> {
-        remove(&self.staged_node())?;
         if !self.is_fenced()? {
             for unused in [self.standby_file(), self.staged_etcd(), self.outdated_etcd()] {
                 remove(&unused)?;
@@ -164,10 +169,9 @@ impl EtcdDir {
         Ok(self.staged_node())
     }
 
-    /// Undoes [`EtcdDir::stage_takeover`], before [`EtcdDir::install_takeover`] has started.
-    pub fn abandon_takeover(&self) {
-        // Ignore an error: the next takeover removes the directory too.
-        let _ = remove(&self.staged_node());
+    /// Removes the staged data, before [`EtcdDir::install_takeover`] has started.
+    pub fn abandon_takeover(&self) -> disk::Result<()> {
+        if self.staged_node().exists() { remove(&self.staged_node()) } else { Ok(()) }
     }
 
     /// Replaces etcd's data with the complete data from [`EtcdDir::stage_takeover`].

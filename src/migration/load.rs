@@ -88,7 +88,7 @@ pub fn load(
     import.users(users);
     let oldest = compacted(&database)?.unwrap_or_default();
     let mut builder = Builder::unlimited(import, scratch);
-    keys(&database, &mut builder)?;
+    keys(&database, None, &mut builder)?;
     Ok((builder.import.finish(oldest), found))
 }
 
@@ -135,9 +135,19 @@ pub(super) fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64
 
 /// Reads etcd's compaction revision, which is the oldest readable revision.
 pub(super) fn compacted(database: &Database<'_>) -> Result<Option<Revision>, Error> {
+    compaction_in(database, &OLDEST)
+}
+
+/// Reads the revision of the last compaction that has deleted all of its rows.
+pub(super) fn finished_compaction(database: &Database<'_>) -> Result<Option<Revision>, Error> {
+    let [finished, _scheduled] = OLDEST;
+    compaction_in(database, &[finished])
+}
+
+fn compaction_in(database: &Database<'_>, keys: &[&str]) -> Result<Option<Revision>, Error> {
     let mut oldest = None;
     database.rows(META.as_bytes(), |row| {
-        if OLDEST.iter().any(|key| row.key == key.as_bytes()) {
+        if keys.iter().any(|key| row.key == key.as_bytes()) {
             let position =
                 RevisionKey::decode(row.value).filter(|position| position.revision.0 < INDEX_MAX);
             let position =
@@ -149,9 +159,16 @@ pub(super) fn compacted(database: &Database<'_>) -> Result<Option<Revision>, Err
     Ok(oldest)
 }
 
-pub(super) fn keys(database: &Database<'_>, builder: &mut Builder) -> Result<(), Error> {
+/// Imports the revisions that follow `after`.
+pub(super) fn keys(
+    database: &Database<'_>,
+    after: Option<Revision>,
+    builder: &mut Builder,
+) -> Result<(), Error> {
     let (mut current, mut changes) = (Revision::default(), Vec::new());
-    database.rows(KEYS.as_bytes(), |row| {
+    // The prefix of a revision's rows sorts before all of them.
+    let prefix = after.map(|it| it.next().0.to_be_bytes().to_vec());
+    database.rows_after(KEYS.as_bytes(), prefix, |row| {
         let RevisionKey { revision, is_tombstone, .. } = RevisionKey::decode(row.key)
             .ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
         let record = KeyValue::decode(row.value);

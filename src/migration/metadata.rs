@@ -21,7 +21,7 @@ use crate::store::snapshot::{Dir, Label, SnapshotMeta};
 use crate::store::{ClusterMetadata, Import, Options, Pace, Store};
 
 /// What a Quicraft cluster has added to an etcd database.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct EmbeddedMetadata {
     pub(super) label: Option<Label>,
     metadata: ClusterMetadata,
@@ -66,7 +66,10 @@ impl EmbeddedMetadata {
 }
 
 /// Encodes the metadata, except for the state that is valid only in the running cluster.
-pub(super) fn encode(metadata: &ClusterMetadata) -> Result<Vec<u8>, Error> {
+///
+/// # Errors
+/// If no memory can be reserved.
+pub fn encode(metadata: &ClusterMetadata) -> Result<Vec<u8>, Error> {
     let mut metadata = metadata.clone();
     metadata.revoke_all_tokens();
     metadata.alarms.clear();
@@ -85,7 +88,9 @@ pub(super) fn encode(metadata: &ClusterMetadata) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-fn decode(bytes: &[u8]) -> Result<ClusterMetadata, Error> {
+/// # Errors
+/// If the bytes are corrupt, or need a later version.
+pub fn decode(bytes: &[u8]) -> Result<ClusterMetadata, Error> {
     let (disk, dir) = memory_dir()?;
     let path = Path::new(QUICRAFT).join("metadata");
     disk.create(&path)?.write_at(0, bytes)?;

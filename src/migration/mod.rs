@@ -56,6 +56,7 @@ pub use error::Error;
 pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load};
 pub use member::{EtcdFiles, EtcdMember, KeyHash, MemberState, MembershipChange};
+pub use metadata::{decode as decode_metadata, encode as encode_metadata};
 pub use replay::{Imported, LoadOptions};
 pub use save::Snapshot;
 pub use to_etcd::{EtcdCluster, MemberWriter};

@@ -11,7 +11,7 @@ use crate::proto::users::{Keys, Permission, ROOT, Secret};
 use crate::store::{ClusterMetadata, User};
 
 /// etcd's users with their password hashes, its roles, and whether authentication is enabled.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Accounts {
     pub(super) is_enabled: bool,
     pub(super) revision: u64,

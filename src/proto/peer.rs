@@ -387,6 +387,8 @@ pub enum StartRequest {
     /// Like [`StartRequest::Standby`], and allows [`StartResponse::StandbyContent`]. Older versions
     /// close the connection.
     StandbyContent(super::standby::StandbyQuery),
+    /// Asks a standby for its offer. Older versions close the connection.
+    Offer(super::standby::StandbyQuery),
 }
 
 /// The response to a [`StartRequest`].
@@ -420,6 +422,8 @@ pub enum StartResponse {
         /// Whether it can stop etcd.
         readiness: super::standby::Readiness,
     },
+    /// The offer of a standby.
+    Offer(Box<super::standby::Offer>),
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::raft::Contact;
+use super::etcd_ids::EtcdIds;
+use crate::raft::{Contact, Membership};
 
 /// Asks another standby for its [`StandbyReport`], or a running node for the [`Successor`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,12 +60,70 @@ pub struct StandbyContent {
     /// The oldest readable revision.
     pub oldest: u64,
     /// A checksum of the keys at each revision that is the latest in common with another standby.
+    /// See also [`StandbyContent::SUMS`].
     pub keys: BTreeMap<u64, u32>,
     /// A checksum of the leases, users and roles after the last log entry.
     pub tables: u32,
     /// The members that have accepted this standby's connection, and reported their content.
     pub reached: BTreeSet<u64>,
 }
+
+impl StandbyContent {
+    /// Added to a revision in `keys` if its checksum is a sum, which earlier releases ignore. A
+    /// standby that supports sums and offers always lists this number itself.
+    pub const SUMS: u64 = 1 << 63;
+
+    /// Whether the standby supports sums and offers.
+    pub fn has_sums(&self) -> bool {
+        self.keys.contains_key(&StandbyContent::SUMS)
+    }
+}
+
+/// The initial state of the cluster that continues one standby's log, except for the keys and
+/// leases, which each member has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// The standby, which will never vote.
+    pub source: StandbyReport,
+    /// The new cluster's first term.
+    pub term: u64,
+    /// The new cluster's members.
+    pub membership: Membership,
+    /// Their IDs in etcd.
+    pub ids: EtcdIds,
+    /// Their client URLs, by node ID.
+    pub client_urls: BTreeMap<u64, Vec<String>>,
+    /// The users and other metadata, as a snapshot without keys.
+    pub metadata: Vec<u8>,
+    /// The logs that `entries` extends to the source's log.
+    pub prefixes: BTreeSet<LogEnd>,
+    /// The entries after the shortest of those logs that may change the data.
+    pub entries: Vec<EtcdEntry>,
+    /// A checksum of the revisions, keys and leases after the last entry.
+    pub checksum: u32,
+}
+
+impl Offer {
+    /// The maximum size of an encoded offer.
+    pub const BYTES_MAX: usize = 32 << 20;
+
+    /// The new cluster's full name.
+    pub fn cluster_name(&self) -> String {
+        TakeoverOrigin::from_bytes(self.membership.bootstrap.origin).cluster_name(self.ids.cluster)
+    }
+}
+
+/// An entry of etcd's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdEntry {
+    /// The entry's index.
+    pub index: u64,
+    /// etcd's encoding of the request.
+    pub data: Vec<u8>,
+}
+
+/// A node's response to a standby whose member is bound to a data directory.
+pub const ALREADY_BOUND: &str = "this member has already joined with other data";
 
 /// A node's response to a standby whose data does not precede the node's cluster.
 pub const NOT_SUCCESSOR: &str = "has not taken over this etcd cluster";

@@ -12,7 +12,7 @@ use super::force::{self, Forced};
 use super::local_member::known_membership;
 use super::ownership::ownership_advice;
 use super::plan::{Action, Intent, Obstacle};
-use super::takeover::Takeover;
+use super::takeover::{Takeover, create_in};
 use super::{bootstrap, existing_cluster, join};
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
@@ -20,7 +20,6 @@ use crate::migration::MemberState;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::Contact;
 use crate::server::{self, Overview, Phase, Settings};
-use crate::task;
 
 /// A planned start with etcd's flags.
 pub struct EtcdStart {
@@ -110,11 +109,12 @@ impl EtcdStart {
         self.forces && self.action == Action::Open
     }
 
-    /// The standby that must precede [`EtcdStart::prepare`] if etcd has other members.
-    pub fn take_standby(&mut self) -> Option<super::run::RunStandby> {
-        let takeover = self.takeover.take_if(|takeover| takeover.needs_agreement)?.into();
+    /// The standby that must precede [`EtcdStart::prepare`] if the directory has etcd's data.
+    /// `is_supervised`: this process has just stopped etcd.
+    pub fn take_standby(&mut self, is_supervised: bool) -> Option<super::run::RunStandby> {
+        let (takeover, is_forced) = (self.takeover.take()?.into(), self.forces);
         let file = self.new_member.take().expect("the member has been defined");
-        let standby = super::standby::Standby { takeover, file };
+        let standby = super::standby::Standby { takeover, file, is_forced, is_supervised };
         Some(Box::new(|settings, overview| {
             Box::pin(async move { standby.run(&settings, &overview).await })
         }))
@@ -148,29 +148,17 @@ impl EtcdStart {
     }
 
     async fn create(
-        &mut self,
+        &self,
         file: &MemberFile,
         settings: &Settings,
         others: &[String],
         overview: &Overview,
     ) -> Result {
         server::check_writable(settings)?;
-        if self.takeover.is_some() && !self.forces {
-            existing_cluster::check_restored(file, settings).await?;
-        } else if self.action == Action::Bootstrap {
+        if self.action == Action::Bootstrap {
             existing_cluster::check_empty(file, settings, &self.dir).await?;
         }
-        let create_in = |dir: &Path| -> Result<Settings> {
-            file.write(dir)?;
-            let mut settings = Settings { data: dir.to_owned(), ..settings.clone() };
-            settings.etcd_member.iter_mut().for_each(|member| member.dir = dir.to_owned());
-            Ok(settings)
-        };
-        if let Some(takeover) = self.takeover.take() {
-            let staged = create_in(&self.dir.stage_takeover()?)?;
-            let imported = task::spawn_blocking(move || takeover.run(&staged)).await;
-            return imported.map_err(|error| Error::Failed(error.to_string()))?;
-        }
+        let create_in = |dir: &Path| create_in(dir, file, settings);
         self.dir.discard_unused_node()?;
         if self.action == Action::Bootstrap {
             return bootstrap::create_member(&create_in(&settings.data)?);

@@ -1,8 +1,10 @@
 //! Checks whether a node with the given settings can take over the data of an etcd member.
 //!
-//! `migrate check`, a standby and the start of a single member all call [`check`]. The first two
-//! also check the peer certificates and query the running members (`survey`, `hashes`).
+//! `migrate check`, a supervisor and a standby all load the data with the same checks. They also
+//! check the peer certificates and query the running members (`survey`, `hashes`).
 
+pub(crate) mod checksum;
+pub(crate) mod copy;
 pub(super) mod hashes;
 pub(super) mod survey;
 
@@ -25,18 +27,19 @@ use crate::pki::{Credentials, Identity};
 use crate::proto::size::PlainBytes;
 use crate::quic::EtcdPeers;
 use crate::server::{self, Settings};
-use crate::store::{self, Scratch};
+use crate::store::{self, Scratch, Store};
 use crate::text::human_bytes;
 
 /// Opens the files of an etcd that may be running. No lock is kept, so that etcd can always start.
-pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
+/// With `may_start`, they are read as if etcd were running, even if it has not locked them.
+pub fn inspect(dir: &EtcdDir, wal: Option<&Path>, may_start: bool) -> Result<EtcdFiles, String> {
     let database = &dir.database();
     if dir.node_dir().exists() {
         return Err("it already belongs to Quicraft".to_owned());
     }
     let is_running = File::open(database)
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)));
-    let open = if is_running { EtcdFiles::open_live } else { EtcdFiles::open };
+    let open = if is_running || may_start { EtcdFiles::open_live } else { EtcdFiles::open };
     let wal = wal.map_or_else(|| dir.etcd_wal(), Path::to_owned);
     if let Some(why) = EtcdDir::missing_wal_advice(&wal).filter(|_| database.exists()) {
         return Err(why);
@@ -76,7 +79,7 @@ pub async fn query_version(files: &EtcdFiles, settings: &Settings) -> Option<Str
 }
 
 /// Only memory limits a load, so that writes after the check cannot make it fail on the quota.
-fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
+pub(super) fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
     LoadOptions {
         bytes_max: settings.memory.store_bytes().max(settings.store_bytes_max),
         cache_bytes: settings.value_cache_bytes,
@@ -86,9 +89,16 @@ fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
     }
 }
 
-/// Loads the member's whole log, and checks the result. The error is the reason with advice.
-pub fn check(
+/// Loads the member's whole log without its long values, and checks the result. The error is the
+/// reason with advice.
+pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String> {
+    check_from(None, files, files.state.last_index, settings, &Scratch::Discard)
+}
+
+fn check_from(
+    copy: Option<Store>,
     files: &EtcdFiles,
+    through: u64,
     settings: &Settings,
     scratch: &Scratch,
 ) -> Result<Imported, String> {
@@ -99,7 +109,7 @@ pub fn check(
             .to_owned());
     }
     files.set_version(&std::env::var(VERSION_VARIABLE).unwrap_or_default());
-    let loaded = files.load(files.state.last_index, &load_options(settings, scratch));
+    let loaded = files.load_from(copy, through, &load_options(settings, scratch));
     let mut imported = loaded.map_err(|error| match error {
         migration::Error::Memory(_) => format!("{error}. {MEMORY_ADVICE}"),
         migration::Error::Rejected { .. } => {
@@ -205,14 +215,18 @@ fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
     settings.check_total_size(imported.bytes).map_err(|why| format!("its data {why}"))
 }
 
-/// A node needs space for two snapshots, two WAL segments and the ballast file. The first snapshot
-/// frees the temporary files of the import, which take `scratch_bytes`.
+/// A node needs space for two snapshots, two WAL segments and the ballast file.
+pub fn disk_bytes(store_bytes: u64, settings: &Settings) -> u64 {
+    2 * store_bytes + 3 * settings.segment_bytes
+}
+
+/// The first snapshot frees or reuses the files of the import, which take `scratch_bytes`.
 pub(super) fn check_disk(
     store_bytes: u64,
     scratch_bytes: u64,
     settings: &Settings,
 ) -> Result<(), String> {
-    let needed = 2 * store_bytes + 3 * settings.segment_bytes;
+    let needed = disk_bytes(store_bytes, settings);
     let space = settings.data.ancestors().find_map(|path| OsDisk.space(path).ok());
     match space.map(|space| space.free_bytes + scratch_bytes) {
         Some(free) if free < needed => Err(format!(

@@ -58,6 +58,7 @@ pub(super) async fn request_join(
                 StartResponse::Standby(_)
                 | StartResponse::StandbyContent(..)
                 | StartResponse::Successor(_)
+                | StartResponse::Offer(_)
                 | StartResponse::EtcdIds(_)
                 | StartResponse::Supervisor { .. },
             )) => "unexpected response".to_owned(),

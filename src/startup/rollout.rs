@@ -3,11 +3,12 @@
 //! A *supervisor* runs etcd as its child. It checks that the member can be taken over, and polls
 //! the other supervisors on the UDP side of the peer port, which etcd does not use. The first one
 //! that finds all members ready starts a countdown, which the other supervisors adopt, so that all
-//! of them stop etcd at the same time and become standbys.
+//! of them stop etcd at the same time and become standbys. A member is ready once it has a recent
+//! copy of its data (`etcd_check::copy`), which it starts when all members have a supervisor.
 //!
 //! # Invariants
 //!
-//! - Nothing here writes to the data directory, and no error here stops etcd.
+//! - Nothing here changes etcd's files, and no error here stops etcd.
 //! - Only availability depends on these messages. To the agreement of the standbys, a supervisor
 //!   is an operator who may stop etcd at any time, and start it on any unfenced directory.
 
@@ -127,7 +128,7 @@ impl Rollout {
         let report = Arc::new(Mutex::new(Report::Waiting(Readiness::Checking)));
         let (published, cluster, member) = (Arc::clone(&report), state.cluster_id, state.member_id);
         let mut server = JoinSet::new();
-        server.spawn(port.serve(move |query| {
+        server.spawn(port.serve(move |query, _| {
             if query.cluster != cluster {
                 return StartResponse::Unavailable("cluster ID mismatch".to_owned());
             }

@@ -15,23 +15,23 @@ use tracing::info;
 
 use super::bootstrap::initial_members;
 use super::error::{Error, Result};
-use super::etcd_check;
-use crate::datadir::EtcdDir;
+use super::etcd_check::copy::{self, MemberData};
+use crate::datadir::{EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
-use crate::migration::{self, EtcdFiles, EtcdMember, Imported, MemberState};
+use crate::migration::{self, EtcdFiles, EtcdMember, MemberState};
 use crate::node;
 use crate::proto::address::url_address;
 use crate::proto::command::Level;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Bootstrap, Membership, Term};
 use crate::server::{self, Settings};
-use crate::store::{Pace, Rebase, Scratch};
+use crate::store::{Pace, Rebase, Store};
 use crate::text::counted;
 
 /// The import of etcd's data.
 pub(super) struct Takeover {
     pub(super) dir: EtcdDir,
-    /// Whether other members may have later writes, so that the node must start as a standby.
+    /// Whether other members may have later writes.
     pub(super) needs_agreement: bool,
     pub(super) files: Arc<EtcdFiles>,
     /// Keeps etcd from opening the database during the import.
@@ -65,21 +65,30 @@ impl Takeover {
     }
 
     /// Loads etcd's whole log, and checks that a node with these settings can serve the result.
-    pub(super) fn check(&self, settings: &Settings) -> Result<Imported> {
-        let imported = etcd_check::check(&self.files, settings, &Scratch::Files(self.dir.member()))
+    pub(super) fn check(&self, settings: &Settings) -> Result<MemberData> {
+        let data = copy::load(&self.files, self.state().last_index, &self.dir, settings)
             .map_err(|why| refusal(self.dir.root(), &why))?;
-        imported.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(imported)
+        data.imported.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        match data.copied {
+            Some(revision) => info!("loaded etcd's changes since the copy at revision {revision}"),
+            None => info!("loaded etcd's data in {}", self.dir.member().display()),
+        }
+        Ok(data)
     }
 
-    /// Performs a takeover that needs no agreement, in the staging directory of `settings`.
-    pub(super) fn run(self, settings: &Settings) -> Result {
-        assert!(!self.needs_agreement, "only a standby takes over a member with peers");
+    /// Performs a takeover that needs no agreement, as the member that the flags define.
+    pub(super) fn run(&self, file: &MemberFile, settings: &Settings) -> Result {
+        assert!(!self.needs_agreement, "a member with peers may lack acknowledged writes");
         info!("taking over etcd's data in {}", self.dir.member().display());
-        let imported = self.check(settings).inspect_err(|_| self.dir.abandon_takeover())?;
-        let mut origin = self.files.content_digest().map_err(unreadable(self.dir.root()))?;
+        let store = self.check(settings)?.imported.store;
+        let mut origin = if self.state().has_run {
+            let [high, low] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
+            (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
+        } else {
+            self.files.content_digest().map_err(unreadable(self.dir.root()))?
+        };
         // Earlier releases import all data at the first level, so their state would differ.
-        origin[15] ^= u8::from(imported.store.level() != Level::FIRST);
+        origin[15] ^= u8::from(store.level() != Level::FIRST);
         let members = initial_members(settings);
         // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
         // start at a random number. Several initial members must agree on it, and on the term.
@@ -89,7 +98,8 @@ impl Takeover {
         };
         let membership = Membership::succeeding(Bootstrap { members, origin }, seed % FIRST_ID_MAX);
         let etcd_ids = settings.etcd_member.as_ref().and_then(|it| it.etcd_ids.clone());
-        self.install(settings, imported, &membership, Term(term), etcd_ids)
+        let staged = create_in(&self.dir.stage_takeover()?, file, settings)?;
+        self.install(&staged, store, &membership, Term(term), etcd_ids)
     }
 
     /// Writes the first state of the new cluster to the staging directory of `settings`, and
@@ -98,7 +108,7 @@ impl Takeover {
     pub(super) fn install(
         &self,
         settings: &Settings,
-        Imported { store, .. }: Imported,
+        store: Store,
         membership: &Membership,
         term: Term,
         etcd_ids: Option<EtcdIds>,
@@ -116,6 +126,7 @@ impl Takeover {
             term,
             // A sole voter could not repair the snapshot, so it verifies it before installing it.
             &Pace { is_loaded_next: membership.voters.len() > 1, ..Pace::default() },
+            true,
         )?;
         self.dir.install_takeover()?;
         info!(
@@ -127,6 +138,14 @@ impl Takeover {
         );
         Ok(())
     }
+}
+
+/// Writes the member's file to `dir`, and returns the settings for a node in that directory.
+pub(super) fn create_in(dir: &Path, file: &MemberFile, settings: &Settings) -> Result<Settings> {
+    file.write(dir)?;
+    let mut settings = Settings { data: dir.to_owned(), ..settings.clone() };
+    settings.etcd_member.iter_mut().for_each(|member| member.dir = dir.to_owned());
+    Ok(settings)
 }
 
 /// Takes a shared lock on the database, which a running etcd has locked exclusively.

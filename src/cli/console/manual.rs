@@ -22,7 +22,9 @@ pub(crate) struct ManualArgs {
 }
 
 /// The sections that the messages of earlier versions refer to, each with its current page.
-const MOVED: [(&str, &str); 2] = [
+const MOVED: [(&str, &str); 4] = [
+    ("migrate.md#cancel-a-takeover", "migrate-reference.md"),
+    ("migrate.md#interrupted-takeover", "migrate-reference.md"),
     ("backup.md#after-a-restore", "restore.md"),
     ("operate.md#change-a-nodes-address", "membership.md"),
 ];

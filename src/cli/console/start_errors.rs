@@ -61,7 +61,7 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
         (Obstacle::NoData, Intent::ToEtcd) => "specify the member's --data-dir",
         (Obstacle::NoData, Intent::Force) if has_outdated_etcd(dir) => {
             "etcd's files are still there. If the takeover was interrupted, see `quicraft manual \
-             migrate.md#interrupted-takeover`. Otherwise, use another member or a backup"
+             migrate-reference.md#interrupted-takeover`. Otherwise, use another member or a backup"
         }
         (Obstacle::NoData, Intent::Force) => {
             "force a new cluster on another member, or restore a backup"
@@ -105,7 +105,7 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             run_etcd(dir)
         ),
         (Obstacle::Fenced, _) => &format!(
-            "to complete it, {} (see `quicraft manual migrate.md#interrupted-takeover`)",
+            "to complete it, {} (see `quicraft manual migrate-reference.md#interrupted-takeover`)",
             run_etcd(dir)
         ),
         (Obstacle::EtcdMember, _) => &run_etcd(dir),

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -13,8 +14,8 @@ use crate::cli::console::{Failure, Output, Result, counted, eprint_line, runtime
 use crate::config::Config;
 use crate::datadir::EtcdDir;
 use crate::migration::{Imported, MemberState};
+use crate::server::Settings;
 use crate::startup::etcd_check;
-use crate::store::Scratch;
 use crate::text::human_bytes;
 
 /// Why a member is checked.
@@ -24,23 +25,62 @@ pub(super) enum Purpose {
     Report,
     /// A supervisor repeats its check, which therefore must not block etcd.
     Wait,
+    /// Like `Wait`, and keeps the loaded data for a takeover that is near.
+    Copy,
 }
 
 /// A member that can be taken over.
 pub(super) struct Checked {
     pub(super) state: MemberState,
     pub(super) warnings: Vec<String>,
+    /// Whether the check has only read the changes since an earlier copy.
+    pub(super) is_incremental: bool,
     summary: String,
     keys: u64,
     bytes: u64,
+    estimate: Estimate,
+}
+
+/// What a takeover will cost.
+struct Estimate {
+    disk_bytes: u64,
+    pause_s: u64,
+    /// The pause if the data is loaded after etcd has stopped.
+    standby_pause_s: u64,
+}
+
+impl Estimate {
+    /// Extrapolates from the times that the check took to open the files and to load the data.
+    fn new(imported: &Imported, settings: &Settings, open: Duration, load: Duration) -> Estimate {
+        let keys_s = imported.store.mutable_bytes() as f64 / KEY_BYTES_PER_SECOND;
+        let pause_s = PAUSE_S_MIN + open.as_secs_f64() + keys_s;
+        Estimate {
+            disk_bytes: etcd_check::disk_bytes(imported.bytes, settings),
+            pause_s: pause_s.ceil() as u64,
+            standby_pause_s: (pause_s + STANDBY_PASSES * load.as_secs_f64()).ceil() as u64,
+        }
+    }
 }
 
 pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
-    let Checked { state, warnings, summary, keys, bytes } = validate(arguments, Purpose::Report)?;
+    let Checked { state, warnings, summary, keys, bytes, estimate, .. } =
+        validate(arguments, Purpose::Report)?;
     for warning in warnings.into_iter().chain(etcd_check::rollout_warning(&state)) {
         eprint_line(format_args!("warning: {warning}"));
     }
-    output.line(|| summary.clone(), || json!({ "phase": "checked", "keys": keys, "bytes": bytes }))
+    let Estimate { disk_bytes, pause_s, standby_pause_s } = estimate;
+    let json = json!({
+        "phase": "checked", "keys": keys, "bytes": bytes, "disk_bytes": disk_bytes,
+        "pause_seconds": pause_s, "standby_pause_seconds": standby_pause_s,
+    });
+    output.line(|| summary, || json)?;
+    eprint_line(format_args!(
+        "The takeover needs {} of disk space in addition to etcd's files. Writes will pause for \
+         about {pause_s} s in a supervised rollout, and otherwise for about {standby_pause_s} s \
+         plus one restart",
+        human_bytes(disk_bytes)
+    ));
+    Ok(())
 }
 
 /// Checks the member that etcd runs with these arguments and this process's environment. The call
@@ -60,14 +100,21 @@ pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Check
     let dir = EtcdDir::new(&options.data_dir);
     let root = dir.root().display();
     let refused = |why| Failure::refused(format!("cannot take over etcd's data in {root}: {why}"));
-    let files = etcd_check::inspect(&dir, options.wal_dir.as_deref()).map_err(refused)?;
-    let files = Arc::new(files);
+    let started = Instant::now();
+    let files = etcd_check::inspect(&dir, options.wal_dir.as_deref(), purpose == Purpose::Copy);
+    let (files, open_time) = (Arc::new(files.map_err(refused)?), started.elapsed());
     cluster::adopt_members(&mut options, &files.state).map_err(refused)?;
     let mut config = cluster::preview(&options, config)?;
     let runtime = runtime()?;
     config.warnings.extend(runtime.block_on(etcd_check::query_version(&files, &config.settings)));
-    let imported =
-        etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
+    let started = Instant::now();
+    let (imported, is_incremental) = if purpose == Purpose::Copy {
+        let data = etcd_check::copy::update(&files, &dir, &config.settings).map_err(refused)?;
+        (data.imported, data.copied.is_some())
+    } else {
+        (etcd_check::check(&files, &config.settings).map_err(refused)?, false)
+    };
+    let estimate = Estimate::new(&imported, &config.settings, open_time, started.elapsed());
     // A node raises its limit on open files in the same way.
     check_files(0).map_err(Failure::usage)?;
     let checked = runtime.block_on(async {
@@ -94,5 +141,20 @@ pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Check
         human_bytes(store.counted_bytes()),
         human_bytes(config.settings.store_bytes_max)
     );
-    Ok(Checked { state: files.state.clone(), warnings, summary, keys, bytes })
+    Ok(Checked {
+        state: files.state.clone(),
+        warnings,
+        is_incremental,
+        summary,
+        keys,
+        bytes,
+        estimate,
+    })
 }
+
+/// The time to stop etcd, to agree, and to elect a leader.
+const PAUSE_S_MIN: f64 = 1.5;
+/// The rate at which a pause processes the keys and short values, which it loads twice.
+const KEY_BYTES_PER_SECOND: f64 = 100e6;
+/// Without a copy, the data is loaded, compared, written, sent and received during the pause.
+const STANDBY_PASSES: f64 = 5.0;

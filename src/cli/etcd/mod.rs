@@ -130,17 +130,13 @@ fn run_node(
     config.notes.extend(notes.into_iter().chain(planned.note()));
     config.warnings.extend(translation.warnings);
     let (others, settings) = (cluster::other_members(&options), &config.settings);
-    let standby = planned.take_standby().map(|standby| match attempt {
+    let standby = planned.take_standby(attempt.is_some()).map(|standby| match attempt {
         Some(attempt) => attempt.clone().guard(standby),
         None => standby,
     });
     let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, startup::Result> {
         Box::pin(async move {
-            let prepared = planned.prepare(settings, &others, &overview).await;
-            if let (Err(error), Some(attempt)) = (&prepared, attempt) {
-                attempt.maybe_fall_back(error);
-            }
-            if let Some(forced) = prepared? {
+            if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
                 forced::report(settings, &forced).iter().for_each(|line| warn!("{line}"));
                 warn!(
                     "To add a member again, empty its data directory, and run `etcdctl member \

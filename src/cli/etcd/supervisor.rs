@@ -98,7 +98,8 @@ pub(super) fn maybe_supervise(
         return Ok(None);
     }
     let (dir, wal_dir) = (EtcdDir::new(&data_dir), options.wal_dir.clone());
-    let member = Member { arguments: arguments.to_vec(), dir, wal_dir };
+    dir.abandon_takeover().map_err(Failure::failed)?;
+    let member = Member { arguments: arguments.to_vec(), dir: dir.clone(), wal_dir };
     let state = member.state();
     if state.as_ref().is_some_and(|state| !state.has_run) {
         // A restored directory has no running cluster, and may be too new for this etcd.
@@ -122,6 +123,10 @@ pub(super) fn maybe_supervise(
     let outcome = runtime.block_on(supervise(&mut command, rollout));
     // Do not wait for a check.
     runtime.shutdown_background();
+    if !matches!(outcome, Ok(Outcome::Attempt)) {
+        // Ignore an error: the next start removes the copy too.
+        let _ = dir.abandon_takeover();
+    }
     finish(outcome.map_err(failed)?, failures)
 }
 
@@ -245,13 +250,17 @@ impl Attempt {
 
 impl Inspector for Member {
     fn state(&self) -> Option<MemberState> {
-        etcd_check::inspect(&self.dir, self.wal_dir.as_deref()).ok().map(|files| files.state)
+        etcd_check::inspect(&self.dir, self.wal_dir.as_deref(), false).ok().map(|files| files.state)
     }
 
-    fn validate(&self) -> Result<(MemberState, Vec<String>), String> {
-        let checked = check::validate(&self.arguments, check::Purpose::Wait)
-            .map_err(|failure| failure.to_string())?;
-        Ok((checked.state, checked.warnings))
+    fn validate(&self, copies: bool) -> Result<(MemberState, Vec<String>, bool), String> {
+        if !copies {
+            // A copy that waits would accumulate the history that etcd compacts.
+            self.dir.abandon_takeover().map_err(|error| error.to_string())?;
+        }
+        let purpose = if copies { check::Purpose::Copy } else { check::Purpose::Wait };
+        let checked = check::validate(&self.arguments, purpose).map_err(|it| it.to_string())?;
+        Ok((checked.state, checked.warnings, checked.is_incremental))
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A directory is *fenced* if its database is a placeholder and it has the file `member/standby`.
 //! etcd's files are then in `member/etcd.outdated`, and are still the member's only data. The file
-//! is empty, or contains the ID of the member for which the standby has voted.
+//! is empty, or contains the ID of the member for which the standby has voted. After an offer, it
+//! contains the standby's own ID, followed by the numbers that reproduce the offer.
 
 use std::path::{Path, PathBuf};
 
@@ -76,14 +77,24 @@ impl EtcdDir {
 
     /// The etcd member for which the standby of a fenced directory has voted.
     pub fn vote(&self) -> Result<Option<u64>, Error> {
+        Ok(self.vote_fields()?.first().copied())
+    }
+
+    /// The vote, and the further numbers of [`EtcdDir::record_vote_fields`].
+    pub fn vote_fields(&self) -> Result<Vec<u64>, Error> {
         let path = self.standby_file();
         let bytes = files::read(&ReadDisk::default(), &path, TEXT_BYTES_MAX)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
-        let vote = (!text.is_empty()).then(|| u64::from_str_radix(text.trim_end(), 16));
-        vote.transpose().map_err(|error| Error::Malformed { path, reason: error.to_string() })
+        let fields = text.split_terminator('\n').map(|it| u64::from_str_radix(it, 16));
+        Result::from_iter(fields).map_err(|it| Error::Malformed { path, reason: it.to_string() })
     }
 
     pub fn record_vote(&self, member: u64) -> disk::Result<()> {
-        files::write(&OsDisk, &self.standby_file(), &format!("{member:x}\n"))
+        self.record_vote_fields(&[member])
+    }
+
+    pub fn record_vote_fields(&self, fields: &[u64]) -> disk::Result<()> {
+        let lines = Vec::from_iter(fields.iter().map(|it| format!("{it:x}\n")));
+        files::write(&OsDisk, &self.standby_file(), &lines.concat())
     }
 }

@@ -27,9 +27,8 @@ pub(super) struct Log {
     pub(super) last: Position,
     /// The entries that may change the members or the cluster version.
     pub(super) cluster_entries: Vec<Location>,
-    /// The entries after `applied` that may change the data.
+    /// The entries that may change the data.
     pub(super) data_entries: Vec<Location>,
-    applied: u64,
     /// The first known entry of each term.
     terms: Vec<Position>,
     /// A snapshot that is not part of the log. It is ignored unless the next record builds on it,
@@ -46,16 +45,10 @@ pub(super) struct Location {
 }
 
 impl Log {
-    /// Reads the log from the entry `from` or earlier, for a database that includes `applied`.
-    pub(super) fn read(
-        disk: &dyn Disk,
-        dir: &Path,
-        from: u64,
-        applied: u64,
-        tail: Tail,
-    ) -> Result<Log, Error> {
+    /// Reads the log from the entry `from` or earlier.
+    pub(super) fn read(disk: &dyn Disk, dir: &Path, from: u64, tail: Tail) -> Result<Log, Error> {
         let segments = Segment::open_all(disk, dir, from)?;
-        let mut log = Log { applied, ..Log::default() };
+        let mut log = Log::default();
         let mut crc = None;
         for (number, segment) in segments.iter().enumerate() {
             let tail = if number + 1 == segments.len() { tail } else { Tail::Complete };
@@ -65,7 +58,7 @@ impl Log {
         }
         if log.terms.is_empty() && from > 0 {
             // The database is ahead of the WAL, whose last segment has no entry yet.
-            return Log::read(disk, dir, 0, applied, tail);
+            return Log::read(disk, dir, 0, tail);
         }
         if log.identity.member_id == 0 {
             return Err(Error::file(dir, "the WAL does not identify its member"));
@@ -76,6 +69,11 @@ impl Log {
     /// Whether the log has only the entries that add the initial members. Leaders start at term 2.
     pub(super) fn is_initial(&self) -> bool {
         self.start == 0 && self.last.term == 1
+    }
+
+    pub(super) fn contains(&self, index: u64, term: u64) -> bool {
+        let known = self.terms.iter().rfind(|first| first.index <= index);
+        index <= self.last.index && known.is_some_and(|it| it.term == term)
     }
 
     /// Passes each of the `entries` that has an index in `after + 1..=through` to `visit`.
@@ -112,9 +110,7 @@ impl Log {
             }
             SNAPSHOT => {
                 let SnapshotRecord { index, term, .. } = decode(record.data)?;
-                let known = self.terms.iter().rfind(|first| first.index <= index);
-                let is_in_log = index <= self.last.index && known.is_some_and(|it| it.term == term);
-                if index > self.start && index < INDEX_MAX && !is_in_log {
+                if index > self.start && index < INDEX_MAX && !self.contains(index, term) {
                     self.received = Some(Position { index, term });
                 }
             }
@@ -145,8 +141,8 @@ impl Log {
         };
         match subject.ok_or("an entry has an unknown type; etcd 3.4 to 3.7 are supported")? {
             Subject::Cluster | Subject::V2Store => self.cluster_entries.push(location),
-            Subject::Data if index > self.applied => self.data_entries.push(location),
-            Subject::Data | Subject::Nothing => {}
+            Subject::Data => self.data_entries.push(location),
+            Subject::Nothing => {}
         }
         Ok(())
     }

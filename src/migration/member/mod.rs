@@ -21,14 +21,16 @@ use self::log::Log;
 use self::wal::Tail;
 use super::database::EtcdDatabase;
 use super::error::Error;
+use super::load;
 use super::raft_records::{CONF_CHANGE, HardState, Metadata};
 use super::records::{
     AUTH, CONSISTENT_INDEX, KEYS, LEASES, META, METADATA, OLDEST, QUICRAFT, ROLES, USERS,
 };
 use super::replay::{Imported, LoadOptions, Replay};
 use crate::disk::{Disk, parent};
-use crate::proto::standby::LogEnd;
+use crate::proto::standby::{EtcdEntry, LogEnd};
 use crate::raft::{INDEX_MAX, Index};
+use crate::store::Store;
 
 /// The open database and WAL of an etcd member.
 pub struct EtcdFiles {
@@ -104,8 +106,8 @@ impl EtcdFiles {
         EtcdFiles::read(disk, database, wal, Tail::Torn)
     }
 
-    /// Opens the files of a running etcd. Their content is only good for estimates: it is not read
-    /// at one point in time.
+    /// Opens the files of a running etcd. They are not read at one point in time, so the leases,
+    /// users and log entries may not match the keys.
     ///
     /// # Errors
     /// As [`EtcdFiles::open`].
@@ -118,7 +120,7 @@ impl EtcdFiles {
     fn read(disk: &dyn Disk, database: &Path, wal: &Path, tail: Tail) -> Result<EtcdFiles, Error> {
         let mut backend = Backend::open(disk, database, tail)?;
         let (mut base, mut cluster) = backend.base_cluster(disk)?;
-        let log = Log::read(disk, wal, base, backend.applied, tail)?;
+        let log = Log::read(disk, wal, base, tail)?;
         // etcd records a snapshot from the leader in its WAL before it replaces the database.
         let received = format!("{:016x}.snap.db", log.start);
         if log.start > backend.applied && disk.list(parent(database))?.contains(&received) {
@@ -213,16 +215,39 @@ impl EtcdFiles {
     /// # Panics
     /// If the log ends before `through`.
     pub fn load(&self, through: u64, options: &LoadOptions) -> Result<Imported, Error> {
+        self.load_from(None, through, options)
+    }
+
+    /// Like [`EtcdFiles::load`], but takes the first revisions from `copy`, an exact load of an
+    /// earlier state of the database without any entries.
+    ///
+    /// # Errors
+    /// As [`EtcdFiles::load`].
+    pub fn load_from(
+        &self,
+        copy: Option<Store>,
+        through: u64,
+        options: &LoadOptions,
+    ) -> Result<Imported, Error> {
         let EtcdFiles { state, backend, log, .. } = self;
         assert!(through <= state.last_index, "the log has no entry {through}");
         let minor_version = state.minor_version.unwrap_or(MINOR_VERSION_MAX);
-        let replay = Replay::new(&backend.database, minor_version, options);
-        let mut replay = replay.map_err(|error| error.in_file(&backend.path))?;
+        let read = || {
+            let database = backend.database.bolt()?;
+            let harmless_compaction = match &copy {
+                Some(copy) => Some(copy.revision()),
+                None if self.is_live() => load::finished_compaction(&database)?,
+                None => load::compacted(&database)?,
+            };
+            let replay = Replay::new(&backend.database, copy, minor_version, options)?;
+            Ok::<_, Error>((replay, load::compacted(&database)? <= harmless_compaction))
+        };
+        let (mut replay, is_exact) = read().map_err(|error| error.in_file(&backend.path))?;
         replay.patch_version = self.patch_version.get().copied();
         let database_revision = replay.revision().cast_unsigned();
         let mut committed_revision = database_revision;
         log.visit(&log.data_entries, backend.applied, through, |entry| {
-            replay.apply(&entry)?;
+            replay.apply(entry.index, &entry.data)?;
             if entry.index <= state.commit_index {
                 committed_revision = replay.revision().cast_unsigned();
             }
@@ -232,15 +257,29 @@ impl EtcdFiles {
             return Err(Error::PatchVersion { index });
         }
         if state.has_run {
-            // A leader without a quorum answers keep-alives for up to two election timeouts.
-            replay.renew_leases(2 * options.election_timeout_ms * u64::from(state.has_peers()));
+            replay.renew_leases(state.has_peers(), options);
         }
         let mut imported =
             replay.finish(Index(if state.has_run { through.max(backend.applied) } else { 0 }));
         if self.has_v2_keys {
             imported.warnings.push("the keys of etcd's v2 API are not taken over".to_owned());
         }
-        Ok(Imported { database_revision, committed_revision, ..imported })
+        Ok(Imported { database_revision, committed_revision, is_exact, ..imported })
+    }
+
+    /// The entries that may change the data after `end`. Returns `None` unless the log that ends
+    /// there is a prefix of this one (Raft 5.3), and the entries fit in `bytes_max`.
+    pub fn entries_after(&self, end: LogEnd, bytes_max: u64) -> Option<Vec<EtcdEntry>> {
+        let (log, mut entries, mut bytes) = (&self.log, Vec::new(), 0);
+        if log.last.index < self.state.last_index || !log.contains(end.index, end.term) {
+            return None;
+        }
+        let visited = log.visit(&log.data_entries, end.index, u64::MAX, |entry| {
+            bytes += entry.data.len() as u64;
+            entries.push(EtcdEntry { index: entry.index, data: entry.data.to_vec() });
+            if bytes > bytes_max { Err(Error::Memory(bytes_max)) } else { Ok(()) }
+        });
+        visited.ok().map(|()| entries)
     }
 
     /// Whether etcd was running when the files were opened.

@@ -24,13 +24,13 @@ use super::database::EtcdDatabase;
 use super::error::Error;
 use super::load;
 use super::metadata::EmbeddedMetadata;
-use super::raft_records::Entry;
 use super::records::{ALARMS, Alarm};
 use super::requests::{AlarmRequest, Grant, Header, Operation, RaftRequest, Request, Transaction};
 use super::users::Accounts;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, VALUE_BYTES_CEILING};
+use crate::proto::standby::EtcdEntry;
 use crate::raft::Index;
 use crate::store::{Import, Options, Scratch, Store};
 use crate::text::{counted, sanitize_fragment};
@@ -48,6 +48,21 @@ pub struct LoadOptions {
     pub election_timeout_ms: u64,
 }
 
+impl LoadOptions {
+    /// The options of the imported store.
+    pub fn store(&self) -> Options {
+        let &LoadOptions { bytes_max, cache_bytes, .. } = self;
+        let address_bytes =
+            bytes_max.saturating_add(bytes_max / 8 + 2 * VALUE_BYTES_CEILING as u64);
+        Options { cache_bytes, ..Options::new(address_bytes, RandomState::new().hash_one(0)) }
+    }
+
+    fn builder(&self, import: Import) -> Builder {
+        let &LoadOptions { bytes_max, value_bytes_max, .. } = self;
+        Builder { bytes_max, value_bytes_max, ..Builder::unlimited(import, &self.scratch) }
+    }
+}
+
 /// The data of an etcd member.
 pub struct Imported {
     pub store: Store,
@@ -60,11 +75,37 @@ pub struct Imported {
     pub has_corrupt_alarm: bool,
     pub has_space_alarm: bool,
     pub warnings: Vec<String>,
+    /// False if a compaction may have deleted key versions before they were read.
+    pub is_exact: bool,
+    pub(super) replay: Replay<()>,
 }
 
-/// etcd's state machine.
-pub(super) struct Replay {
-    builder: Builder,
+impl Imported {
+    /// Applies the entries of a longer log, which ends at `last_index`. The feature level of the
+    /// result does not depend on the compacted history, which differs between members.
+    ///
+    /// # Errors
+    /// If an entry is invalid, or the data exceeds a limit.
+    pub fn extend<'a>(
+        self,
+        entries: impl Iterator<Item = &'a EtcdEntry>,
+        last_index: u64,
+        options: &LoadOptions,
+    ) -> Result<Imported, Error> {
+        let mut import = Import::resume(self.store, options.store());
+        import.raise_level();
+        let (mut replay, ()) = self.replay.with_builder(options.builder(import));
+        for entry in entries {
+            replay.apply(entry.index, &entry.data)?;
+        }
+        replay.renew_leases(true, options);
+        Ok(replay.finish(Index(last_index)))
+    }
+}
+
+/// etcd's state machine. `B` holds the keys and leases.
+pub(super) struct Replay<B = Builder> {
+    builder: B,
     accounts: Accounts,
     embedded: EmbeddedMetadata,
     /// The kind and the member of each alarm.
@@ -78,24 +119,41 @@ pub(super) struct Replay {
     ttl_s_min: u64,
 }
 
+impl<B> Replay<B> {
+    fn with_builder<C>(self, builder: C) -> (Replay<C>, B) {
+        let Replay { accounts, embedded, alarms, compacted, ambiguous, .. } = self;
+        let Replay { minor_version, patch_version, ttl_s_min, .. } = self;
+        let replay = Replay {
+            builder,
+            accounts,
+            embedded,
+            alarms,
+            compacted,
+            minor_version,
+            patch_version,
+            ambiguous,
+            ttl_s_min,
+        };
+        (replay, self.builder)
+    }
+}
+
 impl Replay {
+    /// Reads the database, except for the revisions in `copy`.
     pub(super) fn new(
         file: &EtcdDatabase,
+        copy: Option<Store>,
         minor_version: u64,
         options: &LoadOptions,
     ) -> Result<Replay, Error> {
-        let &LoadOptions { bytes_max, cache_bytes, value_bytes_max, election_timeout_ms, .. } =
-            options;
-        let database = file.bolt()?;
-        let address_bytes =
-            bytes_max.saturating_add(bytes_max / 8 + 2 * VALUE_BYTES_CEILING as u64);
-        let store = Options::new(address_bytes, RandomState::new().hash_one(0));
-        let import = Import::new(Options { cache_bytes, ..store })?;
-        let mut builder =
-            Builder { bytes_max, value_bytes_max, ..Builder::unlimited(import, &options.scratch) };
+        let (database, copied) = (file.bolt()?, copy.as_ref().map(Store::revision));
+        let mut builder = options.builder(match copy {
+            Some(copy) => Import::resume(copy, options.store()),
+            None => Import::new(options.store())?,
+        });
         let embedded = EmbeddedMetadata::read(&database, &mut builder.import)?;
-        load::leases(&database, &mut builder.import)?;
-        load::keys(&database, &mut builder)?;
+        builder.import.replace_leases(|import| load::leases(&database, import))?;
+        load::keys(&database, copied, &mut builder)?;
         let oldest = load::compacted(&database)?;
         let revision = builder.import.revision().max(oldest.unwrap_or_default());
         builder.import.skip_to(revision).expect("both revisions are valid");
@@ -114,15 +172,15 @@ impl Replay {
             minor_version,
             patch_version: None,
             ambiguous: None,
-            ttl_s_min: (election_timeout_ms * 3 / 2).div_ceil(1000),
+            ttl_s_min: (options.election_timeout_ms * 3 / 2).div_ceil(1000),
         })
     }
 
-    pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
-        let RaftRequest { request, header, auth } = RaftRequest::decode(&entry.data[..])
-            .map_err(|_| Error::InvalidEntry { index: Index(entry.index) })?;
+    pub(super) fn apply(&mut self, index: u64, data: &[u8]) -> Result<(), Error> {
+        let RaftRequest { request, header, auth } =
+            RaftRequest::decode(data).map_err(|_| Error::InvalidEntry { index: Index(index) })?;
         if let Some(request) = auth.filter(|_| self.is_admin(&header)) {
-            self.accounts.apply(request, self.minor_version, entry.index);
+            self.accounts.apply(request, self.minor_version, index);
         }
         let operation = match request {
             Some(Request::Alarm(AlarmRequest { action, member, kind })) => {
@@ -156,7 +214,7 @@ impl Replay {
             return Ok(());
         }
         if self.patch_version.is_none() && !accepts(u64::MAX) {
-            self.ambiguous.get_or_insert(Index(entry.index));
+            self.ambiguous.get_or_insert(Index(index));
         }
         self.execute(&operation)
     }
@@ -197,19 +255,21 @@ impl Replay {
         self.alarms.iter().any(|alarm| alarm.0 == kind)
     }
 
-    /// Gives each lease its TTL plus `grace_ms`. Checkpoints are ignored, because a keep-alive that
-    /// followed one may not be in the log.
-    pub(super) fn renew_leases(&mut self, grace_ms: u64) {
+    /// Gives each lease its full TTL. Checkpoints are ignored, because a keep-alive that followed
+    /// one may not be in the log.
+    pub(super) fn renew_leases(&mut self, has_peers: bool, options: &LoadOptions) {
+        // A leader without a quorum answers keep-alives for up to two election timeouts.
+        let grace_ms = 2 * options.election_timeout_ms * u64::from(has_peers);
         self.builder.import.renew_leases(grace_ms);
     }
 
     /// Returns the state, with an applied index of at least `index`.
     pub(super) fn finish(self, index: Index) -> Imported {
         let [has_corrupt_alarm, has_space_alarm] = [CORRUPT, NOSPACE].map(|it| self.has_alarm(it));
-        let Builder { mut import, large_values, .. } = self.builder;
-        let mut warnings = Vec::from_iter(self.embedded.warning().map(str::to_owned));
-        import.users(self.embedded.with_accounts(self.accounts));
-        let store = import.finish_after(Revision(self.compacted.max(0).cast_unsigned()), index);
+        let (replay, Builder { mut import, large_values, .. }) = self.with_builder(());
+        let mut warnings = Vec::from_iter(replay.embedded.warning().map(str::to_owned));
+        import.users(replay.embedded.clone().with_accounts(replay.accounts.clone()));
+        let store = import.finish_after(Revision(replay.compacted.max(0).cast_unsigned()), index);
         warnings.extend(large_values.first().map(|key| {
             format!(
                 "--max-request-bytes is too low to rewrite {}, such as {}",
@@ -227,6 +287,8 @@ impl Replay {
             has_corrupt_alarm,
             has_space_alarm,
             warnings,
+            is_exact: true,
+            replay,
         }
     }
 }

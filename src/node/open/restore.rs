@@ -72,9 +72,6 @@ impl State {
     ) -> Result<SnapshotInfo, store::Error> {
         let membership = membership.encode();
         let meta = |index| SnapshotMeta { cluster: id, index, term, membership };
-        // An interrupted attempt may have left a snapshot with a higher index.
-        to.remove_unfinished()?;
-        to.retain(0)?;
         match self {
             State::File { dir, path } => {
                 to.restore_from(dir, path, Some(rebase), |old| meta(old.index))
@@ -102,10 +99,11 @@ pub fn restore_state(
 ) -> Result<Revision, Error> {
     let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
     let membership = Membership::succeeding(bootstrap, new.last_member_id);
-    restore_in_term(options, state, &new.rebase, &membership, Term(1), &Pace::default())
+    restore_in_term(options, state, &new.rebase, &membership, Term(1), &Pace::default(), false)
 }
 
-/// Like [`restore_state`], for a cluster that starts with this membership and term.
+/// Like [`restore_state`], for a cluster that starts with this membership and term. With
+/// `extends`, the state continues any snapshot in the directory, and reuses its files.
 ///
 /// # Errors
 /// As [`restore_state`].
@@ -116,6 +114,7 @@ pub fn restore_in_term(
     membership: &Membership,
     term: Term,
     pace: &Pace,
+    extends: bool,
 ) -> Result<Revision, Error> {
     let Preview { level, index, revision, .. } = state.preview()?;
     if let State::File { path, .. } = state {
@@ -127,11 +126,14 @@ pub fn restore_in_term(
     }
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let has_snapshots = snapshots.list().is_ok_and(|all| !all.is_empty());
-    if has_snapshots && !datadir::has_wal(&*options.disk, &options.dir)? {
+    if has_snapshots && !extends && !datadir::has_wal(&*options.disk, &options.dir)? {
         // The snapshots of a node that has lost its WAL may be the last copy of its data.
         return Err(Error::NotEmpty(options.dir.clone()));
     }
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
+    snapshots.remove_unfinished()?;
+    // An interrupted attempt may have left a snapshot with a higher index.
+    snapshots.retain(usize::from(extends))?;
     let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term, pace);
     let written = written.inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.
@@ -140,6 +142,9 @@ pub fn restore_in_term(
         }
     });
     let SnapshotInfo { index, term, revision, .. } = written?;
+    if extends {
+        snapshots.retain(1)?;
+    }
     // Clients wait for a takeover. The running node makes any copies that are missing here.
     if !pace.is_loaded_next && snapshots.update_main_copy(index, pace).is_ok() {
         while let Ok(Some(_)) = snapshots.copy_key_file(index, pace) {}

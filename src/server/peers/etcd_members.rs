@@ -87,7 +87,9 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         },
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
         StartRequest::EtcdIds => StartResponse::EtcdIds(service.assigned_ids().cloned()),
-        StartRequest::Standby(query) | StartRequest::StandbyContent(query) => {
+        StartRequest::Standby(query)
+        | StartRequest::StandbyContent(query)
+        | StartRequest::Offer(query) => {
             // Only a standby of an earlier release ends the stream here.
             let mut rest = Vec::new();
             frames.next_batch(&mut rest).await.ok()?;

@@ -42,10 +42,11 @@ impl StandbyPort {
         Ok(StandbyPort { peers, endpoint })
     }
 
-    /// Responds to queries until the future is dropped.
+    /// Responds to queries until the future is dropped. The handler's second argument is whether
+    /// a query asks for the offer.
     pub(crate) async fn serve(
         self,
-        handler: impl Fn(StandbyQuery) -> StartResponse + Clone + Send + 'static,
+        handler: impl Fn(StandbyQuery, bool) -> StartResponse + Clone + Send + 'static,
     ) {
         let endpoint =
             scopeguard::guard(self.endpoint, |it| it.close(Closing::Done.into(), REASON));
@@ -64,22 +65,24 @@ impl StandbyPort {
 async fn respond(
     incoming: Incoming,
     peers: EtcdPeers,
-    handler: impl Fn(StandbyQuery) -> StartResponse,
+    handler: impl Fn(StandbyQuery, bool) -> StartResponse,
 ) -> Option<()> {
     let connection = incoming.await.ok()?;
     if peers.purpose_of(&connection) == Some(Purpose::Start) {
         let (send, receive) = connection.accept_bi().await.ok()?;
         let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok()?;
-        let response = match proto::decode(&frame.body, "start request").ok()? {
-            StartRequest::Standby(query) => match handler(query) {
+        let request = proto::decode(&frame.body, "start request").ok()?;
+        let wants_offer = matches!(request, StartRequest::Offer(_));
+        let response = match request {
+            StartRequest::Standby(query) => match handler(query, false) {
                 StartResponse::StandbyContent(report, _) => StartResponse::Standby(report),
                 response => response,
             },
-            StartRequest::StandbyContent(query) => {
+            StartRequest::StandbyContent(query) | StartRequest::Offer(query) => {
                 // A node applies the same rule, which must not fail first after the takeover.
                 let source = connection.remote_address().ip();
                 if peers.proves(&connection, source, &query.peer_urls).await {
-                    handler(query)
+                    handler(query, wants_offer)
                 } else {
                     let why = "rejects the hosts in this member's peer certificate";
                     StartResponse::Unavailable(why.to_owned())

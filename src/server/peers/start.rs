@@ -14,7 +14,7 @@ use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{MEMBERS_BYTES_MAX, StartRequest, StartResponse};
-use crate::proto::standby::LogEnd;
+use crate::proto::standby::{LogEnd, Offer};
 use crate::quic::{self, EtcdPeers, Purpose};
 use crate::server::settings::setup::{etcd_peers, load_credentials};
 use crate::server::{Error, Settings};
@@ -71,9 +71,11 @@ impl StartClient {
     ) -> Result<StartResponse, quic::Error> {
         let lists = [urls.to_owned()];
         let connection = self.peers.dial(&self.endpoint, &lists, Purpose::Start).await?;
+        let is_offer = matches!(request, StartRequest::Offer(_));
+        let bytes_max = if is_offer { Offer::BYTES_MAX } else { MEMBERS_BYTES_MAX };
         let mut request = framed(FrameKind::StartRequest, request);
         request.extend(self.log_end.iter().flat_map(|end| framed(FrameKind::StartRequest, end)));
-        let response = streams::request(&connection, &request, MEMBERS_BYTES_MAX).await;
+        let response = streams::request(&connection, &request, bytes_max).await;
         connection.close(Closing::Done.into(), b"asked");
         Ok(proto::decode(&response?.body, "start response")?)
     }

@@ -1,7 +1,9 @@
 //! The response of a running node to a standby's query.
 
 use crate::proto::peer::StartResponse;
-use crate::proto::standby::{LogEnd, NOT_SUCCESSOR, StandbyQuery, Successor, TakeoverOrigin};
+use crate::proto::standby::{
+    ALREADY_BOUND, LogEnd, NOT_SUCCESSOR, StandbyQuery, Successor, TakeoverOrigin,
+};
 use crate::raft::NodeId;
 use crate::server::Service;
 
@@ -48,9 +50,7 @@ pub(super) async fn successor(
         return StartResponse::Rejected("this member has been removed".to_owned());
     };
     if !admission.is_unstarted(id) {
-        return StartResponse::Rejected(
-            "this member has already joined with other data".to_owned(),
-        );
+        return StartResponse::Rejected(ALREADY_BOUND.to_owned());
     }
     let members = membership.contacts.values().cloned().collect();
     StartResponse::Successor(Successor { cluster, id: id.0, own: own.clone(), members })

@@ -13,6 +13,11 @@
 //! 3. A fenced standby that has not voted, and whose direct and indirect voters form a quorum with
 //!    it, is the source. It **takes over** its whole log, and never votes.
 //!
+//! The source first records and publishes an **offer**, which defines the new cluster's initial
+//! state, and rules out a vote. A standby that sees an offer, and the votes of step 3 for it, can
+//! start that cluster without the source (`successor`). If all voters are fenced, the highest has
+//! nobody to vote for, so it makes its offer before step 2, and the voters wait for that offer.
+//!
 //! Each step is durable before another member can see it. Only `migrate to-etcd` undoes the steps,
 //! until the new cluster has committed an entry. A source that remains from such an attempt admits
 //! no member with a later log, so it gets a quorum only if it has all of etcd's later commits.
@@ -36,15 +41,17 @@
 //! quorums of two sources would be disjoint. But both logs contain the last voter set that etcd
 //! commits, and no commit index is past a later set, so both quorums are majorities of that set.
 //!
-//! Only the source imports data, so no two members can keep different uncommitted entries. The
-//! source's own uncommitted entries take effect, as they would if etcd had elected it.
+//! A standby with an offer is a root permanently, so the same holds if another member counts its
+//! votes. It makes only one offer, so all members start from the same state. The source's
+//! uncommitted entries take effect, as they would if etcd had elected it.
 //!
 //! # Liveness
 //!
 //! Standbys that reach each other choose a source if one of them outranks the rest of its quorum.
 //! A pending change can require more members than etcd does; nothing is fenced without them, so
-//! etcd can be started again. A member that has received votes is needed until the new cluster has
-//! replicated its state, and resumes after a restart.
+//! etcd can be started again. A member that has received votes is needed until a voter has its
+//! offer and a quorum has voted, and resumes after a restart. If an odd number of voters is fenced,
+//! no single member is needed: either a quorum has voted for the offer, or a quorum has not voted.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +73,7 @@ pub fn next_step(own: &Report, others: &[&Report]) -> Step {
         return Step::Wait;
     }
     let is_fenced = own.stage == Stage::Fenced;
-    if is_fenced && is_quorum(own, &supporters(own, others)) {
+    if is_fenced && has_votes(own, others) {
         return Step::TakeOver;
     }
     let all = || others.iter().copied().chain([own]);
@@ -85,6 +92,27 @@ pub fn next_step(own: &Report, others: &[&Report]) -> Step {
     } else {
         Step::Wait
     }
+}
+
+/// Whether a fenced standby is the source, provided that it has not voted.
+pub(super) fn has_votes(candidate: &Report, others: &[&Report]) -> bool {
+    is_quorum(candidate, &supporters(candidate, others))
+}
+
+/// Whether `others` includes every other voter.
+pub(super) fn has_all_voters(own: &Report, others: &[&Report]) -> bool {
+    let is_present = |id: &u64| *id == own.member || others.iter().any(|it| it.member == *id);
+    own.voter_sets.iter().flatten().all(is_present)
+}
+
+/// Whether all voters are fenced, and this one is the highest.
+pub(super) fn is_unopposed(own: &Report, others: &[&Report]) -> bool {
+    let is_voter = |it: &&Report| it.voter_sets.iter().any(|all| all.contains(&it.member));
+    let voters = Vec::from_iter(others.iter().copied().filter(is_voter));
+    own.stage == Stage::Fenced
+        && is_voter(&own)
+        && has_all_voters(own, others)
+        && voters.iter().all(|it| it.stage != Stage::Unfenced && rank(it) < rank(own))
 }
 
 pub(super) fn rank(report: &Report) -> (u64, u64, u64) {

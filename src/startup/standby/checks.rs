@@ -1,4 +1,4 @@
-//! The data of a standby that has not voted, and the checks that it repeats while it waits.
+//! The data of a standby, and the checks that it repeats while it waits.
 
 use std::time::Duration;
 
@@ -14,10 +14,12 @@ use crate::proto::standby::{StandbyContent, StandbyReport, StandbyStage};
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
 use crate::startup::etcd_check::check_disk;
+use crate::startup::etcd_check::checksum::sequential;
+use crate::startup::etcd_check::copy::MemberData;
 use crate::startup::etcd_check::survey::{Findings, LocalMember, Survey};
 
 pub(super) struct Checks {
-    pub(super) imported: Box<Imported>,
+    pub(super) data: Box<MemberData>,
     content: StandbyContent,
     survey: Survey,
     /// Why a node could not run here. The standby then takes no part in the agreement.
@@ -28,19 +30,19 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn start(state: &MemberState, settings: &Settings, imported: Imported) -> Checks {
-        let survey = Survey::new(state, settings, &imported, LocalMember::Standby);
+    pub(super) fn start(state: &MemberState, settings: &Settings, data: MemberData) -> Checks {
+        let survey = Survey::new(state, settings, &data.imported, LocalMember::Standby);
         let (sender, findings) = watch::channel(None);
         let mut _surveys = JoinSet::new();
         _surveys.spawn(repeat(survey.clone(), sender));
-        let content = comparison::content(&imported, state.commit_index);
-        Checks { imported: Box::new(imported), content, survey, fault: None, findings, _surveys }
+        let content = comparison::content(&data.imported, state.commit_index);
+        Checks { data: Box::new(data), content, survey, fault: None, findings, _surveys }
     }
 
     /// Checks the member's disk and keys again, unless it can no longer return to etcd.
     pub(super) async fn check_member(&mut self, own: &StandbyReport, settings: &Settings) {
         if own.stage == StandbyStage::Unfenced {
-            let Imported { bytes, store, .. } = &*self.imported;
+            let Imported { bytes, store, .. } = &self.data.imported;
             let writable = server::check_writable(settings).map_err(|error| error.to_string());
             let disk = writable.and(check_disk(*bytes, store.evicted_bytes(), settings));
             self.fault = disk.and(self.survey.check_credentials().await).err();
@@ -49,21 +51,29 @@ impl Checks {
 
     /// Computes the checksums for a comparison with each other standby.
     pub(super) async fn update_content(&mut self, responses: &Responses) -> Result {
-        let mut known = std::mem::take(&mut self.content.keys);
+        let mut known =
+            std::mem::replace(&mut self.content.keys, [(StandbyContent::SUMS, 0)].into());
         self.content.reached.clear();
         for response in responses.values() {
             let StartResponse::StandbyContent(report, theirs) = response else { continue };
             self.content.reached.insert(report.member);
             let Some(at) = comparison::common_revision(&self.content, theirs) else { continue };
-            let keys = self.imported.store.reader();
-            let compute =
-                move || comparison::checksum(&keys, at).map_err(|it| Error::Failed(it.to_string()));
-            let checksum = match known.get(&at) {
+            let (keys, latest) = (self.data.imported.store.reader(), self.data.checksum);
+            let (slot, has_sums) = (comparison::slot(theirs, at), theirs.has_sums());
+            let compute = move || {
+                let computed = if has_sums {
+                    latest.at(&keys, at).map(|it| it.sum)
+                } else {
+                    sequential(&keys, at)
+                };
+                computed.map_err(|error| Error::Failed(error.to_string()))
+            };
+            let checksum = match known.get(&slot) {
                 Some(checksum) => *checksum,
                 None => super::blocking(compute).await?,
             };
-            known.insert(at, checksum);
-            self.content.keys.insert(at, checksum);
+            known.insert(slot, checksum);
+            self.content.keys.insert(slot, checksum);
         }
         Ok(())
     }

@@ -4,15 +4,11 @@
 //! equal, they also compare leases, users and roles. A standby then ignores each member that
 //! differs, or that cannot reach it. Ignoring a report is safe for the agreement, like losing it.
 
-use crc32fast::Hasher;
-
 use super::agreement::{Step, next_step, rank};
 use crate::migration::Imported;
 use crate::proto;
-use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::standby::{StandbyContent as Content, StandbyReport as Report, StandbyStage};
-use crate::store::{Range, Reader, Unreadable};
 
 /// The result of a comparison with another standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,22 +39,15 @@ pub(super) fn content(imported: &Imported, commit_index: u64) -> Content {
         commit_index,
         revision: imported.committed_revision,
         oldest: store.oldest().0,
+        keys: [(Content::SUMS, 0)].into(),
         tables: crc32fast::hash(&tables),
         ..Content::default()
     }
 }
 
-pub(super) fn checksum(keys: &Reader, revision: u64) -> Result<u32, Unreadable> {
-    let mut crc = Hasher::new();
-    for row in keys.scan(Range::ALL, Revision(revision)) {
-        let [key_bytes, value_bytes] = [row.key.len() as u64, row.value.len() as u64];
-        let numbers =
-            [key_bytes, value_bytes, row.revision.0, row.create_revision.0, row.version, row.lease];
-        crc.update(numbers.map(u64::to_le_bytes).as_flattened());
-        crc.update(row.key);
-        crc.update(&row.value.read()?);
-    }
-    Ok(crc.finalize())
+/// The entry of `keys` by which this standby is compared with another one at `revision`.
+pub(super) fn slot(theirs: &Content, revision: u64) -> u64 {
+    if theirs.has_sums() { Content::SUMS | revision } else { revision }
 }
 
 /// The latest committed revision that both standbys can read.
@@ -71,7 +60,8 @@ pub(super) fn compare(own: &Report, ours: &Content, other: &Report, theirs: &Con
     let has_tables = (own.last_term, own.last_index) == (other.last_term, other.last_index);
     let lacks_writes =
         |a: &Content, b: &Content| a.commit_index >= b.commit_index && a.revision < b.revision;
-    let keys = common_revision(ours, theirs).map(|at| ours.keys.get(&at).zip(theirs.keys.get(&at)));
+    let slot = common_revision(ours, theirs).map(|at| slot(theirs, at));
+    let keys = slot.map(|at| ours.keys.get(&at).zip(theirs.keys.get(&at)));
     if lacks_writes(ours, theirs)
         || lacks_writes(theirs, ours)
         || keys.flatten().is_some_and(|(a, b)| a != b)
@@ -88,15 +78,24 @@ pub(super) fn compare(own: &Report, ours: &Content, other: &Report, theirs: &Con
     }
 }
 
+/// The standbys that have been compared with this one as far as possible, and do not differ.
+pub(super) fn trusted<'a>(others: &[(&'a Report, Verdict)]) -> Vec<&'a Report> {
+    matching(others, |it| matches!(it, Verdict::Equal(_) | Verdict::Incomparable))
+}
+
+fn matching<'a>(
+    others: &[(&'a Report, Verdict)],
+    accepts: impl Fn(Verdict) -> bool,
+) -> Vec<&'a Report> {
+    others.iter().filter(|it| accepts(it.1)).map(|it| it.0).collect()
+}
+
 /// The next step of the agreement among the standbys that do not differ from this one.
 ///
 /// A standby that stopped early can be equal to two standbys that differ later. After a mismatch, a
 /// takeover therefore starts only with a quorum that confirms the disputed data.
 pub(super) fn decide(own: &Report, others: &[(&Report, Verdict)]) -> Step {
-    let matching = |accepts: &dyn Fn(Verdict) -> bool| {
-        Vec::from_iter(others.iter().filter(|it| accepts(it.1)).map(|it| it.0))
-    };
-    let trusted = matching(&|it| matches!(it, Verdict::Equal(_) | Verdict::Incomparable));
+    let trusted = trusted(others);
     let has_started = own.stage != StandbyStage::Unfenced
         || trusted.iter().any(|it| it.stage == StandbyStage::Fenced && rank(it) > rank(own));
     let disputed = others.iter().filter_map(|(_, verdict)| match verdict {
@@ -105,7 +104,8 @@ pub(super) fn decide(own: &Report, others: &[(&Report, Verdict)]) -> Step {
     });
     match disputed.max().filter(|_| !has_started) {
         Some(disputed) => {
-            next_step(own, &matching(&|it| matches!(it, Verdict::Equal(same) if same >= disputed)))
+            let confirms = |it| matches!(it, Verdict::Equal(same) if same >= disputed);
+            next_step(own, &matching(others, confirms))
         }
         None => next_step(own, &trusted),
     }

@@ -1,10 +1,11 @@
 //! Replaces a running etcd cluster one member at a time.
 //!
-//! A node that starts on the directory of an etcd member with peers is a *standby*. It checks that
-//! it could take the data over, forwards its clients to the remaining etcd members, and exchanges
-//! reports with the other standbys (`peers`). Once they are a majority, they choose the log to
-//! continue (`agreement`, which has the safety argument), and start as one cluster (`successor`).
-//! A member that is restarted later finds that cluster and joins it.
+//! A node that starts on the directory of an etcd member is a *standby*. It checks that it could
+//! take the data over, forwards its clients to the remaining etcd members, and exchanges reports
+//! with the other standbys (`peers`). Once they are a majority, they choose the log to continue
+//! (`agreement`), extend their own data to its end (`offer`), and start as one cluster
+//! (`successor`). A member that is restarted later finds that cluster and joins it. A single,
+//! forced or newly restored member skips the agreement.
 //!
 //! # Invariants
 //!
@@ -18,6 +19,7 @@
 mod agreement;
 mod checks;
 mod comparison;
+mod offer;
 mod peers;
 mod status;
 mod successor;
@@ -26,7 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -36,31 +38,36 @@ use self::checks::Checks;
 use self::comparison::Verdict;
 use self::peers::{Peers, Responses, report_in};
 use super::error::{Error, Result};
+use super::etcd_check::copy::MemberData;
 use super::etcd_check::{hashes, query_version, rollout_warning, survey};
+use super::existing_cluster;
 use super::takeover::{Takeover, memberships, refusal};
 use crate::api::standby::{OwnMember, Proxy};
 use crate::datadir::MemberFile;
-use crate::migration::{EtcdMember, Imported, MemberState};
+use crate::migration::{EtcdMember, MemberState};
 use crate::pki::{Credentials, Identity};
 use crate::proto::peer::StartResponse;
-use crate::proto::standby::{StandbyQuery, StandbyReport, StandbyStage, Successor};
+use crate::proto::standby::{
+    ALREADY_BOUND, Offer, StandbyQuery, StandbyReport, StandbyStage, Successor,
+};
+use crate::raft::NodeId;
 use crate::server::{self, Overview, Phase, Settings};
+use crate::store::Store;
 use crate::{task, text};
 
-/// A takeover that needs the agreement of other members.
+/// A takeover, during which the member responds to probes.
 pub(super) struct Standby {
     pub(super) takeover: Arc<Takeover>,
     /// The member as its flags define it.
     pub(super) file: MemberFile,
+    pub(super) is_forced: bool,
+    /// Whether this process has just stopped etcd, and may have left a copy of the data.
+    pub(super) is_supervised: bool,
 }
 
 /// How a standby becomes a member.
 enum Outcome {
-    /// `term` is the highest etcd term that any standby has seen.
-    Source {
-        imported: Box<Imported>,
-        term: u64,
-    },
+    Create(Arc<Offer>, NodeId, Box<Store>),
     Join(Successor),
 }
 
@@ -68,37 +75,61 @@ impl Standby {
     /// Runs until the directory holds a member of the new cluster. Returns the settings of its
     /// node, whose ports are free again.
     pub(super) async fn run(self, settings: &Settings, overview: &Overview) -> Result<Settings> {
-        overview.activity().enter(Phase::Joining);
         server::check_writable(settings)?;
+        if !self.is_supervised {
+            self.takeover.dir.abandon_takeover()?;
+        }
         let MemberFile { cluster, name, secret, .. } = &self.file;
         let hosts = settings.etcd_member.as_ref().map_or(&[][..], |member| &member.hosts);
         let identity = Identity::node(cluster, name);
         let credentials = Arc::new(Credentials::self_signed(identity, hosts, secret.as_bytes())?);
+        let (state, id) = (self.takeover.state(), self.takeover.state().member_id);
+        let is_learner =
+            state.members_at(state.commit_index).iter().any(|it| it.id == id && it.is_learner);
+        let proxy = Proxy::open(settings, Arc::clone(&credentials), OwnMember { id, is_learner });
+        let mut proxy = proxy.map_err(|error| Error::Invalid(error.to_string()))?;
+        proxy.set_step("The member is checking etcd's data");
+        let created = if self.takeover.needs_agreement {
+            self.run_with_peers(settings, overview, &credentials, &mut proxy).await?
+        } else {
+            if !self.is_forced {
+                existing_cluster::check_restored(&self.file, settings).await?;
+            }
+            let settings = settings.clone();
+            blocking(move || self.takeover.run(&self.file, &settings).map(|()| settings)).await?
+        };
+        proxy.close().await;
+        overview.activity().enter(Phase::Reading);
+        Ok(created)
+    }
+
+    async fn run_with_peers(
+        self,
+        settings: &Settings,
+        overview: &Overview,
+        credentials: &Credentials,
+        proxy: &mut Proxy,
+    ) -> Result<Settings> {
+        overview.activity().enter(Phase::Joining);
         let &MemberState { cluster_id, member_id, commit_index, .. } = self.takeover.state();
         let state = self.takeover.state();
         let own = memberships(state).flatten().filter(|it| it.id == member_id).last();
         let peer_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
         let query =
             StandbyQuery { cluster: cluster_id, member: member_id, commit_index, peer_urls };
-        let mut peers = Peers::start(settings, &credentials, query, state.log_end())?;
+        let mut peers = Peers::start(settings, credentials, query, state.log_end())?;
         rollout_warning(state).iter().for_each(|warning| warn!("{warning}"));
-        let is_learner =
-            state.members_at(commit_index).iter().any(|it| it.id == member_id && it.is_learner);
-        let proxy = Proxy::open(settings, credentials, OwnMember { id: member_id, is_learner });
-        let mut proxy = proxy.map_err(|error| Error::Invalid(error.to_string()))?;
-        let outcome = self.agree(settings, overview, &mut peers, &mut proxy).await?;
+        let outcome = self.agree(settings, overview, &mut peers, proxy).await?;
         proxy.set_step("The member is joining the new cluster");
         overview.activity().start_takeover();
-        let (Standby { takeover, file }, settings) = (self, settings.clone());
+        let (Standby { takeover, file, .. }, settings) = (self, settings.clone());
         let create = blocking(move || match outcome {
-            Outcome::Source { imported, term } => {
-                successor::create(&takeover, file, &settings, *imported, term)
+            Outcome::Create(offer, id, store) => {
+                successor::create(&takeover, file, &settings, &offer, id, *store)
             }
             Outcome::Join(cluster) => successor::join(&takeover, file, &settings, cluster),
         });
         let (created, ()) = tokio::join!(create, peers.close());
-        proxy.close().await;
-        overview.activity().enter(Phase::Reading);
         created
     }
 
@@ -113,7 +144,6 @@ impl Standby {
         peers.discover(own.peer_urls.clone());
         let (state, mut checks) = (self.takeover.state(), None);
         if !agreement::has_voted(&own) {
-            proxy.set_step("The member is checking etcd's data");
             match self.check(settings, peers).await? {
                 ControlFlow::Continue(data) => checks = Some(Checks::start(state, settings, data)),
                 ControlFlow::Break(successor) => return Ok(Outcome::Join(successor)),
@@ -121,71 +151,146 @@ impl Standby {
         }
         let others = state.members_at(state.last_index).iter().filter(|it| it.id != own.member);
         proxy.forward_to(state.cluster_id, others.flat_map(survey::client_urls));
-        let mut logged = String::new();
+        let (mut logged, mut entered) = (String::new(), Instant::now());
         loop {
             let responses = peers.responses();
-            if let Some(successor) = self.successor(&responses)? {
-                return Ok(Outcome::Join(successor));
-            }
-            let others = exchange(&own, checks.as_mut(), settings, peers, &responses).await?;
+            let comparing = checks.as_mut().filter(|_| !agreement::has_voted(&own));
+            let others = exchange(&own, comparing, settings, peers, &responses).await?;
+            let trusted = comparison::trusted(&others);
             let has_fault = checks.as_ref().is_some_and(|it| it.fault.is_some());
             let step = if has_fault { Step::Wait } else { comparison::decide(&own, &others) };
-            match step {
-                Step::TakeOver => {
-                    let term = others.iter().map(|it| it.0.term).fold(own.term, u64::max);
-                    let imported = checks.expect("the source has not voted").imported;
-                    return Ok(Outcome::Source { imported, term });
-                }
-                Step::Enter(stage) => {
-                    self.record(stage).await?;
-                    own.stage = stage;
-                    if let Some(unused) = checks.take_if(|_| agreement::has_voted(&own)) {
-                        task::spawn_blocking(move || drop(unused));
-                    }
-                }
-                Step::Wait => {
-                    overview.activity().enter(Phase::Standby);
-                    let mut obstacles = status::conflicts(state, &others, &responses);
-                    obstacles.extend(checks.iter().flat_map(Checks::obstacles));
-                    let has_surveyed = checks.iter().all(Checks::has_surveyed);
-                    proxy.set_checks_passed(has_surveyed && obstacles.is_empty());
-                    let status = status::describe(state, &own, &others, &responses, &obstacles);
-                    let line = status::log_line(&status);
-                    proxy.set_status(status);
-                    // The intermediate states of a takeover need no action by the operator, but a
-                    // recovery from the loss of the source needs the position of each voter.
-                    let is_first = logged.is_empty() && agreement::has_voted(&own);
-                    let is_due =
-                        is_first || timeout(CHECK_INTERVAL, peers.changed()).await.is_err();
-                    if is_due && line != logged {
-                        warn!("{line}");
-                        logged = line;
-                    }
-                }
+            let has_offer = self.has_offered()?
+                || step == Step::TakeOver
+                || agreement::is_unopposed(&own, &trusted);
+            if let Some(checks) = checks.as_ref().filter(|_| has_offer)
+                && !peers.offers().contains_key(&own.member)
+            {
+                let all = Vec::from_iter(others.iter().map(|it| it.0));
+                peers.publish_offer(offer::create(&self.takeover, &checks.data, &own, &all)?);
+                info!("offering this member's log to the other members");
+            }
+            if let Some(outcome) =
+                self.outcome(&own, &mut checks, settings, peers, &responses).await?
+            {
+                return Ok(outcome);
+            }
+            if let Step::Enter(stage) = step
+                && !has_offer
+                && entered.elapsed() >= self.delay(stage, &own, &trusted, peers, &responses)
+            {
+                self.record(stage).await?;
+                (own.stage, entered) = (stage, Instant::now());
+                continue;
+            }
+            overview.activity().enter(Phase::Standby);
+            let mut obstacles = status::conflicts(state, &others, &responses);
+            obstacles.extend(checks.iter().flat_map(Checks::obstacles));
+            proxy
+                .set_checks_passed(checks.iter().all(Checks::has_surveyed) && obstacles.is_empty());
+            let status =
+                status::describe(state, &own, &others, &responses, &obstacles, self.is_supervised);
+            let line = status::log_line(&status);
+            proxy.set_status(status);
+            // The intermediate states of a takeover need no action by the operator, but a
+            // recovery from the loss of the source needs the position of each voter.
+            let is_first = logged.is_empty() && agreement::has_voted(&own);
+            let is_due = is_first || timeout(CHECK_INTERVAL, peers.changed()).await.is_err();
+            if is_due && line != logged {
+                warn!("{line}");
+                logged = line;
             }
         }
     }
 
+    /// How long to wait before `stage`, so that each member can keep its data, and none is needed.
+    fn delay(
+        &self,
+        stage: StandbyStage,
+        own: &StandbyReport,
+        trusted: &[&StandbyReport],
+        peers: &Peers,
+        responses: &Responses,
+    ) -> Duration {
+        let will_offer = |id| {
+            let can_offer = |it: &StartResponse| match it {
+                StartResponse::StandbyContent(it, content) => it.member == id && content.has_sums(),
+                _ => false,
+            };
+            agreement::has_all_voters(own, trusted) && responses.values().any(can_offer)
+        };
+        let expects_more = self.is_supervised && trusted.len() + 1 < own.peer_urls.len();
+        match stage {
+            StandbyStage::Fenced if expects_more => ARRIVAL_TIMEOUT,
+            StandbyStage::Voted(id) if will_offer(id) && !peers.offers().contains_key(&id) => {
+                OFFER_TIMEOUT
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// How this member enters the new cluster, once that is known. The chosen offer consumes the
+    /// data in `checks`. If the data does not fit, the member keeps reporting its vote, and waits
+    /// for a node.
+    async fn outcome(
+        &self,
+        own: &StandbyReport,
+        checks: &mut Option<Checks>,
+        settings: &Settings,
+        peers: &Peers,
+        responses: &Responses,
+    ) -> Result<Option<Outcome>> {
+        let successor = self.successor(responses)?;
+        let reports = Vec::from_iter(responses.values().filter_map(report_in).chain([own]));
+        let is_chosen = |offer: &Arc<Offer>| match &successor {
+            Some(successor) => successor.cluster == offer.cluster_name(),
+            None => {
+                agreement::has_votes(&offer.source, &reports)
+                    || offer.source.member == own.member && responses.values().any(is_bound)
+            }
+        };
+        if let Some(offer) = peers.offers().into_values().find(is_chosen)
+            && let Some(Checks { data, .. }) = checks.take_if(|it| it.fault.is_none())
+        {
+            let is_own = offer.source.member == own.member;
+            let (takeover, settings) = (Arc::clone(&self.takeover), settings.clone());
+            let applied = blocking(move || {
+                let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
+                Ok(Outcome::Create(offer, id, Box::new(store)))
+            });
+            match applied.await {
+                Err(why) if !is_own => warn!("this member needs a snapshot from the leader: {why}"),
+                applied => return applied.map(Some),
+            }
+        }
+        Ok(successor.map(Outcome::Join))
+    }
+
+    fn has_offered(&self) -> Result<bool> {
+        let dir = &self.takeover.dir;
+        Ok(dir.is_fenced()? && dir.vote()? == Some(self.takeover.state().member_id))
+    }
+
     /// Loads etcd's data, and compares it with the members that run etcd.
-    async fn load(&self, settings: &Settings) -> Result<Imported> {
+    async fn load(&self, settings: &Settings) -> Result<MemberData> {
         let Takeover { dir, files, .. } = &*self.takeover;
         let (takeover, mut limits) = (Arc::clone(&self.takeover), settings.clone());
         // A fenced member cannot return to etcd, so a refusal would preserve nothing.
-        let is_fenced = dir.is_fenced()?;
+        let (is_fenced, has_copy) = (dir.is_fenced()?, dir.staged_node().exists());
         limits.etcd.has_v2_flag &= !is_fenced;
         if let Some(warning) = query_version(files, settings).await {
             warn!("{warning}");
         }
         let load = blocking(move || takeover.check(&limits));
-        if is_fenced {
+        // A supervisor copies the data only when the other members are about to stop etcd too.
+        if is_fenced || has_copy {
             return load.await;
         }
-        let (imported, running) =
+        let (data, running) =
             tokio::join!(load, hashes::running_members(files, settings, PROBE_TIMEOUT));
-        let imported = imported?;
-        let compared = hashes::compare(files, settings, &imported, &running).await;
+        let data = data?;
+        let compared = hashes::compare(files, settings, &data.imported, &running).await;
         compared.map_err(|why| refusal(dir.root(), &why))?.iter().for_each(|it| warn!("{it}"));
-        Ok(imported)
+        Ok(data)
     }
 
     /// Loads and checks etcd's data, unless a member reports a cluster that no longer needs it.
@@ -193,7 +298,7 @@ impl Standby {
         &self,
         settings: &Settings,
         peers: &mut Peers,
-    ) -> Result<ControlFlow<Successor, Imported>> {
+    ) -> Result<ControlFlow<Successor, MemberData>> {
         let mut check = pin!(self.load(settings));
         let checked = loop {
             tokio::select! {
@@ -207,7 +312,7 @@ impl Standby {
             }
         };
         match checked {
-            Ok(imported) => Ok(ControlFlow::Continue(imported)),
+            Ok(data) => Ok(ControlFlow::Continue(data)),
             Err(error) => {
                 self.successor(&peers.first_round().await)?.map(ControlFlow::Break).ok_or(error)
             }
@@ -217,7 +322,8 @@ impl Standby {
     fn report(&self) -> Result<StandbyReport> {
         let (dir, state) = (&self.takeover.dir, self.takeover.state());
         let stage = if dir.is_fenced()? {
-            dir.vote()?.map_or(StandbyStage::Fenced, StandbyStage::Voted)
+            let vote = dir.vote()?.filter(|member| *member != state.member_id);
+            vote.map_or(StandbyStage::Fenced, StandbyStage::Voted)
         } else {
             StandbyStage::Unfenced
         };
@@ -248,7 +354,9 @@ impl Standby {
     fn successor(&self, responses: &Responses) -> Result<Option<Successor>> {
         let mut found = None;
         for response in responses.values() {
-            if let StartResponse::Rejected(why) = response {
+            if let StartResponse::Rejected(why) = response
+                && !(is_bound(response) && self.has_offered()?)
+            {
                 let why = format!(
                     "Quicraft has taken over the cluster, and {}. Remove the member if it is still \
                      listed, run `etcdctl member add`, and start it with an empty data directory",
@@ -262,6 +370,12 @@ impl Standby {
         }
         Ok(found)
     }
+}
+
+/// Whether a node has bound this member. An offer binds its source, so this response tells the
+/// source that other members have started its cluster.
+fn is_bound(response: &StartResponse) -> bool {
+    matches!(response, StartResponse::Rejected(why) if why == ALREADY_BOUND)
 }
 
 /// Repeats the checks and publishes the result. Returns one report of each other standby.
@@ -300,5 +414,9 @@ async fn blocking<T: Send + 'static>(
 
 /// How often the checks are repeated, and how long a changed state must last before it is logged.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a standby waits for the members whose supervisors have stopped etcd at the same time.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Exceeds the time in which the report of a failed member is dropped.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest that a machine which is down can delay the takeover.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

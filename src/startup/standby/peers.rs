@@ -1,4 +1,4 @@
-//! Publishes a standby's report, and polls the other members for theirs.
+//! Publishes a standby's report and offer, and polls the other members for theirs.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use crate::lock::Mutex;
 use crate::pki::Credentials;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::proto::peer::{StartRequest, StartResponse};
-use crate::proto::standby::{LogEnd, StandbyQuery, StandbyReport, StandbyStage};
+use crate::proto::standby::{LogEnd, Offer, StandbyQuery, StandbyReport, StandbyStage};
 use crate::quic;
 use crate::server::{Settings, StandbyPort, StartClient};
 use crate::startup::error::Result;
@@ -35,6 +35,10 @@ struct Shared {
     query: StandbyQuery,
     /// The response to other standbys; `None` until the data has been checked.
     report: Mutex<Option<StartResponse>>,
+    /// The latest offer of each member, including this one.
+    offers: Mutex<BTreeMap<u64, Arc<Offer>>>,
+    /// How often each member has requested the report since the report or the offer has changed.
+    queries: Mutex<BTreeMap<u64, usize>>,
     responses: watch::Sender<Responses>,
     /// Wakes the task that polls a member when that member sends a query.
     pollers: Mutex<BTreeMap<(u64, String), Arc<Notify>>>,
@@ -52,11 +56,13 @@ impl Peers {
             client: StartClient::with_credentials(settings, credentials)?.with_log_end(log_end),
             query,
             report: Mutex::default(),
+            offers: Mutex::default(),
+            queries: Mutex::default(),
             responses: watch::Sender::default(),
             pollers: Mutex::default(),
         });
         let (mut tasks, server) = (JoinSet::new(), Arc::clone(&shared));
-        tasks.spawn(port.serve(move |query| server.respond(query)));
+        tasks.spawn(port.serve(move |query, wants_offer| server.respond(query, wants_offer)));
         let responses = shared.responses.subscribe();
         Ok(Peers { shared, responses, address: settings.peer_listen, tasks })
     }
@@ -75,7 +81,20 @@ impl Peers {
 
     /// Makes a report visible. Its stage must be durable.
     pub(super) fn publish(&self, report: StartResponse) {
-        *self.shared.report.lock() = Some(report);
+        let old = self.shared.report.lock().replace(report.clone());
+        if old.as_ref().and_then(report_in) != report_in(&report) {
+            self.shared.queries.lock().clear();
+        }
+    }
+
+    /// Makes this member's offer visible. It must be durable.
+    pub(super) fn publish_offer(&self, offer: Offer) {
+        self.shared.offers.lock().insert(offer.source.member, Arc::new(offer));
+        self.shared.queries.lock().clear();
+    }
+
+    pub(super) fn offers(&self) -> BTreeMap<u64, Arc<Offer>> {
+        self.shared.offers.lock().clone()
     }
 
     pub(super) fn responses(&mut self) -> Responses {
@@ -99,6 +118,11 @@ impl Peers {
 
     /// Stops all tasks, and waits until the node can bind the peer port.
     pub(super) async fn close(mut self) {
+        // A standby that misses the offer or the last vote has to wait for a node.
+        let deadline = Instant::now() + LINGER_TIMEOUT;
+        while !self.shared.has_informed_all() && Instant::now() < deadline {
+            sleep(Duration::from_millis(5)).await;
+        }
         self.tasks.shutdown().await;
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         // The UDP socket is this process's own, and is released once its connections have drained.
@@ -112,9 +136,28 @@ impl Peers {
 }
 
 impl Shared {
-    fn respond(&self, query: StandbyQuery) -> StartResponse {
+    /// A member's second query shows that it has completed the first, and has fetched any offer.
+    fn has_informed_all(&self) -> bool {
+        let (queries, responses) = (self.queries.lock().clone(), self.responses.borrow());
+        responses.values().filter_map(report_in).all(|it| queries.get(&it.member) > Some(&1))
+    }
+
+    fn respond(&self, query: StandbyQuery, wants_offer: bool) -> StartResponse {
         if query.cluster != self.query.cluster {
             return StartResponse::Unavailable("cluster ID mismatch".to_owned());
+        }
+        if wants_offer {
+            // An offer contains data, so the sender must have proved a member's URLs.
+            let offer = self.offers.lock().get(&self.query.member).cloned();
+            return match offer {
+                Some(it) if it.source.peer_urls.get(&query.member) == Some(&query.peer_urls) => {
+                    StartResponse::Offer(Box::new(Offer::clone(&it)))
+                }
+                Some(_) | None => StartResponse::Unavailable("has no offer".to_owned()),
+            };
+        }
+        if self.pollers.lock().keys().any(|(id, _)| *id == query.member) {
+            *self.queries.lock().entry(query.member).or_default() += 1;
         }
         for (_, wake) in self.pollers.lock().iter().filter(|((id, _), _)| *id == query.member) {
             wake.notify_one();
@@ -152,6 +195,27 @@ impl Shared {
         }
     }
 
+    /// Fetches the offer that may accompany a response. Returns whether one has arrived.
+    async fn update_offer(&self, target: &(u64, String), response: &StartResponse) -> bool {
+        let StartResponse::StandbyContent(report, content) = response else { return false };
+        let previous = self.responses.borrow().get(target).and_then(report_in).cloned();
+        if previous.as_ref() != Some(report) {
+            // The member's takeover may have been cancelled in the meantime.
+            self.offers.lock().remove(&target.0);
+        }
+        let is_known = self.offers.lock().contains_key(&target.0);
+        if is_known || report.stage != StandbyStage::Fenced || !content.has_sums() {
+            return false;
+        }
+        let request = StartRequest::Offer(self.query.clone());
+        match timeout(QUERY_TIMEOUT, self.client.send(&request, &target.1)).await {
+            Ok(Ok(StartResponse::Offer(offer))) if offer.source == *report => {
+                self.offers.lock().insert(target.0, offer.into()).is_none()
+            }
+            _ => false,
+        }
+    }
+
     async fn poll(self: Arc<Self>, target: (u64, String), wake: Arc<Notify>) {
         let (mut responded, mut changed) = (None::<Instant>, Instant::now());
         loop {
@@ -168,8 +232,9 @@ impl Shared {
                 }
                 Ok(Err(_)) | Err(_) => StartResponse::Unavailable(ABSENT.to_owned()),
             };
+            let has_offer = self.update_offer(&target, &response).await;
             let has_changed = self.responses.send_if_modified(|all| {
-                all.insert(target.clone(), response.clone()) != Some(response)
+                all.insert(target.clone(), response.clone()) != Some(response) || has_offer
             });
             if has_changed {
                 changed = Instant::now();
@@ -216,6 +281,7 @@ const ETCD_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member is polled frequently after its last response, while it starts its node.
 const RECENT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

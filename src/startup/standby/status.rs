@@ -14,6 +14,7 @@ pub(super) fn describe(
     others: &[(&StandbyReport, Verdict)],
     responses: &Responses,
     obstacles: &[String],
+    is_supervised: bool,
 ) -> StandbyStatus {
     let ids: Vec<u64> = others.iter().map(|it| it.0.member).chain([own.member]).collect();
     let why_absent = |id: u64| {
@@ -27,7 +28,11 @@ pub(super) fn describe(
     let position =
         format!("This member has last term {}, last index {}", own.last_term, own.last_index);
     let mut notes = advice(state, own, &ids).to_vec();
-    if !obstacles.is_empty() && own.stage == StandbyStage::Unfenced {
+    if is_supervised && own.stage == StandbyStage::Unfenced {
+        notes = vec![
+            "The supervisor has stopped etcd, and starts it again unless the members agree".into(),
+        ];
+    } else if !obstacles.is_empty() && own.stage == StandbyStage::Unfenced {
         // The next step is not another restart.
         notes.pop();
     }

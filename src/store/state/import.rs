@@ -20,7 +20,7 @@ use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::raft::{INDEX_MAX, Index};
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::keyspace::Keyspace;
-use crate::store::keys::reader::{Reader, Row};
+use crate::store::keys::reader::{Range, Reader, Row};
 use crate::store::keys::versions::VersionHeader;
 use crate::store::{ClusterMetadata, Error, Options, Scratch, Store};
 
@@ -48,6 +48,41 @@ impl Import {
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
         let users = ClusterMetadata::default();
         Ok(Import { space, leases, users, newest, level: Level::FIRST, value_bytes: 0, options })
+    }
+
+    /// Continues the import that has produced `store`, with its keys and leases.
+    pub fn resume(store: Store, options: Options) -> Import {
+        let value_bytes = store.live_bytes();
+        let Store { space, leases, revision: newest, level, .. } = store;
+        Import {
+            space,
+            leases,
+            users: ClusterMetadata::default(),
+            newest,
+            level,
+            value_bytes,
+            options,
+        }
+    }
+
+    /// Replaces the leases with those that `add` imports, and attaches the existing keys to them.
+    ///
+    /// # Errors
+    /// The error of `add`.
+    pub fn replace_leases<T, E>(
+        &mut self,
+        add: impl FnOnce(&mut Import) -> Result<T, E>,
+    ) -> Result<(), E> {
+        self.leases = Leases::default();
+        add(self)?;
+        if self.leases.len() > 0 {
+            for row in self.space.reader().scan(Range::ALL, self.newest) {
+                if self.leases.get(LeaseId(row.lease)).is_some() {
+                    self.leases.move_key(row.key, LeaseId::NONE, LeaseId(row.lease));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Sets the users and roles.

@@ -50,7 +50,7 @@ async fn the_source_and_its_voters_get_etcds_files_back_before_the_first_electio
     source.launch(&[]);
     source.logs("members in standby").await;
     joined.launch(&[]);
-    joined.logs("joined the cluster").await;
+    joined.logs("etcd's files are in").await;
     [&mut fenced, &mut joined, &mut source].into_iter().for_each(cancel);
 }
 

@@ -292,6 +292,31 @@ async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_
 }
 
 #[tokio::test]
+async fn a_voter_continues_the_offered_log_without_its_source() {
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let mut longer = EtcdDir { own: 1, ..write_etcd_data(&all) };
+    let [voter, source, late] = &mut all;
+    longer.requests.push(harness::etcd_dir::put_request());
+    longer.write(&source.data());
+    quicraft::datadir::EtcdDir::new(&source.data()).fence().unwrap();
+    source.launch(&[]);
+    source.logs("members in standby").await;
+    // The source fails when it creates its node.
+    let obstacle = source.path("data/member/quicraft.removed");
+    fs::write(&obstacle, "").unwrap();
+    voter.launch(&[]);
+    assert!(!source.exit().await.success());
+    voter.logs("took over etcd's data at revision 6").await;
+    late.launch(&[]);
+    late.put("next", "").await;
+    assert_eq!(late.call("kv/range", json!({"key": "YQ=="})).await["kvs"][0]["version"], "3");
+
+    fs::remove_file(obstacle).unwrap();
+    source.launch(&[]);
+    assert!(source.has("next").await);
+}
+
+#[tokio::test]
 async fn a_standby_votes_for_a_member_that_etcd_added_after_it_stopped() {
     let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let (before, after) = (listed(&all[..2]), listed(&all));

@@ -4,10 +4,12 @@ use std::fs::File;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::drop_in::DropIn;
 use harness::{WAIT_TIMEOUT, binary, etcd_binary, until};
 use quicraft::datadir::EtcdDir;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 const BINARY: &str = "QUICRAFT_ETCD_BINARY";
 
@@ -25,8 +27,7 @@ async fn start_etcd() -> [DropIn; 3] {
 
 /// etcd may fail a write in several ways while it elects a leader.
 async fn put(member: &DropIn, key: &str) {
-    use base64::prelude::{BASE64_STANDARD, Engine};
-    let body = serde_json::json!({"key": BASE64_STANDARD.encode(key)});
+    let body = json!({"key": BASE64_STANDARD.encode(key)});
     until("a write", async || member.try_call("kv/put", &body).await.ok()).await;
 }
 
@@ -61,6 +62,7 @@ async fn etcd_serves_until_all_members_have_a_supervisor() {
         member.logs("n3 does not run Quicraft").await;
         put(member, "during").await;
     }
+    members[0].until_status(&[], |it| it.contains("n3 does not run Quicraft")).await;
     assert!(members.iter().all(|it| !dir(it).outdated_etcd().exists()));
 
     members[0].kill9();
@@ -73,6 +75,57 @@ async fn etcd_serves_until_all_members_have_a_supervisor() {
     members[0].start(binary());
     members[2].start(binary());
     assert_taken_over(&members).await;
+}
+
+/// The keys at two revisions, the leases and the users.
+async fn state(member: &DropIn, old: u64) -> Vec<Value> {
+    let keys =
+        |revision| ("kv/range", json!({"key": "AA==", "range_end": "AA==", "revision": revision}));
+    let lease = |id| ("lease/timetolive", json!({"ID": id, "keys": true}));
+    let mut all = Vec::new();
+    for (path, body) in
+        [keys(0), keys(old), lease(1), lease(2), lease(3), ("auth/user/list", json!({}))]
+    {
+        let response = until(path, async || member.try_call(path, &body).await.ok()).await;
+        all.extend(["kvs", "keys", "grantedTTL", "users"].map(|field| response[field].clone()));
+    }
+    all
+}
+
+#[tokio::test]
+async fn the_changes_after_the_copy_are_taken_over_despite_compaction_and_defragmentation() {
+    // The copy ends at revision 5, and the last change is revision 9.
+    for (compacted, line) in [(5, "since the copy at revision 5"), (8, "discarding the copy")] {
+        let [mut member] = DropIn::cluster();
+        member.env.push((BINARY, etcd_binary()));
+        member.start(etcd_binary());
+        put(&member, "old").await;
+        let put_leased = async |member: &DropIn, key: &str, id: u8| {
+            let value = BASE64_STANDARD.encode(vec![id; 600_000]);
+            member.call("lease/grant", json!({"ID": id, "TTL": 3600})).await;
+            member.call("kv/put", json!({"key": key, "value": value, "lease": id})).await;
+        };
+        put_leased(&member, "kept", 1).await;
+        put_leased(&member, "gone", 2).await;
+        put(&member, "changed").await;
+        member.stop(Signal::TERM).await;
+        member.start(binary());
+        member.logs("stopping etcd for the takeover").await;
+        // Only the supervisor is suspended, during its countdown.
+        member.signal(Signal::STOP);
+        put(&member, "changed").await;
+        member.call("lease/revoke", json!({"ID": 2})).await;
+        put_leased(&member, "late", 3).await;
+        member.call("auth/user/add", json!({"name": "ann", "password": "secret"})).await;
+        member.call("kv/compaction", json!({"revision": compacted, "physical": true})).await;
+        member.call("maintenance/defragment", json!({})).await;
+        put(&member, "last").await;
+        let expected = state(&member, compacted).await;
+        member.signal(Signal::CONT);
+        member.logs("took over etcd's data at revision 9").await;
+        assert!(member.log().contains(line), "{}", member.log());
+        assert!(state(&member, compacted).await == expected);
+    }
 }
 
 #[tokio::test]

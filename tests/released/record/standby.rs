@@ -5,6 +5,9 @@ use std::path::Path;
 
 use harness::drop_in::DropIn;
 use harness::{binary, until};
+use quicraft::datadir::EtcdDir;
+use quicraft::disk::ReadDisk;
+use quicraft::migration::EtcdFiles;
 use rustix::process::Signal;
 
 use super::drop_in::trim_etcd_files;
@@ -27,7 +30,7 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
     let content = b.content().await;
     standby.stop(Signal::KILL).await;
 
-    // With this file, a standby exits instead of fencing its directory or taking over.
+    // With this file, a standby exits instead of fencing its directory.
     let obstacle = |member: &DropIn| member.data().join("member/quicraft.removed");
     for member in [&mut *a, b] {
         member.stop(Signal::TERM).await;
@@ -42,11 +45,13 @@ pub(crate) async fn freeze(release: &Path, etcd: &Path) {
     fs::remove_file(obstacle(source)).unwrap();
     source.start(binary());
     voter.exit().await;
-    fs::rename(obstacle(voter), obstacle(source)).unwrap();
-    voter.start(binary());
-    source.exit().await;
-    fs::remove_file(obstacle(source)).unwrap();
-    voter.stop(Signal::KILL).await;
+    source.stop(Signal::KILL).await;
+    fs::remove_file(obstacle(voter)).unwrap();
+    // A running voter would complete the takeover.
+    let [database, wal] = EtcdDir::new(&source.data()).etcd_files().unwrap();
+    let source = EtcdFiles::open(&ReadDisk::default(), &database, &wal).unwrap().state.member_id;
+    let voter = EtcdDir::new(&voter.data());
+    voter.fence().and_then(|()| voter.record_vote(source)).unwrap();
 
     for (i, ids) in ids.into_iter().enumerate() {
         let sample = release.join(format!("{STANDBY}/n{}", i + 1));

@@ -222,14 +222,14 @@ fn with_advice(cause: impl Display) -> String {
     format!(
         "{cause}. Start the unconverted members with Quicraft until they are healthy, stop them \
          with SIGTERM, and run this command again. If they are not a quorum, see `quicraft manual \
-         migrate.md#migrate-back-to-etcd`"
+         migrate-reference.md#converting-to-etcd`"
     )
 }
 
 const UNDECIDED: &str = "its takeover is undecided, because the member stopped just as the \
     takeover completed. First run this command on all other members. If it converts any of them, \
     repeat it here with --undecided=convert, and otherwise with --undecided=cancel. If a member's \
-    result is unknown, see `quicraft manual migrate.md#cancel-a-takeover`";
+    result is unknown, see `quicraft manual migrate-reference.md#cancel-a-takeover`";
 const START_ORDER: &str = "an earlier version started this takeover, so only a minority of the \
     members may be converted. Start etcd on the converted members first, and then on one further \
     member at a time. Otherwise a converted member can overwrite etcd's later writes";
