@@ -99,6 +99,15 @@ impl Machine {
         }
     }
 
+    /// Suspends or resumes the server process, but not an etcd that it has started.
+    pub(crate) fn suspend(&self, is_suspended: bool) {
+        self.process.as_ref().unwrap().signal(if is_suspended {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        });
+    }
+
     /// Kills only the server process, and waits until any etcd that it has started is gone too.
     pub(crate) fn kill(&mut self) {
         let Some(group) = self.process.take().map(|process| process.pid()) else { return };

@@ -136,6 +136,26 @@ keywords! {
     }
 }
 
+keywords! {
+    /// What a member has just done in a supervised takeover.
+    Phase {
+        Copying = "copying",
+        Copied = "copied",
+        Loaded = "loaded",
+        Fencing = "fencing",
+        Offered = "offered",
+        Installed = "installed",
+    }
+}
+
+keywords! {
+    /// Whether etcd's history is compacted up to a revision that the supervisors have copied.
+    Compaction {
+        WithinCopy = "within-copy",
+        PastCopy = "past-copy",
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
     pub(crate) mode: Mode,
@@ -186,6 +206,10 @@ pub(crate) enum Step {
         victims: MachineSet,
         ms: u64,
     },
+    /// A supervised takeover in which the first member that reaches the phase fails.
+    FailAt(Phase, Shutdown),
+    /// A supervised takeover, between whose copy and stop etcd is compacted and defragmented.
+    Defragment(Compaction),
     /// Converts all members, and restarts them with etcd.
     GoBack,
     Impose(Condition, MachineSet),
@@ -226,6 +250,8 @@ impl fmt::Display for Step {
             Step::Interrupt { procedure, how, victims, ms } => {
                 write!(f, "interrupt {procedure} {how} {victims} {ms}ms")
             }
+            Step::FailAt(phase, how) => write!(f, "fail-at {phase} {how}"),
+            Step::Defragment(compaction) => write!(f, "defragment {compaction}"),
             Step::GoBack => write!(f, "go-back"),
             Step::Impose(condition, set) => write!(f, "{condition} {set}"),
             Step::Heal(condition) => write!(f, "heal {condition}"),
@@ -266,6 +292,8 @@ impl FromStr for Step {
                 victims: victims.parse()?,
                 ms: ms.trim_end_matches("ms").parse().map_err(drop)?,
             },
+            ["fail-at", phase, how] => Step::FailAt(phase.parse()?, how.parse()?),
+            ["defragment", compaction] => Step::Defragment(compaction.parse()?),
             ["go-back"] => Step::GoBack,
             ["heal", condition] => Step::Heal(condition.parse()?),
             ["quiet"] => Step::Quiet,

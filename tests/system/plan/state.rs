@@ -133,6 +133,7 @@ impl State {
         match step {
             // Supervisors wait 210 s in total after three failed takeovers.
             Step::Interrupt { procedure, .. } => procedure == Procedure::Supervised,
+            Step::FailAt(..) | Step::Defragment(_) => true,
             // These rewrite or copy a store that fills its disk.
             Step::Fill => true,
             Step::Add(_) | Step::BackUp(_) | Step::Restore(_) | Step::Force(_) => self.fills > 0,
@@ -210,6 +211,7 @@ impl State {
                 let candidates = self.survivors() - self.corrupt;
                 is_quicraft && self.is_undisrupted() && candidates.contains(id)
             }
+            Step::FailAt(..) | Step::Defragment(_) => self.allows_complete_rollout(),
             Step::TakeOver(_) | Step::Supervise(_) | Step::Undo(_) | Step::Interrupt { .. } => {
                 self.allows_rollout(step)
             }
@@ -224,6 +226,10 @@ impl State {
             Step::Quiet | Step::Pause { .. } | Step::Check => true,
             Step::Verify => is_quicraft && self.is_complete(),
         }
+    }
+
+    fn allows_complete_rollout(&self) -> bool {
+        self.on_etcd - self.supervised == self.members && self.is_undisrupted()
     }
 
     /// Supervisors must not start or join a takeover between steps, because the model would not
@@ -359,7 +365,9 @@ impl State {
                 self.has_recovered_full_store |= self.fills > 0;
             }
             Step::TakeOver(set) => self.take_over(set),
-            Step::Interrupt { .. } => self.take_over(self.on_etcd),
+            Step::Interrupt { .. } | Step::FailAt(..) | Step::Defragment(_) => {
+                self.take_over(self.on_etcd)
+            }
             Step::Supervise(set) => {
                 self.supervised.insert(set);
                 self.running.insert(set);

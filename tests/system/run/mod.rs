@@ -3,6 +3,7 @@
 mod bulk;
 mod checks;
 mod recovery;
+mod rollout;
 mod stalls;
 mod steps;
 

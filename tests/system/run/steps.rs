@@ -48,6 +48,8 @@ impl Run {
                 self.start(victims).await;
                 self.wait_for_takeover(&next).await?;
             }
+            Step::FailAt(phase, how) => self.fail_at(phase, how, &next).await?,
+            Step::Defragment(compaction) => self.defragment(compaction, &next).await?,
             Step::GoBack => self.go_back().await?,
             Step::Impose(Condition::StalledReader, _) => self.stall_readers(&next).await?,
             Step::Heal(Condition::StalledReader) => self.unread_lists.clear(),
@@ -78,7 +80,7 @@ impl Run {
         (self.state.serving() - self.state.corrupt).iter().next().unwrap()
     }
 
-    async fn start(&mut self, machines: MachineSet) {
+    pub(super) async fn start(&mut self, machines: MachineSet) {
         machines.iter().for_each(|id| self.deployment.start(id, ""));
         if !self.state.survivors().contains(machines) {
             self.observe_without_data(machines).await;
@@ -86,7 +88,7 @@ impl Run {
         }
     }
 
-    async fn shut_down(&mut self, how: Shutdown, machines: MachineSet) -> Result {
+    pub(super) async fn shut_down(&mut self, how: Shutdown, machines: MachineSet) -> Result {
         let lab = &mut self.deployment.lab;
         for id in machines.iter() {
             match how {
@@ -161,7 +163,7 @@ impl Run {
     }
 
     /// Restarts machines with the programs that they have in the next state.
-    async fn replace(&mut self, machines: MachineSet, next: &State) -> Result {
+    pub(super) async fn replace(&mut self, machines: MachineSet, next: &State) -> Result {
         self.shut_down(Shutdown::Stop, machines).await?;
         self.deployment.on_etcd = next.on_etcd;
         self.deployment.supervised = next.supervised;
@@ -195,7 +197,7 @@ impl Run {
     }
 
     /// An unfinished takeover needs particular members, so the next step waits for its end.
-    async fn wait_for_takeover(&self, next: &State) -> Result {
+    pub(super) async fn wait_for_takeover(&self, next: &State) -> Result {
         for id in (next.serving() - next.on_etcd).iter() {
             let node_dir = self.deployment.lab[id].dir.join(DATA).join("member/quicraft");
             self.at(id, "serves after the takeover", async |connection| {
