@@ -235,11 +235,12 @@ pub(super) async fn connect(
             }
         }
     };
+    let is_peer = matches!(kind, PortKind::Peer);
     let outcome = tokio::select! {
         biased;
         outcome = on_any_path => outcome?,
         // Clients may be far away and set their own timeout, so only QUIC's idle timeout applies.
-        () = peer_dial_timeout(), if matches!(kind, PortKind::Peer) => Err(ConnectionError::TimedOut),
+        () = peer_dial_timeout(), if is_peer => Err(ConnectionError::TimedOut),
     };
     match outcome {
         Ok(connection) => Ok(connection),
