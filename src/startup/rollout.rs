@@ -3,11 +3,12 @@
 //! A *supervisor* runs etcd as its child. It checks that the member can be taken over, and polls
 //! the other supervisors on the UDP side of the peer port, which etcd does not use. The first one
 //! that finds all members ready starts a countdown, which the other supervisors adopt, so that all
-//! of them stop etcd at the same time and become standbys.
+//! of them stop etcd at the same time and become standbys. A member is ready once it has a recent
+//! copy of its data (`etcd_check::copy`), which it starts when all members have a supervisor.
 //!
 //! # Invariants
 //!
-//! - Nothing here writes to the data directory, and no error here stops etcd.
+//! - Nothing here changes etcd's files, and no error here stops etcd.
 //! - Only availability depends on these messages. To the agreement of the standbys, a supervisor
 //!   is an operator who may stop etcd at any time, and start it on any unfenced directory.
 
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
@@ -41,6 +43,7 @@ pub(crate) struct Rollout {
     /// The minimum time from the start to a takeover.
     backoff: Duration,
     logged: String,
+    reason: watch::Sender<String>,
 }
 
 /// What a supervisor reports.
@@ -77,7 +80,13 @@ impl Rollout {
         backoff: Duration,
     ) -> Rollout {
         let checks = Checks::new(inspector, state);
-        Rollout { settings, checks, started: Instant::now(), backoff, logged: String::new() }
+        let (started, reason) = (Instant::now(), watch::Sender::new(CHECKING.to_owned()));
+        Rollout { settings, checks, started, backoff, logged: String::new(), reason }
+    }
+
+    /// What the takeover is waiting for.
+    pub(crate) fn reason(&self) -> watch::Receiver<String> {
+        self.reason.subscribe()
     }
 
     /// Completes when etcd must be stopped.
@@ -119,7 +128,7 @@ impl Rollout {
         let report = Arc::new(Mutex::new(Report::Waiting(Readiness::Checking)));
         let (published, cluster, member) = (Arc::clone(&report), state.cluster_id, state.member_id);
         let mut server = JoinSet::new();
-        server.spawn(port.serve(move |query| {
+        server.spawn(port.serve(move |query, _| {
             if query.cluster != cluster {
                 return StartResponse::Unavailable("cluster ID mismatch".to_owned());
             }
@@ -173,6 +182,7 @@ impl Rollout {
     }
 
     fn log(&mut self, why: &str) {
+        self.reason.send_replace(if why.is_empty() { CHECKING } else { why }.to_owned());
         if !why.is_empty() && why != self.logged {
             warn!("etcd keeps running, and the takeover is waiting: {why}");
             why.clone_into(&mut self.logged);
@@ -324,6 +334,7 @@ fn credentials() -> Result<Credentials> {
     Ok(Credentials::self_signed(identity, &[], &secret.map(u64::to_le_bytes).concat())?)
 }
 
+const CHECKING: &str = "the members are loading and checking their data";
 /// Long enough for several queries of each other member. etcd serves in the meantime.
 const COUNTDOWN: Duration = Duration::from_secs(1);
 /// Shortens the backoff when etcd may have no quorum.

@@ -13,7 +13,7 @@ use crate::node::Error;
 use crate::proto::command::Revision;
 use crate::proto::restore::RestoreOrigin;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations, revocation_of};
-use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
+use crate::raft::{Bootstrap, HardState, INDEX_MAX, Index, Membership, NodeId, Term};
 use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Pace, Rebase, Recovery, Store};
 use crate::wal;
@@ -61,18 +61,15 @@ impl State {
         }
     }
 
-    /// Writes the first snapshot of the new cluster, whose ID is `id`.
+    /// Writes the first snapshot of the new cluster.
     fn write(
         &mut self,
         to: &snapshot::Dir,
-        id: [u8; 16],
+        meta: impl FnOnce(Index) -> SnapshotMeta,
         rebase: &Rebase,
-        membership: &Membership,
-        term: Term,
         pace: &Pace,
+        extends: bool,
     ) -> Result<SnapshotInfo, store::Error> {
-        let membership = membership.encode();
-        let meta = |index| SnapshotMeta { cluster: id, index, term, membership };
         match self {
             State::File { dir, path } => {
                 to.clear()?;
@@ -81,7 +78,9 @@ impl State {
             State::Store { store, .. } => {
                 store.rebase(rebase);
                 let meta = meta(store.applied_index());
-                let info = store.checkpoint().replace_all(to, &meta, pace)?;
+                let mut checkpoint = store.checkpoint();
+                checkpoint.verify_all = !extends;
+                let info = checkpoint.replace_all(to, &meta, pace)?;
                 // A snapshot tolerates lost values, but a new cluster has no peer to supply them.
                 if store.has_corrupt_values() { Err(store::Unreadable.into()) } else { Ok(info) }
             }
@@ -101,10 +100,12 @@ pub fn restore_state(
 ) -> Result<Revision, Error> {
     let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
     let membership = Membership::succeeding(bootstrap, new.last_member_id);
-    restore_in_term(options, state, &new.rebase, &membership, Term(1), &Pace::default())
+    restore_in_term(options, state, &new.rebase, &membership, Term(1), &Pace::default(), false)
 }
 
-/// Like [`restore_state`], for a cluster that starts with this membership and term.
+/// Like [`restore_state`], for a cluster that starts with this membership and term. With
+/// `extends`, the state continues any snapshot in the directory, whose files have just been written
+/// and verified, and are reused without being read.
 ///
 /// # Errors
 /// As [`restore_state`].
@@ -115,6 +116,7 @@ pub fn restore_in_term(
     membership: &Membership,
     term: Term,
     pace: &Pace,
+    extends: bool,
 ) -> Result<Revision, Error> {
     let Preview { level, index, revision, .. } = state.preview()?;
     if let State::File { path, .. } = state {
@@ -126,7 +128,7 @@ pub fn restore_in_term(
     }
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let has_snapshots = snapshots.list().is_ok_and(|all| !all.is_empty());
-    if has_snapshots && !datadir::has_wal(&*options.disk, &options.dir)? {
+    if has_snapshots && !extends && !datadir::has_wal(&*options.disk, &options.dir)? {
         // The snapshots of a node that has lost its WAL may be the last copy of its data.
         return Err(Error::NotEmpty(options.dir.clone()));
     }
@@ -134,7 +136,9 @@ pub fn restore_in_term(
     let mut small = options.clone();
     small.log.segment_bytes = options.log.segment_bytes.min(1 << 20);
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(&small)?;
-    let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term, pace);
+    let (cluster, membership) = (options.identity.cluster, membership.encode());
+    let meta = |index| SnapshotMeta { cluster, index, term, membership };
+    let written = state.write(&snapshots, meta, rebase, pace, extends);
     let written = written.inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.
         if options.disk.remove_dir(&datadir::snapshots_dir(&options.dir)).is_ok() {
@@ -142,6 +146,9 @@ pub fn restore_in_term(
         }
     });
     let SnapshotInfo { index, term, revision, .. } = written?;
+    if extends {
+        snapshots.retain(1)?;
+    }
     // Clients wait for a takeover. The running node makes any copies that are missing here.
     if !pace.is_loaded_next && snapshots.update_main_copy(index, pace).is_ok() {
         while let Ok(Some(_)) = snapshots.copy_key_file(index, pace) {}

@@ -132,7 +132,7 @@ impl Checkpoint {
     ) -> Result<SnapshotInfo, Error> {
         let _pins = dir.pin(&reusable_files(&self.frozen, self.chunk_bytes));
         dir.clear()?;
-        (self.copies, self.verify_all) = (Copies::One, true);
+        self.copies = Copies::One;
         self.write(dir, meta, pace, &mut || ())
     }
 
