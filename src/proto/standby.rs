@@ -99,7 +99,7 @@ pub struct Offer {
     pub prefixes: BTreeSet<LogEnd>,
     /// The entries after the shortest of those logs that may change the data.
     pub entries: Vec<EtcdEntry>,
-    /// A checksum of the revisions, keys and leases after the last entry.
+    /// A checksum of the feature level, revisions, keys and leases after the last entry.
     pub checksum: u32,
 }
 

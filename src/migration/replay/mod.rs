@@ -82,7 +82,7 @@ pub struct Imported {
 
 impl Imported {
     /// Applies the entries of a longer log, which ends at `last_index`. The feature level of the
-    /// result does not depend on the compacted history, which differs between members.
+    /// result does not depend on the size of the compacted history, which differs between members.
     ///
     /// # Errors
     /// If an entry is invalid, or the data exceeds a limit.

@@ -14,6 +14,7 @@ use std::fmt::Display;
 use crate::migration::{self, EtcdMember, MemberState};
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::lease::LeaseId;
+use crate::proto::level;
 use crate::proto::standby::{LogEnd, Offer, StandbyReport, TakeoverOrigin};
 use crate::raft::{Bootstrap, Contact, DataId, INDEX_MAX, Learner, Membership, NodeId};
 use crate::server::{self, Settings};
@@ -89,7 +90,7 @@ pub(super) fn apply(
     let mut store =
         data.imported.extend(entries, source.last_index, &options).map_err(failed)?.store;
     if checksum(&store, data.checksum)? != offer.checksum {
-        return Err(failed("its keys or leases differ from those of the new cluster"));
+        return Err(failed("its keys, leases or feature level differ from the new cluster's"));
     }
     let mut metadata = migration::decode_metadata(&offer.metadata).map_err(failed)?;
     // Health checks find the members by these URLs, and must report those that have not joined.
@@ -100,11 +101,14 @@ pub(super) fn apply(
     Ok((id, store))
 }
 
-/// Covers the store's revisions, keys and leases, given the checksum of its keys at any revision.
+/// Covers the store's feature level, revisions, keys and leases, given the checksum of its keys at
+/// any revision.
 fn checksum(store: &Store, keys: Checksum) -> Result<u32> {
     let keys = keys.at(&store.reader(), store.revision().0).map_err(failed)?;
     let leases = store.leases_after(LeaseId::NONE).flat_map(|(id, lease)| [id.0, lease.ttl_s]);
-    let numbers = [store.revision().0, store.oldest().0, store.keys(), keys.sum.into()];
+    // A long key raises the level even in compacted history, which differs between members.
+    let level = u64::from(store.level().max(level::PARITY).0);
+    let numbers = [level, store.revision().0, store.oldest().0, store.keys(), keys.sum.into()];
     let mut crc = crc32fast::Hasher::new();
     numbers.into_iter().chain(leases).for_each(|number| crc.update(&number.to_le_bytes()));
     Ok(crc.finalize())
