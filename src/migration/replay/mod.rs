@@ -98,6 +98,7 @@ impl Imported {
         for entry in entries {
             replay.apply(entry.index, &entry.data)?;
         }
+        replay.builder.import.settle_level(Revision(replay.compacted.max(1).cast_unsigned()));
         replay.renew_leases(true, options);
         Ok(replay.finish(Index(last_index)))
     }

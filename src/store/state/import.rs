@@ -145,6 +145,22 @@ impl Import {
         self.raise_level_to(level::PARITY);
     }
 
+    /// Returns to [`level::PARITY`], unless the current leases or the history since `oldest` need a
+    /// higher level. Members that import separately differ in what they have seen before.
+    pub fn settle_level(&mut self, oldest: Revision) {
+        if self.level <= level::PARITY || self.leases.len() > level::leases_max(level::PARITY) {
+            return;
+        }
+        let is_long = |key: &[u8]| key.len() > level::key_bytes_max(level::PARITY);
+        let keys = self.reader();
+        let mut changes = keys.changes_within(oldest..=self.newest);
+        let has_long_key = keys.scan(Range::ALL, oldest).any(|row| is_long(row.key))
+            || changes.any(|change| change.revision() > oldest && is_long(change.key()));
+        if !has_long_key {
+            self.level = level::PARITY;
+        }
+    }
+
     fn raise_level_to(&mut self, level: Level) {
         self.level = self.level.max(level);
         self.space.use_extents(true);
