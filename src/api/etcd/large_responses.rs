@@ -8,8 +8,8 @@
 //!
 //! A response that needs more working memory than the node has is rejected.
 
-use std::time::Duration;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;

@@ -29,7 +29,7 @@ async fn a_small_member_serves_many_clients_and_reports_when_their_memory_is_ful
         streams.push(stream);
     }
 
-    let mut greedy = watch(&"k".repeat(4000), 5000).await;
+    let mut greedy = watch(&"k".repeat(4000), 10_000).await;
     while let Some(response) = greedy.next().await.unwrap() {
         assert!(!text(&response).contains("canceled"));
     }
