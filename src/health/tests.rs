@@ -383,7 +383,7 @@ fn ca_expiry_is_reported_once() {
         report.status.certificates = vec![CertificateStatus { name, not_after_s: 0, days_left: 9 }];
     };
     let evaluation = evaluate(&(1..=3).fold(healthy(3), |facts, id| facts.with(id, ends)));
-    assert_eq!(evaluation.findings.len(), 2);
+    assert_eq!(evaluation.findings.len(), 1);
 }
 
 #[test]
