@@ -8,7 +8,6 @@
 
 mod clients;
 mod deployment;
-mod known_faults;
 mod lab;
 mod plan;
 mod run;
@@ -21,12 +20,11 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{fs, thread};
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::SetOnce;
 
-use crate::known_faults::{Check, ENABLED};
 use crate::lab::Lab;
 use crate::plan::generator::generate;
 use crate::plan::script::Script;
@@ -52,12 +50,6 @@ struct Arguments {
     /// The number of concurrent runs
     #[arg(long, default_value = "3")]
     jobs: std::num::NonZeroUsize,
-    /// Enable checks that the product is known to fail
-    #[arg(long, num_args = 1.., value_name = "CHECK")]
-    enable: Vec<Check>,
-    /// Enable all of those checks
-    #[arg(long, conflicts_with = "enable")]
-    enable_all: bool,
     /// Print the scripts without running them
     #[arg(long)]
     print: bool,
@@ -95,8 +87,6 @@ async fn main() -> Result<ExitCode> {
         scripts.for_each(|(name, script)| println!("# {name}\n{script}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let checks = if arguments.enable_all { Check::value_variants() } else { &arguments.enable };
-    ENABLED.get_or_init(|| checks.to_vec());
     // Each run may have more than 1,000 connections.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
@@ -166,11 +156,10 @@ fn run_and_report(name: &str, script: &Script, programs: &Programs) -> bool {
             let transcript = dir.join(run::TRANSCRIPT);
             println!(
                 "\nFAILED {name}: {violation}\n{}logs: {}\n\
-                 replay: cargo test --release --test system -- --replay {}{}\n",
+                 replay: cargo test --release --test system -- --replay {}\n",
                 fs::read_to_string(&transcript).unwrap_or_default(),
                 dir.display(),
                 transcript.display(),
-                known_faults::flags(),
             );
             false
         }

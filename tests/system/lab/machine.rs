@@ -130,15 +130,6 @@ impl Machine {
         self.disk.mount();
     }
 
-    /// Grows the disk to three times its original size. The process must not be running.
-    pub(crate) fn enlarge_disk(&self) {
-        self.disk.unmount();
-        run(Command::new("truncate").arg("--size=1200M").arg(&self.image));
-        run(Command::new("losetup").args(["--set-capacity", self.disk.device()]));
-        run(Command::new("resize2fs").args(["-f", self.disk.device()]));
-        self.disk.mount();
-    }
-
     /// Kills the process, and deletes the data directory.
     pub(crate) fn wipe(&mut self) {
         self.delete(&[DATA]);

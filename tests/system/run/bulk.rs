@@ -5,7 +5,6 @@ use crate::clients::grpc::Connection;
 use crate::clients::messages::{StatusRequest, StatusResponse};
 use crate::clients::workload::BATCHES_PER_LOAD;
 use crate::clients::writes::INCOMPRESSIBLE_LENGTH;
-use crate::known_faults::Check;
 use crate::plan::state::State;
 use crate::{Result, ensure, eventually};
 
@@ -76,7 +75,7 @@ impl Run {
             // An election makes writes fail in etcd too.
             if must_succeed && term == Some(raft_term(connection).await?) {
                 let violation = format!("a write fails while fsyncs are slow: {error}");
-                self.clients.report(connection.machine, Check::LoadWithSlowFsync.fail(violation));
+                self.clients.report(connection.machine, Err(violation.into()));
             }
             Err(error)
         })

@@ -7,7 +7,6 @@ use crate::clients::compaction::Compactions;
 use crate::clients::grpc::Connection;
 use crate::clients::history::{RecoveryPoint, Revision};
 use crate::clients::workload::HOT;
-use crate::known_faults::Check;
 use crate::plan::machine_set::{MachineId, MachineSet};
 use crate::plan::script::BackupTool;
 use crate::{Result, eventually};
@@ -46,9 +45,6 @@ impl Run {
     pub(super) async fn restore(&mut self, index: usize) -> Result {
         let ((source, point), members) = (self.backups[index].clone(), self.state.members);
         self.abandon_cluster(MachineSet::NONE).await;
-        if self.state.backups[index].is_full && !Check::RestoreOnSameDisks.is_enabled() {
-            MachineSet::ALL.iter().for_each(|id| self.deployment.lab[id].enlarge_disk());
-        }
         self.deployment.restore(members, &source).await?;
         self.check_recovery(members, &point).await?;
         if self.state.backups[index].tool == BackupTool::Archive {
@@ -60,9 +56,6 @@ impl Run {
     pub(super) async fn force(&mut self, id: MachineId) -> Result {
         let revisions = self.replicated[id.0].durable..=Revision::MAX;
         self.abandon_cluster(id.into()).await;
-        if self.state.fills > 0 && !Check::ForceOnSameDisk.is_enabled() {
-            self.deployment.lab[id].enlarge_disk();
-        }
         self.deployment.start(id, "--force-new-cluster");
         self.deployment.wait_for_recovery(id).await?;
         self.check_recovery(id.into(), &RecoveryPoint { epoch: self.state.epoch, revisions })

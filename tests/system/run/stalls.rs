@@ -4,7 +4,6 @@ use futures_util::future::try_join_all;
 
 use super::Run;
 use crate::clients::stalled::STALLED_WATCHERS;
-use crate::known_faults::Check;
 use crate::plan::machine_set::MachineId;
 use crate::plan::script::Condition;
 use crate::plan::state::State;
@@ -16,9 +15,6 @@ impl Run {
     /// Replaces the unread lists with lists of the current keys.
     pub(super) async fn stall_readers(&mut self, next: &State) -> Result {
         self.unread_lists.clear();
-        if next.fills > 0 && !Check::ReclaimWithStalledReader.is_enabled() {
-            return Ok(());
-        }
         for id in (next.under(Condition::StalledReader) & next.serving()).iter() {
             let start = async || self.clients.start_list(id).await;
             self.unread_lists.push(eventually(&format!("{id} starts a list"), start).await?);
