@@ -29,7 +29,6 @@ pub(crate) struct Machine {
     /// Declared before the disk, so that the process is killed before the disk is unmounted.
     process: Option<Process>,
     disk: Mount,
-    image: PathBuf,
     network: NetworkNamespace,
     is_frozen: bool,
     has_few_descriptors: bool,
@@ -52,7 +51,6 @@ impl Machine {
             dir,
             process: None,
             disk,
-            image,
             network,
             is_frozen: false,
             has_few_descriptors: false,

@@ -43,8 +43,6 @@ pub(crate) struct State {
     pub(crate) epoch: usize,
     pub(crate) loads: usize,
     pub(crate) fills: usize,
-    /// The workarounds for known faults then leave disks that are too large to fill.
-    has_recovered_full_store: bool,
     had_bad_disk: bool,
     /// Whether all members have served since their last check, without a `fill`.
     is_caught_up: bool,
@@ -79,7 +77,6 @@ impl State {
             backups: Vec::new(),
             epoch: 0,
             loads: 1,
-            has_recovered_full_store: false,
             had_bad_disk: false,
             is_caught_up: true,
             fills: 0,
@@ -180,7 +177,6 @@ impl State {
                     && self.accepts_commands()
                     && self.is_undisrupted()
                     && self.fills < FILLS_MAX
-                    && !self.has_recovered_full_store
             }
             Step::Start(set) if self.survivors().contains(set) => {
                 (movable - self.running).contains(set)
@@ -356,13 +352,11 @@ impl State {
                 self.backups.push(Backup { tool, access, is_full });
             }
             Step::Restore(index) => {
-                let Backup { access, is_full, .. } = self.backups[index].clone();
+                let Backup { access, .. } = self.backups[index].clone();
                 self.rewind(self.members, access);
-                self.has_recovered_full_store |= is_full;
             }
             Step::Force(id) => {
                 self.rewind(id.into(), self.access_at[id.0].clone());
-                self.has_recovered_full_store |= self.fills > 0;
             }
             Step::TakeOver(set) => self.take_over(set),
             Step::Interrupt { .. } | Step::FailAt(..) | Step::Defragment(_) => {
