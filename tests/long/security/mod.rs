@@ -5,4 +5,5 @@ mod certificate_repair;
 mod certificates;
 mod client_certificates;
 mod http_auth;
+mod renew_all;
 pub(crate) mod revocation;

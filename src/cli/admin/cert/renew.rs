@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
-use super::{certificates_in, read, short_validity_warning};
+use super::{certificates_in, read, revoke, short_validity_warning};
 use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
 use crate::client::{self, Client};
 use crate::config::count;
@@ -151,7 +151,9 @@ impl Renewal<'_> {
                 eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
             } else if !certificate.is_auto_renewed() {
                 let revocation = revocation_of(&revocations, &identity.owner());
-                if revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms())) {
+                if revoke::is_recorded(&file)
+                    || revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms()))
+                {
                     eprint_line(format_args!("skipping {}: it is revoked", file.display()));
                 } else {
                     all.push(renewal);
@@ -320,8 +322,9 @@ fn fetch_revocations(cluster: &ClientFlags) -> Revocations {
     });
     let revoked = fetched.unwrap_or_else(|_| {
         eprint_line(
-            "warning: cannot read the cluster's revocations. Delete the files of revoked clients \
-             and removed nodes, because their renewed certificates are valid again",
+            "warning: cannot read the cluster's revocations. Delete the files of removed nodes, \
+             and of clients that were revoked from another directory, because their renewed \
+             certificates are valid again",
         );
         Vec::new()
     });
