@@ -29,7 +29,8 @@ pub enum Error {
     Older(PathBuf),
     #[error(
         "{0} already holds a node's data; nothing was changed. Start that node with `quicraft \
-         node`, or use an empty directory for the new cluster"
+         node`, or use an empty directory for the new cluster. To restore a backup, first move \
+         this directory away"
     )]
     NotEmpty(PathBuf),
     /// The cluster has been upgraded beyond what this binary supports.

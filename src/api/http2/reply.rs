@@ -13,7 +13,7 @@ use hyper::body::Body;
 use super::header_block;
 use super::streams::{StreamClosed, Streams};
 
-/// A response extension for a response that may never end. A graceful shutdown does not wait for it.
+/// An extension for a response that may never end. A graceful shutdown does not wait for it.
 #[derive(Clone, Copy)]
 pub(in crate::api) struct LongLived;
 

@@ -1,7 +1,7 @@
 //! State shared by all watches on a node: the latest revision, pacing, and leader contact.
 //!
-//! A node that has had no leader for too long, or has stopped applying writes, reports an outage, on
-//! which each frontend acts as its clients expect. [`crate::watch`] reads the events of a watch.
+//! A node that has had no leader for too long, or has stopped applying writes, reports an outage,
+//! on which each frontend acts as its clients expect. [`crate::watch`] reads a watch's events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

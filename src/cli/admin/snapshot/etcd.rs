@@ -50,10 +50,11 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool, shortens: bool) -
         Err(error) => target.staging_failure(Failure::Output(error)),
     })?;
     let text = format!(
-        "{}: {} at revision {}, for `etcdutl snapshot restore`",
+        "{}: {} at revision {}, for `{} snapshot restore`",
         to.display(),
         keys(store.keys()),
-        snapshot.revision()
+        snapshot.revision(),
+        if shortens { "quicraft" } else { "etcdutl" }
     );
     target.publish_staged(staged, &text)
 }
