@@ -161,9 +161,9 @@ async fn an_invalid_watch_is_rejected_with_a_reason(mode: Bootstrap) {
     let backwards = KeyRange { from: b"b", to: End::Before(b"a") };
     let reason = "the range is empty: its end must be greater than its start".to_owned();
     assert_eq!(refusal(&Watch { keys: backwards, ..PLAIN }).await, Refusal::Invalid { reason });
-    let long = [7; 1 << 17];
+    let long = vec![7; 3 << 20];
     for keys in [KeyRange::key(&long), KeyRange { from: b"", to: End::Before(&long) }] {
-        let too_large = Refusal::TooLarge { limit: 4096 };
+        let too_large = Refusal::TooLarge { limit: 2 << 20 };
         assert_eq!(refusal(&Watch { keys, ..PLAIN }).await, too_large);
     }
     let empty_key = refusal(&Watch { keys: KeyRange::key(b""), ..PLAIN }).await;
