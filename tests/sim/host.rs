@@ -204,6 +204,12 @@ impl Host {
             }
             Err(error) => return Err(format!("n{} failed to start: {error}", self.id + 1)),
         };
+        self.start_process(opened, coverage);
+        self.check_recovered_commit()?;
+        Ok(true)
+    }
+
+    fn start_process(&mut self, opened: node::Opened, coverage: &mut Coverage) {
         count_recovery(&opened, coverage);
         self.durable = self.durable.max(opened.node.core().durable_index().0);
         let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
@@ -237,8 +243,6 @@ impl Host {
             watches: Watches::default(),
             outlasts: ticks_left(opened.promise, coverage),
         });
-        self.check_recovered_commit()?;
-        Ok(true)
     }
 
     fn ignores_repaired_wal(&self, error: &node::Error) -> bool {
