@@ -216,7 +216,7 @@ impl Shared {
             _ => body.len(),
         };
         stream.write_all(&[head.as_bytes(), &body[..sent]].concat())?;
-        if fault == Fault::TruncateDownloads {
+        if fault == Fault::TruncateDownloads && is_object && !is_head {
             Err(io::ErrorKind::BrokenPipe.into())
         } else {
             Ok(())
