@@ -1,12 +1,10 @@
 //! Connects the maintenance planner to the node: measures the [`Usage`], starts the planned jobs,
 //! and applies their results.
 
-mod retention;
 mod waiters;
 
-pub(super) use self::retention::LogRetention;
 pub(super) use self::waiters::Waiters;
-use super::maintenance::{Job, Layout, Selection, Usage};
+use super::maintenance::{Claimant, Job, Layout, Selection, Usage};
 use super::{
     CheckpointJob, CompactionJob, Input, Node, Output, ReceivedSnapshot, Responder, Response,
     SendResult, SnapshotAt,
@@ -42,10 +40,13 @@ impl Node {
     /// Takes the results of the jobs and transfers, and the ticks.
     pub(super) fn take_maintenance_input(&mut self, input: &mut Input, output: &mut Output) {
         for (to, sent) in input.snapshots_sent.drain(..) {
-            if sent == SendResult::Corrupt {
-                self.maintenance.on_corruption();
+            match sent {
+                SendResult::Arrived(index) => self.maintenance.on_snapshot_sent(index),
+                SendResult::NoSpace => self.maintenance.on_snapshot_sent(self.log.base().0),
+                SendResult::Corrupt => self.maintenance.on_corruption(),
+                _ => {}
             }
-            let index = self.log_retention.on_sent(sent, self.log.base().0);
+            let index = if let SendResult::Arrived(index) = sent { Some(index) } else { None };
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
         if input.written_bytes > 0 {
@@ -193,7 +194,46 @@ impl Node {
         }
         if let Some(at) = self.maintenance.on_checkpoint(&self.usage(), done) {
             self.log.snapshot_saved(at.index, at.term);
-            self.purge_unneeded(output);
+            self.maybe_purge(output);
+        }
+    }
+
+    /// Purges the log that neither this node, nor a member, nor the archive needs.
+    pub(super) fn maybe_purge(&mut self, output: &mut Output) {
+        let usage = self.usage();
+        let Some(unneeded) = self.maintenance.poll_purge(&usage) else { return };
+        let granted = self.log_claims().filter(|&(after, claimant)| {
+            let (entries, bytes) = self.maintenance.retention_bound(&usage, claimant);
+            after >= usage.log_base
+                && self.log.last_index().0.saturating_sub(after.0) <= entries
+                && (self.raft.log_bytes() <= bytes
+                    || self.raft.committed_bytes_after(after, bytes) < bytes)
+        });
+        let cut = granted.map(|(after, _)| after).fold(unneeded, Index::min);
+        self.purge_log(cut, output);
+    }
+
+    /// The indexes after which others need the log.
+    fn log_claims(&self) -> impl Iterator<Item = (Index, Claimant)> {
+        let base = self.log.base().0;
+        let followers = self.raft.followers().into_iter().filter(|it| it.is_alive);
+        // A follower that is behind the log is receiving a snapshot, and needs the log after it.
+        let active = followers.map(move |it| it.match_index.max(base));
+        let active = active.chain(self.maintenance.sent_index()).map(|it| (it, Claimant::Follower));
+        let members = self.raft.membership().members().into_iter();
+        let peers =
+            members.filter(|id| self.settings.replay_bytes.is_some() && *id != self.raft.id());
+        let reported = peers.map(move |id| {
+            let member = Claimant::Member { is_running: self.is_running(id) };
+            (self.reported_index(id).unwrap_or(base), member)
+        });
+        active.chain(reported).chain(self.archive_needs_after().map(|it| (it, Claimant::Archive)))
+    }
+
+    pub(super) fn purge_log(&mut self, cut: Index, output: &mut Output) {
+        if cut > self.log.base().0 {
+            self.step(Event::Compact(cut), None, output);
+            self.log.purge(cut.next());
         }
     }
 
@@ -219,7 +259,6 @@ impl Node {
             self.comparison.forget();
             self.abandon_proposals();
             self.log.purge(at.index.next());
-            self.log_retention = LogRetention::default();
             self.maintenance.on_installed(&self.usage(), at);
         }
     }

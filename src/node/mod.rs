@@ -91,7 +91,7 @@ use crate::store::{CompactedShards, Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, Entry, Log, Ordinal};
 use addresses::Announcements;
 use authorization::Restrictions;
-use checkpoints::{LogRetention, Waiters};
+use checkpoints::Waiters;
 use cluster_limits::ClusterLimits;
 use commit_index::{CommitDemand, CommitHints};
 use delayed_writes::DelayedWrites;
@@ -134,7 +134,6 @@ pub struct Node {
     /// Compacted shards that have yet to replace the originals; `None` for a failed compaction.
     compacted: Vec<Option<CompactedShards>>,
     waiters: Waiters,
-    log_retention: LogRetention,
     comparison: StateComparison,
     log_time: LogTime,
     lessor: Lessor,
@@ -188,7 +187,7 @@ impl Node {
         }
         if ticks > 0 {
             self.follow_addresses(ticks, output);
-            self.maybe_purge(ticks, output);
+            self.maybe_purge(output);
         }
         self.maybe_transfer_leadership(input.clock_ms, output);
         if std::mem::take(&mut input.transfer) {

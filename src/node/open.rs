@@ -384,7 +384,6 @@ fn assemble(
         compacted: Vec::new(),
         delayed: Default::default(),
         waiters: Default::default(),
-        log_retention: Default::default(),
         comparison: StateComparison::default(),
         limits: ClusterLimits::default(),
         archive_hold: super::ArchiveHold::default(),

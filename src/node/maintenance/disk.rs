@@ -146,7 +146,7 @@ impl DiskUsage {
     }
 
     /// Whether the WAL itself cannot allocate space, so that not even the reserve is left.
-    pub(crate) fn is_wal_full(&self) -> bool {
+    pub(super) fn is_wal_full(&self) -> bool {
         self.wal.0 != DiskSpace::Available
     }
 

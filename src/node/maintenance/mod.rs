@@ -7,6 +7,7 @@
 mod disk;
 mod memory;
 mod reclaim;
+mod retention;
 #[cfg(test)]
 mod tests;
 mod triggers;
@@ -17,6 +18,7 @@ use self::memory::Backpressure;
 pub(super) use self::memory::Growth;
 use self::reclaim::Reclaim;
 pub(super) use self::reclaim::SETTLE_TICKS;
+pub(super) use self::retention::Claimant;
 use self::triggers::Reason;
 pub(super) use self::usage::{Usage, WRITE_OVERHEAD_BYTES};
 use super::{Settings, SnapshotAt};
@@ -62,6 +64,10 @@ pub(super) struct Maintenance {
     paced_bytes_max: u64,
     /// Ticks since the last appended entry or client read.
     quiet_ticks: u32,
+    /// Ticks until the log retention is reevaluated.
+    purge_ticks: u32,
+    /// The index of the last snapshot transfer, and the ticks for which its claim on the log lasts.
+    sent: (Index, u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +168,8 @@ impl Maintenance {
             retained_bytes: [store.bytes, 0],
             paced_bytes_max: u64::MAX,
             quiet_ticks: 0,
+            purge_ticks: 0,
+            sent: (Index(0), 0),
         }
     }
 
@@ -311,7 +319,7 @@ impl Maintenance {
             self.failures += 1;
             return None;
         };
-        self.failures = 0;
+        (self.failures, self.purge_ticks) = (0, 0);
         let CheckpointState::Writing(layout) = state else { return None };
         let newest = self.newest_index();
         // A checkpoint at the same index overwrites the corrupt file.
@@ -345,6 +353,8 @@ impl Maintenance {
         self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
         self.compaction_pause_ticks = self.compaction_pause_ticks.saturating_sub(ticks);
         self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
+        self.purge_ticks = self.purge_ticks.saturating_sub(ticks);
+        self.sent.1 = self.sent.1.saturating_sub(ticks);
     }
 
     /// Records a client read, or the size of new entries.
@@ -363,10 +373,6 @@ impl Maintenance {
 
     pub(super) fn newest(&self) -> Option<&SnapshotAt> {
         self.newest.as_ref()
-    }
-
-    pub(super) fn older_index(&self) -> Index {
-        self.older
     }
 
     /// The index of the newest snapshot, or 0 if there is none.

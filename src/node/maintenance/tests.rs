@@ -138,6 +138,18 @@ fn a_full_store_expects_space_until_its_round_has_ended() {
 }
 
 #[test]
+fn a_full_disk_gives_up_the_log_before_an_intact_snapshot() {
+    let (mut planner, mut usage) = settled();
+    (planner.older, usage.newest_frees_wal) = (Index(70), true);
+    assert_eq!(planner.poll_purge(&usage), Some(Index(70)));
+    planner.disk = disk(0);
+    planner.update_disk_space(&usage);
+    assert_eq!(planner.poll_purge(&usage), Some(Index(90)));
+    planner.on_corruption();
+    assert_eq!(planner.poll_purge(&usage), None);
+}
+
+#[test]
 fn each_state_has_its_reason() {
     for (row, &(reason, has_snapshot, change)) in ROWS.iter().enumerate() {
         let (mut planner, mut usage) = settled();

@@ -145,7 +145,7 @@ impl Maintenance {
 
     /// The amount of log that triggers a snapshot. A snapshot's cost grows with the store, so this
     /// is 2 × the store size, capped at what a restart can replay quickly.
-    pub(crate) fn snapshot_interval(&self) -> u64 {
+    pub(super) fn snapshot_interval(&self) -> u64 {
         let least = self.settings.snapshot_log_bytes;
         let store_bytes = self.retained_bytes[0];
         store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
@@ -153,7 +153,7 @@ impl Maintenance {
 
     /// The amount of log that justifies a snapshot. Replaying 1/16 of what a restart loads adds
     /// little.
-    pub(crate) fn replay_bytes_max(&self, usage: &Usage) -> u64 {
+    pub(super) fn replay_bytes_max(&self, usage: &Usage) -> u64 {
         let least = self.settings.replay_bytes.unwrap_or(u64::MAX);
         least.max(2 * usage.store.mutable).max(usage.store.memory / 16)
     }
