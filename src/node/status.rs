@@ -85,7 +85,7 @@ impl Node {
             restorable_bytes: self.maintenance.restorable_bytes(usage),
             dictionaries: self.store.used_dictionaries(),
             is_disk_full: self.maintenance.disk.space() != DiskSpace::Available,
-            is_store_full: usage.is_full(),
+            is_store_full: self.maintenance.is_known_full(usage),
             store_limited_by: self.store_limited_by().map(|NodeId(id)| id),
             disks_limited_by: self.disks_limited_by().map(|NodeId(id)| id),
             full_voter: self.full_voter().map(|NodeId(id)| id),

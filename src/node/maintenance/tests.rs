@@ -3,6 +3,7 @@
 use super::*;
 use crate::node::{MemoryLimits, Retention};
 use crate::proto::level::Levels;
+use crate::proto::size::PlainBytes;
 use crate::raft::Term;
 use crate::store::snapshot::{KeyFileBytes, Remainder};
 use crate::wal::FreeBytes;
@@ -147,6 +148,19 @@ fn a_full_disk_gives_up_the_log_before_an_intact_snapshot() {
     assert_eq!(planner.poll_purge(&usage), Some(Index(90)));
     planner.on_corruption();
     assert_eq!(planner.poll_purge(&usage), None);
+}
+
+#[test]
+fn a_loaded_store_is_not_reported_full_before_its_compacted_values_are_counted() {
+    let (mut planner, mut usage) = settled();
+    usage.quota = Some(PlainBytes(390 * MIB));
+    assert!(planner.is_known_full(&usage));
+    compact_history(&mut usage, 30 * MIB);
+    planner.poll(&usage);
+    planner.on_compaction_started(0, u64::MAX);
+    assert!(!planner.is_known_full(&usage));
+    usage.store.compactions = 1;
+    assert!(planner.is_known_full(&usage));
 }
 
 #[test]

@@ -194,6 +194,12 @@ impl Maintenance {
             || self.has_leftover_values(usage)
     }
 
+    /// Whether to report a full store. A loaded store has not yet counted its compacted values.
+    pub(crate) fn is_known_full(&self, usage: &Usage) -> bool {
+        let is_counted = usage.store.compactions >= usage.store.shards as u64;
+        usage.is_full() && (is_counted || usage.quota.is_none() || !self.will_free_space(usage))
+    }
+
     /// Estimates how much the store can grow if it discards as much history as it may.
     pub(crate) fn store_available_bytes(&self, usage: &Usage) -> StoredBytes {
         let freed = self.discardable(usage, usage.history_bytes());
