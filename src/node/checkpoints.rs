@@ -44,7 +44,7 @@ impl Node {
                 SendResult::Arrived(index) => self.maintenance.on_snapshot_sent(index),
                 SendResult::NoSpace => self.maintenance.on_snapshot_sent(self.log.base().0),
                 SendResult::Corrupt => self.maintenance.on_corruption(),
-                _ => {}
+                SendResult::Lost => {}
             }
             let index = if let SendResult::Arrived(index) = sent { Some(index) } else { None };
             self.step(Event::SnapshotSent { to, index }, None, output);

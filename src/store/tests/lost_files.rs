@@ -185,6 +185,24 @@ fn only_the_second_copies_of_intact_files_are_removed_for_space() {
 }
 
 #[test]
+fn no_sequence_of_removals_for_space_loses_the_last_intact_copy() {
+    let steps: [fn(&mut Fixture); 4] = [
+        |fixture| _ = fixture.dir.remove_second_copies().unwrap(),
+        |fixture| _ = fixture.dir.remove_older().unwrap(),
+        |fixture| _ = fixture.dir.retain(1).unwrap(),
+        |fixture| drop(save(fixture, Copies::One)),
+    ];
+    for (fault, _) in FAULTS {
+        for order in (0..4).flat_map(|first| (0..4).map(move |second| [first, second])) {
+            let mut fixture = saved(UNCACHED, Copies::Two);
+            inject(&fixture, 0, fault);
+            order.iter().for_each(|&step| steps[step](&mut fixture));
+            assert_eq!(restart(&mut fixture, UNCACHED), 0, "{fault:?} {order:?}");
+        }
+    }
+}
+
+#[test]
 fn values_are_not_evicted_to_a_corrupt_file() {
     let mut fixture = saved(OPTIONS, Copies::One);
     inject(&fixture, 0, Fault::ZeroStart);
