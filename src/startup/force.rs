@@ -15,6 +15,7 @@ use crate::node::{self, Salvaged, State};
 use crate::proto::address::url_address;
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::mode::Mode;
 use crate::raft::{Index, Term};
 use crate::server::{self, PathProbe, Settings};
 use crate::store::snapshot::{Preview, Purpose};
@@ -143,7 +144,7 @@ fn other_members(settings: &Settings) -> Vec<(String, Vec<String>)> {
         let mut addresses: Vec<String> = logged.into_iter().collect();
         addresses.extend(configured.map(|member| member.peer_address.clone()));
         addresses.dedup();
-        if settings.etcd_member.is_some() {
+        if settings.mode() == Mode::EtcdFlags {
             let urls = addresses.iter().flat_map(|urls| urls.split(','));
             addresses = urls.filter_map(url_address).map(str::to_owned).collect();
         }

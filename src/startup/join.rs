@@ -17,6 +17,7 @@ use crate::disk::OsDisk;
 use crate::node;
 use crate::pki::CA_CERT_FILE;
 use crate::proto::client::Manage;
+use crate::proto::mode::Mode;
 use crate::server::{self, JoinFuture, JoinResponse, Settings};
 
 /// Performs [`Action::Join`], [`Action::Replace`] or [`Action::Verify`] through the node at `via`,
@@ -128,7 +129,7 @@ pub(super) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String
     move |request, endpoints| -> JoinFuture {
         let settings = settings.clone();
         Box::pin(async move {
-            if settings.etcd_member.is_some() {
+            if settings.mode() == Mode::EtcdFlags {
                 let others = etcd_peers::other_urls(&settings);
                 return Ok(etcd_peers::request_join(&settings, &others, &request, None).await?.1);
             }
@@ -141,7 +142,7 @@ pub(super) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String
 /// Checks that this member is not already running elsewhere, for example from the original of a
 /// copied data directory. If no node responds, this one may start.
 pub(super) async fn check_not_running(settings: &Settings) -> Result {
-    let (found, advice) = if settings.etcd_member.is_some() {
+    let (found, advice) = if settings.mode() == Mode::EtcdFlags {
         (etcd_peers::running_at(settings).await?, "member")
     } else {
         let advice = "node; a new node needs its own name and certificate, and `--join`";

@@ -41,7 +41,6 @@ pub(super) struct Shared {
     /// Replaces `tokens` if it is set.
     pub(super) jwt: Option<Arc<Jwt>>,
     pub(super) settings: EtcdPort,
-    pub(super) has_etcd_flags: bool,
     pub(super) space_alarm: SpaceAlarm,
     pub(super) passwords: Passwords,
     pub(super) waiters: Waiters,
@@ -74,7 +73,6 @@ impl Shared {
             tokens: Tokens::new(settings.etcd.token_ttl),
             jwt: None,
             settings: settings.etcd.clone(),
-            has_etcd_flags: settings.mode() == Mode::EtcdFlags,
             space_alarm: SpaceAlarm::new(settings.mode() == Mode::EtcdFlags),
             passwords: Passwords::new(service.limits.slow_work.clone(), settings.etcd.bcrypt_cost),
             waiters: Waiters::new(settings.memory.pending_write_bytes()),

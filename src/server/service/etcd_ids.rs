@@ -11,6 +11,7 @@ use crate::datadir::MemberFile;
 use crate::pki;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
+use crate::proto::mode::Mode;
 use crate::proto::users::MetadataOp;
 use crate::server::Settings;
 
@@ -19,17 +20,15 @@ pub(crate) struct IdSources {
     replicated: OnceLock<Arc<EtcdIds>>,
     initial: Option<EtcdIds>,
     derived: OnceLock<EtcdIds>,
-    has_etcd_flags: bool,
 }
 
 impl IdSources {
     pub(crate) fn new(settings: &Settings) -> IdSources {
-        let member = settings.etcd_member.as_ref();
         // The settings of a member that has just joined precede its file.
-        let initial = member.and_then(|member| {
+        let initial = settings.etcd_member.as_ref().and_then(|member| {
             member.etcd_ids.clone().or_else(|| MemberFile::read(&member.dir).ok()?.etcd_ids)
         });
-        IdSources { initial, has_etcd_flags: member.is_some(), ..IdSources::default() }
+        IdSources { initial, ..IdSources::default() }
     }
 }
 
@@ -44,8 +43,8 @@ impl Service {
     }
 
     pub(in crate::server) fn replicated_ids(&self) -> Option<&EtcdIds> {
-        let IdSources { replicated, has_etcd_flags, .. } = &self.id_sources;
-        if *has_etcd_flags && replicated.get().is_none() {
+        let replicated = &self.id_sources.replicated;
+        if self.mode == Mode::EtcdFlags && replicated.get().is_none() {
             let ids = self.published().users.as_ref()?.etcd_ids.clone()?;
             replicated.get_or_init(|| ids);
         }

@@ -23,6 +23,7 @@ use crate::node::ReadView;
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseInfo;
+use crate::proto::mode::Mode;
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
 use crate::server::{Action, Attempt, Reservation, WorkClass, retry_until};
 use crate::store::{ClusterMetadata, Range, Reader, Unreadable};
@@ -265,7 +266,10 @@ async fn send_snapshot(
     large_responses::reserve(&call, &mut reservation, bytes).await?;
     let (view, leases, users) = state_to_save(&call).await?;
     let label = Some(call.service().backup_label());
-    let version = if call.shared.has_etcd_flags { CLUSTER_VERSION } else { PORTABLE_VERSION };
+    let version = match call.service().mode {
+        Mode::EtcdFlags => CLUSTER_VERSION,
+        Mode::Native => PORTABLE_VERSION,
+    };
     let read = move || Snapshot::backup(view.reader, view.at, leases, users, label, Some(version));
     let snapshot = pool.run(WorkClass::FullScan, read).await.ok_or(errors::STOPPED)?;
     let snapshot = snapshot.map_err(|error| Status::unavailable(error.to_string()))?;
