@@ -1,8 +1,9 @@
-//! Errors that prevent a node from starting, or that stop it.
+//! Why a node does not start, stops, or restarts.
 
 use std::path::PathBuf;
 
 use crate::proto::command::Level;
+use crate::proto::restore::OriginOffer;
 use crate::raft::Index;
 use crate::{datadir, node, pki, quic, wal};
 
@@ -67,9 +68,6 @@ pub enum Error {
          --rejoin` to replace it with a new member"
     )]
     Superseded { by: String },
-    /// The node restarts with the origin of a member that was restored from the same state.
-    #[error("the restored members continue at revision {}; restarting", .0.origin.revision())]
-    OtherRestore(crate::proto::restore::OriginOffer),
     /// The leader has proof that this node lost entries which it acknowledged.
     #[error(
         "this node has lost entry {index}, which it acknowledged to {by}: its data directory was \
@@ -95,16 +93,6 @@ pub enum Error {
          directory, then determine which node is correct"
     )]
     Contradicted { by: String, index: Index },
-    /// A received snapshot does not fit in memory alongside the current store, or replaces lost
-    /// values.
-    #[error("restarting to load the snapshot at index {index}")]
-    SnapshotNeedsRestart { index: Index },
-    /// A peer's snapshot fits on the disk only in place of this node's outdated or corrupt one.
-    #[error(
-        "the disk has no space for a peer's snapshot at index {index} next to this node's own, \
-         which is outdated or corrupt: removing this node's snapshot, and fetching a current one"
-    )]
-    SnapshotNeedsSpace { index: Index },
     /// The Raft log contains a command from a newer version.
     #[error(
         "log entry {index} requires a newer quicraft than {}: no data is lost; start the node \
@@ -156,4 +144,31 @@ impl Error {
     pub fn is_port_in_use(&self) -> bool {
         matches!(self, Error::Transport(quic::Error::AddressInUse { .. }))
     }
+}
+
+/// Why a node restarts within its process.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Restart {
+    /// The node restarts with the origin of a member that was restored from the same state.
+    #[error("the restored members continue at revision {}; restarting", .0.origin.revision())]
+    AdoptOrigin(OriginOffer),
+    /// A received snapshot does not fit in memory alongside the current store, or replaces lost
+    /// values.
+    #[error("restarting to load the snapshot at index {index}")]
+    LoadSnapshot { index: Index },
+    /// A peer's snapshot fits on the disk only in place of this node's outdated or corrupt one.
+    #[error(
+        "the disk has no space for a peer's snapshot at index {index} next to this node's own, \
+         which is outdated or corrupt: removing this node's snapshot, and fetching a current one"
+    )]
+    DiscardSnapshot { index: Index },
+}
+
+/// Why a node stops although no shutdown was requested.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Stop {
+    #[error(transparent)]
+    Failure(#[from] Error),
+    #[error(transparent)]
+    Restart(#[from] Restart),
 }

@@ -26,7 +26,7 @@ use crate::proto::limits::{CONTACT_BYTES_MAX, MEMBERS_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
 use crate::raft::{DataId, NodeId, PeerState, Term};
-use crate::server::error::Error;
+use crate::server::error::{Error, Stop};
 use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.
@@ -40,7 +40,7 @@ pub struct AdmissionState {
     /// The revoked certificates.
     revocations: watch::Sender<Arc<Revocations>>,
     /// The reason this node must shut down, if another node has reported one.
-    shutdown_reason: Mutex<Option<Error>>,
+    shutdown_reason: Mutex<Option<Stop>>,
     /// A peer whose cluster has completed the bootstrap that this node was waiting for.
     bootstrapped_peer: Mutex<Option<String>>,
     /// The peers that belong to another cluster, and when each last proved it.
@@ -93,14 +93,16 @@ impl AdmissionState {
         }
     }
 
-    /// Requests shutdown with this error. A peer's claim that this member is bound to another data
+    /// Requests shutdown for this reason. A peer's claim that this member is bound to another data
     /// directory is ignored if the local Raft log proves otherwise.
-    pub(super) fn shut_down(&self, shutdown_reason: Error) {
-        if matches!(shutdown_reason, Error::Superseded { .. }) && self.admission.borrow().is_bound()
+    pub(super) fn shut_down(&self, reason: impl Into<Stop>) {
+        let reason = reason.into();
+        if matches!(reason, Stop::Failure(Error::Superseded { .. }))
+            && self.admission.borrow().is_bound()
         {
             return;
         }
-        *self.shutdown_reason.lock() = Some(shutdown_reason);
+        *self.shutdown_reason.lock() = Some(reason);
     }
 
     /// Whether this node is waiting for the other initial members to bootstrap the cluster. May
@@ -151,7 +153,7 @@ impl AdmissionState {
     }
 
     /// Takes the pending shutdown reason, if any.
-    pub(super) fn take_shutdown_reason(&self) -> Option<Error> {
+    pub(super) fn take_shutdown_reason(&self) -> Option<Stop> {
         self.shutdown_reason.lock().take()
     }
 

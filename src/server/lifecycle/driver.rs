@@ -22,6 +22,7 @@ use crate::proto::level::Levels;
 use crate::raft::{Index, NodeId, RoleKind};
 use crate::server::activity::wall_clock_ms;
 use crate::server::backups;
+use crate::server::error::{Restart, Stop};
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
@@ -65,8 +66,8 @@ impl Driver {
     /// Runs the event loop until `shutdown`, then transfers leadership and stops cleanly.
     ///
     /// # Errors
-    /// A fatal error, such as a WAL failure, after which no write can be acknowledged.
-    pub(crate) async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), Error> {
+    /// A restart, or a fatal error after which no write can be acknowledged, such as a WAL failure.
+    pub(crate) async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), Stop> {
         let mut ticker = Ticker::new(Instant::now());
         let mut input = Input::default();
         let mut output = Output::default();
@@ -116,7 +117,7 @@ impl Driver {
             self.threads.checkpoint(last);
         }
         match self.threads.shut_down(waits, &mut self.node).failure {
-            Some(error) => Err(Error::Log(error)),
+            Some(error) => Err(Error::Log(error).into()),
             None => Ok(()),
         }
     }
@@ -138,7 +139,7 @@ impl Driver {
     }
 
     /// Collects all input that arrived since the last event-loop iteration.
-    fn gather(&mut self, ticker: &mut Ticker, input: &mut Input) -> Result<(), Error> {
+    fn gather(&mut self, ticker: &mut Ticker, input: &mut Input) -> Result<(), Stop> {
         let deadline = ticker.deadline();
         let ticks = ticker.take(Instant::now());
         if ticks.total > ticks.idle {
@@ -156,16 +157,16 @@ impl Driver {
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
         let reports = self.threads.take_reports();
         if let Some(error) = reports.failure {
-            return Err(Error::Log(error));
+            return Err(Error::Log(error).into());
         }
         match self.service.membership.take_shutdown_reason() {
-            Some(Error::OtherRestore(it))
+            Some(Stop::Restart(Restart::AdoptOrigin(it)))
                 if !restored::accept(&self.service, &Admission::of(&self.node), it) => {}
             Some(reason) => return Err(reason),
             None => {}
         }
         if let Some(index) = reports.restart_from {
-            return Err(Error::SnapshotNeedsRestart { index });
+            return Err(Restart::LoadSnapshot { index }.into());
         }
         self.timing.was_sync_early = reports.is_sync_silent;
         input.persisted = reports.persisted;
@@ -207,7 +208,7 @@ impl Driver {
         ticker: &mut Ticker,
         input: &mut Input,
         output: &mut Output,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Stop> {
         self.gather(ticker, input)?;
         let started_ns = clock_ns();
         input.clock_ms = started_ns / 1_000_000;
@@ -260,11 +261,11 @@ impl Driver {
             tokio::task::yield_now().await;
         }
         if let Some(needed) = output.level {
-            return Err(Error::LevelTooHigh { needed, supported: Levels::OWN.highest });
+            return Err(Error::LevelTooHigh { needed, supported: Levels::OWN.highest }.into());
         }
         match (output.failure.take(), output.unknown) {
-            (Some(error), _) => Err(Error::Log(error)),
-            (None, Some(index)) => Err(Error::NewerEntry { index }),
+            (Some(error), _) => Err(Error::Log(error).into()),
+            (None, Some(index)) => Err(Error::NewerEntry { index }.into()),
             (None, None) => Ok(()),
         }
     }

@@ -22,6 +22,7 @@ use crate::proto::frame::FrameKind;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
 use crate::raft::{Index, NodeId};
 use crate::server::activity::clock_ms;
+use crate::server::error::{Restart, Stop};
 use crate::server::peers::links::Links;
 use crate::server::peers::{fetch, restored};
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
@@ -42,7 +43,7 @@ enum RepairData {
 /// Runs the repair until it completes, the member is replaced, or shutdown is requested.
 ///
 /// # Errors
-/// [`Error::Removed`], or an error that prevents replacing the member.
+/// A restart, [`Error::Removed`], or an error that prevents replacing the member.
 pub(crate) async fn run(
     mut repair: Box<Repair>,
     settings: &Settings,
@@ -50,7 +51,7 @@ pub(crate) async fn run(
     service: &Arc<Service>,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
-) -> Result<RunOutcome, Error> {
+) -> Result<RunOutcome, Stop> {
     repair.corruptions().iter().for_each(|corruption| tracing::warn!("{corruption}"));
     links.follow(repair.peers());
     let started = Instant::now();
@@ -72,7 +73,7 @@ pub(crate) async fn run(
                 }
             }
             Some(given) = async { Some(replacement.as_mut()?.await) } => {
-                return replace(given.map_err(Error::ReplacementRejected)?, settings, service);
+                return Ok(replace(given.map_err(Error::ReplacementRejected)?, settings, service)?);
             }
             () = &mut *shutdown => {
                 service.activity.enter(Phase::Stopping);
@@ -82,10 +83,10 @@ pub(crate) async fn run(
         service.activity.turn(clock_ms());
         service.pulse.beat(clock_ms());
         match service.membership.take_shutdown_reason() {
-            Some(Error::Superseded { by }) => repair.abandon(format!(
+            Some(Stop::Failure(Error::Superseded { by })) => repair.abandon(format!(
                 "the data directory ID is unreadable: {by} has a different one on record"
             )),
-            Some(Error::OtherRestore(it))
+            Some(Stop::Restart(Restart::AdoptOrigin(it)))
                 if !restored::accept(service, &repair.admission(), it) => {}
             Some(reason) => return Err(reason),
             None => {}
@@ -97,7 +98,9 @@ pub(crate) async fn run(
             report(&repair, &outcome);
         }
         match outcome {
-            RepairStatus::Repairable => return finish(repair, settings, service, shutdown).await,
+            RepairStatus::Repairable => {
+                return Ok(finish(repair, settings, service, shutdown).await?);
+            }
             // Do not give up yet: a peer's pending response may contain the missing data.
             RepairStatus::Lost(_) if pending.is_some() => {}
             RepairStatus::Lost(why) => {

@@ -21,6 +21,7 @@ use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
+use crate::server::error::{Restart, Stop};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
@@ -112,24 +113,29 @@ pub async fn run(
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(audit::close_after(&service, shutdown)).await;
             maybe_mark_outdated(&ended, settings, &service.membership.admission.borrow());
-            after_run(ended, &service.snapshots.dir, has_others || service.members().len() > 1)
+            after_run(ended, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
             overview.activity().enter(Phase::Repairing);
-            let ended = repair::run(repair, settings, links, &service, shutdown, join).await;
-            ended.or_else(|error| maybe_discard(error, &service.snapshots.dir))
+            repair::run(repair, settings, links, &service, shutdown, join).await
         }
     };
+    let result = result.or_else(|stop| maybe_discard(stop, &service.snapshots.dir));
     drop(background);
     close(&service, ports, overview).await;
-    result.or_else(|error| maybe_adopt_origin(error, settings))
+    result.or_else(|stop| maybe_restart(stop, settings))
 }
 
-/// Rewrites a restored member's data for another origin, if that is why the node has stopped.
-fn maybe_adopt_origin(error: Error, settings: &Settings) -> Result<RunOutcome, Error> {
-    let Error::OtherRestore(offer) = error else { return Err(error) };
-    tracing::info!("{error}");
-    node::adopt_origin(load_options(settings)?, offer.origin)?;
+/// Prepares the next run of a closed node, unless it has failed.
+fn maybe_restart(stop: Stop, settings: &Settings) -> Result<RunOutcome, Error> {
+    let restart = match stop {
+        Stop::Failure(error) => return Err(error),
+        Stop::Restart(restart) => restart,
+    };
+    tracing::info!("{restart}");
+    if let Restart::AdoptOrigin(offer) = restart {
+        node::adopt_origin(load_options(settings)?, offer.origin)?;
+    }
     Ok(RunOutcome::WithSnapshot)
 }
 
@@ -201,45 +207,37 @@ fn spawn_background(
     Ok(tasks)
 }
 
-/// Turns some errors into restarts: corruption found at runtime, which startup repairs, and a
-/// received snapshot that cannot replace the store of the running node.
-fn after_run(
-    ended: Result<(), Error>,
-    dir: &snapshot::Dir,
-    has_others: bool,
-) -> Result<RunOutcome, Error> {
+/// Turns corruption that was found at runtime into a restart, because startup repairs it.
+fn after_run(ended: Result<(), Stop>, has_others: bool) -> Result<RunOutcome, Stop> {
     match ended {
         Ok(()) => Ok(RunOutcome::Stopped),
-        Err(Error::Log(error @ wal::Error::Corrupt(_))) if has_others => {
+        Err(Stop::Failure(Error::Log(error @ wal::Error::Corrupt(_)))) if has_others => {
             tracing::error!("{error}; restarting the node to repair it");
             Ok(RunOutcome::Restart)
         }
-        Err(error @ Error::SnapshotNeedsRestart { .. }) => {
-            tracing::info!("{error}");
-            Ok(RunOutcome::WithSnapshot)
-        }
-        Err(error) => maybe_discard(error, dir),
+        Err(stop) => Err(stop),
     }
 }
 
 /// Makes space for a peer's snapshot, if that is why the node has stopped.
-fn maybe_discard(error: Error, dir: &snapshot::Dir) -> Result<RunOutcome, Error> {
-    let Error::SnapshotNeedsSpace { .. } = error else { return Err(error) };
-    tracing::warn!("{error}");
-    dir.discard_shared_files().map_err(node::Error::from)?;
+fn maybe_discard(stop: Stop, dir: &snapshot::Dir) -> Result<RunOutcome, Stop> {
+    let Stop::Restart(Restart::DiscardSnapshot { .. }) = stop else { return Err(stop) };
+    tracing::warn!("{stop}");
+    dir.discard_shared_files().map_err(|error| Error::Data(error.into()))?;
     Ok(RunOutcome::WithSnapshot)
 }
 
 /// Prevents further use of a data directory that another node has proved to be outdated. That
 /// node may be unreachable at the next start.
-fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, admission: &Admission) {
-    let endpoint = match ended {
-        Err(Error::LostEntries { .. }) => "",
-        Err(Error::Superseded { .. } | Error::Removed { .. }) if admission.starts_empty() => "",
+fn maybe_mark_outdated(ended: &Result<(), Stop>, settings: &Settings, admission: &Admission) {
+    let Err(Stop::Failure(error)) = ended else { return };
+    let endpoint = match error {
+        Error::LostEntries { .. } => "",
+        Error::Superseded { .. } | Error::Removed { .. } if admission.starts_empty() => "",
         // A member with peer URLs has no native port, and is identified by its peer address.
-        Err(Error::Outgrown { by, .. }) if settings.mode() == Mode::EtcdFlags => by,
-        Err(Error::Outgrown { at, .. }) => at,
-        Ok(()) | Err(_) => return,
+        Error::Outgrown { by, .. } if settings.mode() == Mode::EtcdFlags => by,
+        Error::Outgrown { at, .. } => at,
+        _ => return,
     };
     if let Err(error) = datadir::mark_outdated(&OsDisk, &settings.data, admission.data(), endpoint)
     {

@@ -25,8 +25,9 @@ use crate::proto::peer::{
 };
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
+use crate::server::error::Restart;
 use crate::server::service::snapshot_source::blocking;
-use crate::server::{self, Phase, Service, SnapshotReader};
+use crate::server::{Phase, Service, SnapshotReader};
 use crate::store::Export;
 use crate::store::snapshot::Dir;
 use crate::wal::Batch;
@@ -223,7 +224,7 @@ pub(crate) async fn request_snapshot(
     if blocking(move || target.fits_only_after_discarding(bytes)).await? {
         intake::confirm_readable(&mut frames, bytes).await?;
         // The offered snapshot and this node's WAL have everything that the corrupt one had.
-        service.membership.shut_down(server::Error::SnapshotNeedsSpace { index });
+        service.membership.shut_down(Restart::DiscardSnapshot { index });
         return Ok(None);
     }
     let target = dir.clone();

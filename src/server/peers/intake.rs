@@ -25,8 +25,9 @@ use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::Index;
 use crate::server::admission::RemotePeer;
+use crate::server::error::Restart;
 use crate::server::service::snapshot_source::blocking;
-use crate::server::{self, Direction, Service};
+use crate::server::{Direction, Service};
 use crate::store::{self, snapshot};
 use crate::task;
 
@@ -103,9 +104,7 @@ impl Receiver {
                     Received::Loaded(snapshot) => {
                         service.inbox.update(|input| input.snapshots_received.push(*snapshot));
                     }
-                    Received::Saved(index) => {
-                        restart = Some(server::Error::SnapshotNeedsRestart { index })
-                    }
+                    Received::Saved(index) => restart = Some(Restart::LoadSnapshot { index }),
                 }
                 SnapshotDone { installed: true, corrupt: false }
             }
@@ -120,7 +119,7 @@ impl Receiver {
                     }
                 }
                 if let Error::NeedsOwnSpace { index } = error {
-                    restart = Some(server::Error::SnapshotNeedsSpace { index });
+                    restart = Some(Restart::DiscardSnapshot { index });
                 }
                 service.monitoring.undelivered.on_failure(id, Direction::From, from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());

@@ -17,7 +17,8 @@ use crate::proto;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::FetchSnapshot;
 use crate::raft::Index;
-use crate::server::{self, Service};
+use crate::server::Service;
+use crate::server::error::Restart;
 use crate::store::LostValue;
 use crate::task;
 
@@ -120,7 +121,7 @@ impl PassDriver {
                         "fetched the snapshot at index {index}, because no node has a lost value \
                          that entry {entry} needs"
                     );
-                    let restart = server::Error::SnapshotNeedsRestart { index };
+                    let restart = Restart::LoadSnapshot { index };
                     return self.service.membership.shut_down(restart);
                 }
                 Ok(None) => {}

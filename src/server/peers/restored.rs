@@ -21,7 +21,8 @@ use crate::datadir;
 use crate::node::Admission;
 use crate::proto::peer::PeerHello;
 use crate::proto::restore::{OriginOffer, RestoreOrigin};
-use crate::server::{Error, Service};
+use crate::server::Service;
+use crate::server::error::Restart;
 use crate::unix_time::unix_time;
 
 /// Returns the origin on which this node and the sender of `hello` should agree, if they differ.
@@ -59,7 +60,7 @@ pub(super) async fn on_hello(service: &Service, hello: &PeerHello) -> Option<Ori
 pub(super) fn on_offer(service: &Service, offer: OriginOffer) {
     let own = service.membership.admission.borrow().restore_origin();
     if own.is_some_and(|own| own.is_alternative(offer.origin)) {
-        service.membership.shut_down(Error::OtherRestore(offer));
+        service.membership.shut_down(Restart::AdoptOrigin(offer));
     }
 }
 
