@@ -1,11 +1,14 @@
-//! The requests in etcd's Raft entries, with only the fields that affect the replicated state.
+//! The requests in etcd's Raft entries that affect the replicated state.
 //!
-//! A variant with a plain value is a message that has this value in field 1.
+//! A variant with a plain value is a message that has this value in field 1. The requests with
+//! passwords do not use the generated types, because etcd accepts passwords that are not UTF-8.
 
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Message, Oneof};
 
 use super::records::{RolePermission, UserOptions};
+use crate::proto::etcd::etcdserverpb as pb;
+pub(super) use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
 
 /// What a normal entry may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,132 +71,24 @@ pub(super) struct Header {
 #[derive(Oneof)]
 pub(super) enum Request {
     #[prost(message, tag = "4")]
-    Put(Put),
+    Put(pb::PutRequest),
     #[prost(message, tag = "5")]
-    Delete(Delete),
+    Delete(pb::DeleteRangeRequest),
     #[prost(message, tag = "6")]
-    Transaction(Transaction),
+    Transaction(pb::TxnRequest),
     #[prost(message, tag = "7")]
     Compact(i64),
     #[prost(message, tag = "8")]
-    GrantLease(Grant),
+    GrantLease(pb::LeaseGrantRequest),
     #[prost(message, tag = "9")]
     RevokeLease(u64),
     #[prost(message, tag = "10")]
-    Alarm(AlarmRequest),
+    Alarm(pb::AlarmRequest),
 }
 
-#[derive(Message)]
-pub(super) struct Put {
-    #[prost(bytes = "vec", tag = "1")]
-    pub(super) key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) value: Vec<u8>,
-    #[prost(uint64, tag = "3")]
-    pub(super) lease: u64,
-    #[prost(bool, tag = "4")]
-    pub(super) prev_kv: bool,
-    #[prost(bool, tag = "5")]
-    pub(super) ignore_value: bool,
-    #[prost(bool, tag = "6")]
-    pub(super) ignore_lease: bool,
-}
-
-#[derive(Message)]
-pub(super) struct Delete {
-    #[prost(bytes = "vec", tag = "1")]
-    pub(super) key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) range_end: Vec<u8>,
-    #[prost(bool, tag = "3")]
-    pub(super) prev_kv: bool,
-}
-
-#[derive(Message)]
-pub(super) struct Range {
-    #[prost(bytes = "vec", tag = "1")]
-    pub(super) key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) range_end: Vec<u8>,
-    #[prost(int64, tag = "4")]
-    pub(super) revision: i64,
-}
-
-#[derive(Message)]
-pub(super) struct Transaction {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) compare: Vec<Compare>,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) success: Vec<Step>,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) failure: Vec<Step>,
-}
-
-impl Transaction {
-    /// The operations of both branches.
-    pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
-        self.success.iter().chain(&self.failure).flat_map(|step| &step.operation)
-    }
-}
-
-/// `relation` counts through =, >, < and ≠, and `target` through the five operands.
-#[derive(Message)]
-pub(super) struct Compare {
-    #[prost(int32, tag = "1")]
-    pub(super) relation: i32,
-    #[prost(int32, tag = "2")]
-    pub(super) target: i32,
-    #[prost(bytes = "vec", tag = "3")]
-    pub(super) key: Vec<u8>,
-    #[prost(int64, tag = "4")]
-    pub(super) version: i64,
-    #[prost(int64, tag = "5")]
-    pub(super) create_revision: i64,
-    #[prost(int64, tag = "6")]
-    pub(super) mod_revision: i64,
-    #[prost(bytes = "vec", tag = "7")]
-    pub(super) value: Vec<u8>,
-    #[prost(int64, tag = "8")]
-    pub(super) lease: i64,
-    #[prost(bytes = "vec", tag = "64")]
-    pub(super) range_end: Vec<u8>,
-}
-
-#[derive(Message)]
-pub(super) struct Step {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
-    pub(super) operation: Option<Operation>,
-}
-
-/// What a step of a transaction does.
-#[derive(Oneof)]
-pub(super) enum Operation {
-    #[prost(message, tag = "1")]
-    Range(Range),
-    #[prost(message, tag = "2")]
-    Put(Put),
-    #[prost(message, tag = "3")]
-    Delete(Delete),
-    #[prost(message, tag = "4")]
-    Transaction(Transaction),
-}
-
-#[derive(Message)]
-pub(super) struct Grant {
-    #[prost(int64, tag = "1")]
-    pub(super) ttl_s: i64,
-    #[prost(uint64, tag = "2")]
-    pub(super) id: u64,
-}
-
-#[derive(Message)]
-pub(super) struct AlarmRequest {
-    #[prost(int32, tag = "1")]
-    pub(super) action: i32,
-    #[prost(uint64, tag = "2")]
-    pub(super) member: u64,
-    #[prost(int32, tag = "3")]
-    pub(super) kind: i32,
+/// The operations of both branches of a transaction.
+pub(super) fn operations(txn: &pb::TxnRequest) -> impl Iterator<Item = &Operation> {
+    txn.success.iter().chain(&txn.failure).flat_map(|step| &step.request)
 }
 
 /// A change to users or roles.
@@ -210,9 +105,9 @@ pub(super) enum AuthRequest {
     #[prost(message, tag = "1103")]
     ChangePassword(ChangePassword),
     #[prost(message, tag = "1104")]
-    GrantRole(UserRole),
+    GrantRole(pb::AuthUserGrantRoleRequest),
     #[prost(message, tag = "1105")]
-    RevokeRole(UserRole),
+    RevokeRole(pb::AuthUserRevokeRoleRequest),
     #[prost(message, tag = "1200")]
     AddRole(String),
     #[prost(message, tag = "1201")]
@@ -220,7 +115,7 @@ pub(super) enum AuthRequest {
     #[prost(message, tag = "1203")]
     GrantPermission(GrantPermission),
     #[prost(message, tag = "1204")]
-    RevokePermission(RevokePermission),
+    RevokePermission(pb::AuthRoleRevokePermissionRequest),
 }
 
 #[derive(Message)]
@@ -246,29 +141,11 @@ pub(super) struct ChangePassword {
 }
 
 #[derive(Message)]
-pub(super) struct UserRole {
-    #[prost(string, tag = "1")]
-    pub(super) user: String,
-    #[prost(string, tag = "2")]
-    pub(super) role: String,
-}
-
-#[derive(Message)]
 pub(super) struct GrantPermission {
     #[prost(string, tag = "1")]
     pub(super) role: String,
     #[prost(message, optional, tag = "2")]
     pub(super) permission: Option<RolePermission>,
-}
-
-#[derive(Message)]
-pub(super) struct RevokePermission {
-    #[prost(string, tag = "1")]
-    pub(super) role: String,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    pub(super) range_end: Vec<u8>,
 }
 
 /// The fields of `InternalRaftRequest` that describe the cluster.

@@ -16,6 +16,7 @@
 //! - [`closing`]: connection close codes.
 //! - [`limits`]: every limit of the protocol.
 //! - [`handshake`]: protocol version negotiation.
+//! - `etcd`: etcd's protobuf messages, to which the following rules do not apply.
 //!
 //! Decoders never panic: any input yields a value or [`Malformed`], trailing bytes are an error,
 //! and no unchecked length causes an allocation. Postcard is not self-describing, so a released
@@ -34,6 +35,8 @@ pub mod client;
 pub mod closing;
 pub mod command;
 pub mod compression;
+#[cfg(feature = "storage")]
+pub mod etcd;
 pub mod etcd_ids;
 pub mod frame;
 pub mod handshake;

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
 pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let bytes = include_bytes!("../../src/api/etcd/messages/descriptors.bin");
+    let bytes = include_bytes!("../../src/proto/etcd/descriptors.bin");
     DescriptorPool::decode(&bytes[..]).unwrap()
 });
 

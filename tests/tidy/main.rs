@@ -171,7 +171,7 @@ fn is_generated(text: &str) -> bool {
 
 #[test]
 fn generated_code_is_up_to_date() {
-    let list = fs::read_to_string("src/api/etcd/messages/made.txt").unwrap();
+    let list = fs::read_to_string("src/proto/etcd/made.txt").unwrap();
     let mut violations = Vec::new();
     for line in list.lines() {
         let (expected, path) = line.split_once("  ").unwrap();

@@ -215,7 +215,6 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
         "api/etcd",
         &[
             "errors.rs",
-            "messages",
             "tokens.rs",
             "jwt.rs",
             "space_alarm.rs",

@@ -4,7 +4,7 @@
 //! cargo run --manifest-path messages/generate/Cargo.toml
 //! ```
 //!
-//! Writes the code, the descriptors used for JSON, and `made.txt` to `src/api/etcd/messages`.
+//! Writes the code, the descriptors used for JSON, and `made.txt` to `src/proto/etcd`.
 //! `made.txt` lists the hash of every input and output file, so that a test can detect stale
 //! generated code.
 
@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     env::set_current_dir(root)?;
-    let (sources, output) = (Path::new("messages"), Path::new("src/api/etcd/messages"));
+    let (sources, output) = (Path::new("messages"), Path::new("src/proto/etcd"));
     fs::create_dir_all(output)?;
 
     let protos = files(sources, "proto")?;

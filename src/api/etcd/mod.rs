@@ -24,7 +24,6 @@ mod keys;
 mod large_responses;
 mod login;
 mod long_reads;
-pub mod messages;
 mod methods;
 mod passwords;
 mod shared;
@@ -38,6 +37,7 @@ use std::sync::Arc;
 
 use super::http::Site;
 use super::port;
+pub use crate::proto::etcd as messages;
 use crate::quic::Keyring;
 use crate::server::{ClientMemory, Service, Settings, TcpLimiter};
 use crate::tls::ExternalKeyring;

@@ -5,10 +5,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::migration::records::{RolePermission, key_range};
-use crate::migration::requests::{
-    AddUser, AuthRequest, ChangePassword, GrantPermission, RevokePermission, UserRole,
-};
+use crate::migration::requests::{AddUser, AuthRequest, ChangePassword, GrantPermission};
 use crate::migration::users::Accounts;
+use crate::proto::etcd::etcdserverpb::{
+    AuthRoleRevokePermissionRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+};
 use crate::proto::users::{ROOT, Secret};
 use crate::store::User;
 
@@ -50,11 +51,11 @@ impl Accounts {
                     *old = secret(&name, &password, &hash_base64)?;
                 }
             }
-            AuthRequest::GrantRole(UserRole { user, role }) => {
+            AuthRequest::GrantRole(AuthUserGrantRoleRequest { user, role }) => {
                 require(role == ROOT || self.roles.contains_key(&role))?;
                 require(self.users.get_mut(&user)?.roles.insert(role))?;
             }
-            AuthRequest::RevokeRole(UserRole { user, role }) => {
+            AuthRequest::RevokeRole(AuthUserRevokeRoleRequest { name: user, role }) => {
                 require(!(self.is_enabled && user == ROOT && role == ROOT))?;
                 require(self.users.get_mut(&user)?.roles.remove(&role))?;
             }
@@ -70,7 +71,8 @@ impl Accounts {
             AuthRequest::GrantPermission(GrantPermission { role, permission }) => {
                 grant(self.roles.get_mut(&role)?, permission?, minor_version)?;
             }
-            AuthRequest::RevokePermission(RevokePermission { role, key, range_end }) => {
+            AuthRequest::RevokePermission(request) => {
+                let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
                 let all = self.roles.get_mut(&role)?;
                 require(
                     all.extract_if(.., |it| it.key == key && it.range_end == range_end).count() > 0,

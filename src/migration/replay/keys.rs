@@ -9,7 +9,9 @@ use super::Replay;
 use crate::migration::builder::Change;
 use crate::migration::error::Error;
 use crate::migration::records::{KeyValue, key_range};
-use crate::migration::requests::{Compare, Delete, Operation, Put};
+use crate::migration::requests::Operation;
+use crate::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcd::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use crate::proto::lease::LeaseId;
 use crate::store::{Range, Reader, Row, Unreadable};
 
@@ -32,9 +34,9 @@ impl Replay {
         let mut writes = Writes { before, changes: Vec::new(), latest: BTreeMap::new() };
         for operation in selected {
             match operation {
-                Operation::Put(put) => writes.put(put)?,
-                Operation::Delete(delete) => writes.delete(delete),
-                Operation::Range(_) | Operation::Transaction(_) => {}
+                Operation::RequestPut(put) => writes.put(put)?,
+                Operation::RequestDeleteRange(delete) => writes.delete(delete),
+                Operation::RequestRange(_) | Operation::RequestTxn(_) => {}
             }
         }
         self.commit(writes.changes)
@@ -47,15 +49,16 @@ impl Replay {
 
     fn is_valid(&self, before: &Reader, operation: &Operation) -> bool {
         match operation {
-            Operation::Range(range) => {
+            Operation::RequestRange(range) => {
                 range.revision == 0 || (self.compacted..=self.revision()).contains(&range.revision)
             }
-            Operation::Put(put) => {
+            Operation::RequestPut(put) => {
                 let needs_key = put.ignore_value || put.ignore_lease;
-                (put.lease == 0 || self.builder.import.lease_keys(LeaseId(put.lease)).is_some())
+                let lease = LeaseId(put.lease.cast_unsigned());
+                (put.lease == 0 || self.builder.import.lease_keys(lease).is_some())
                     && (!needs_key || before.get(&put.key, before.latest()).is_some())
             }
-            Operation::Delete(_) | Operation::Transaction(_) => true,
+            Operation::RequestDeleteRange(_) | Operation::RequestTxn(_) => true,
         }
     }
 }
@@ -66,23 +69,24 @@ fn select<'a>(
     operation: &'a Operation,
     selected: &mut Vec<&'a Operation>,
 ) -> Result<(), Unreadable> {
-    let Operation::Transaction(txn) = operation else {
+    let Operation::RequestTxn(txn) = operation else {
         selected.push(operation);
         return Ok(());
     };
     let succeeds = txn.compare.iter().try_fold(true, |all, it| Ok(all && holds(reader, it)?))?;
     let steps = if succeeds { &txn.success } else { &txn.failure };
-    steps.iter().flat_map(|step| &step.operation).try_for_each(|it| select(reader, it, selected))
+    steps.iter().flat_map(|step| &step.request).try_for_each(|it| select(reader, it, selected))
 }
 
 fn holds(reader: &Reader, compare: &Compare) -> Result<bool, Unreadable> {
     let range = Range::of(&key_range(&compare.key, &compare.range_end));
     let mut rows = reader.scan(range, reader.latest()).peekable();
+    let is_value = compare.target == CompareTarget::Value as i32;
     if rows.peek().is_none() {
-        return Ok(compare.target != VALUE && holds_for(&KeyValue::default(), compare));
+        return Ok(!is_value && holds_for(&KeyValue::default(), compare));
     }
     for row in rows {
-        if !holds_for(&record(row, compare.target == VALUE)?, compare) {
+        if !holds_for(&record(row, is_value)?, compare) {
             return Ok(false);
         }
     }
@@ -90,27 +94,38 @@ fn holds(reader: &Reader, compare: &Compare) -> Result<bool, Unreadable> {
 }
 
 fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
-    let order = match compare.target {
-        0 => record.version.cmp(&compare.version),
-        1 => record.create_revision.cmp(&compare.create_revision),
-        2 => record.mod_revision.cmp(&compare.mod_revision),
-        VALUE => record.value.cmp(&compare.value),
-        4 => record.lease.cmp(&compare.lease),
-        _ => std::cmp::Ordering::Equal,
+    // An operand that does not match the target counts as zero or empty.
+    let mut operand = KeyValue::default();
+    let mut value: &[u8] = &[];
+    match &compare.target_union {
+        Some(TargetUnion::Version(it)) => operand.version = *it,
+        Some(TargetUnion::CreateRevision(it)) => operand.create_revision = *it,
+        Some(TargetUnion::ModRevision(it)) => operand.mod_revision = *it,
+        Some(TargetUnion::Value(it)) => value = &it[..],
+        Some(TargetUnion::Lease(it)) => operand.lease = *it,
+        None => {}
+    }
+    let order = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Version) => record.version.cmp(&operand.version),
+        Ok(CompareTarget::Create) => record.create_revision.cmp(&operand.create_revision),
+        Ok(CompareTarget::Mod) => record.mod_revision.cmp(&operand.mod_revision),
+        Ok(CompareTarget::Value) => record.value.as_slice().cmp(value),
+        Ok(CompareTarget::Lease) => record.lease.cmp(&operand.lease),
+        Err(_) => std::cmp::Ordering::Equal,
     };
-    match compare.relation {
-        0 => order.is_eq(),
-        1 => order.is_gt(),
-        2 => order.is_lt(),
-        3 => order.is_ne(),
-        _ => true,
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => order.is_eq(),
+        Ok(CompareResult::Greater) => order.is_gt(),
+        Ok(CompareResult::Less) => order.is_lt(),
+        Ok(CompareResult::NotEqual) => order.is_ne(),
+        Err(_) => true,
     }
 }
 
 impl Writes {
-    fn put(&mut self, put: &Put) -> Result<(), Unreadable> {
+    fn put(&mut self, put: &PutRequest) -> Result<(), Unreadable> {
         let revision = self.before.latest().next().0.cast_signed();
-        let old = match self.latest.get(&put.key) {
+        let old = match self.latest.get(&put.key[..]) {
             Some(&position) => self.changes[position].record.clone(),
             None => match self.before.row(&put.key, self.before.latest()) {
                 Some(row) => record(row, put.ignore_value)?,
@@ -118,18 +133,18 @@ impl Writes {
             },
         };
         let record = KeyValue {
-            key: put.key.clone(),
+            key: put.key.to_vec(),
             create_revision: if old.version == 0 { revision } else { old.create_revision },
             mod_revision: revision,
             version: old.version + 1,
-            value: if put.ignore_value { old.value } else { put.value.clone() },
-            lease: if put.ignore_lease { old.lease } else { put.lease.cast_signed() },
+            value: if put.ignore_value { old.value } else { put.value.to_vec() },
+            lease: if put.ignore_lease { old.lease } else { put.lease },
         };
         self.push(Change { record, is_tombstone: false, offset: None });
         Ok(())
     }
 
-    fn delete(&mut self, delete: &Delete) {
+    fn delete(&mut self, delete: &DeleteRangeRequest) {
         let (range, before) = (key_range(&delete.key, &delete.range_end), self.before.clone());
         let stored = before.scan(Range::of(&range), before.latest()).map(|row| row.key);
         let written = self.latest.keys().map(|key| &key[..]).filter(|key| range.contains(key));
@@ -162,6 +177,3 @@ fn record(row: Row<'_>, with_value: bool) -> Result<KeyValue, Unreadable> {
         lease: row.lease.cast_signed(),
     })
 }
-
-/// The target of a comparison of values, which is false for a missing key.
-const VALUE: i32 = 3;

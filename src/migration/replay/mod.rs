@@ -25,9 +25,10 @@ use super::error::Error;
 use super::load;
 use super::metadata::EmbeddedMetadata;
 use super::records::{ALARMS, Alarm};
-use super::requests::{AlarmRequest, Grant, Header, Operation, RaftRequest, Request, Transaction};
+use super::requests::{Header, Operation, RaftRequest, Request, operations};
 use super::users::Accounts;
 use crate::proto::command::Revision;
+use crate::proto::etcd::etcdserverpb::{AlarmRequest, LeaseGrantRequest, TxnRequest};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, VALUE_BYTES_CEILING};
 use crate::proto::standby::EtcdEntry;
@@ -184,11 +185,11 @@ impl Replay {
             self.accounts.apply(request, self.minor_version, index);
         }
         let operation = match request {
-            Some(Request::Alarm(AlarmRequest { action, member, kind })) => {
+            Some(Request::Alarm(AlarmRequest { action, member_id, alarm })) => {
                 if action == ACTIVATE {
-                    self.alarms.insert((kind, member));
+                    self.alarms.insert((alarm, member_id));
                 } else if action == DEACTIVATE {
-                    self.alarms.remove(&(kind, member));
+                    self.alarms.remove(&(alarm, member_id));
                 }
                 return Ok(());
             }
@@ -202,9 +203,9 @@ impl Replay {
             }
             Some(Request::GrantLease(grant)) => return self.grant(&grant),
             Some(Request::RevokeLease(id)) => return self.revoke(&header, LeaseId(id)),
-            Some(Request::Put(put)) => Operation::Put(put),
-            Some(Request::Delete(delete)) => Operation::Delete(delete),
-            Some(Request::Transaction(txn)) => Operation::Transaction(self.as_recovered(txn)),
+            Some(Request::Put(put)) => Operation::RequestPut(put),
+            Some(Request::Delete(delete)) => Operation::RequestDeleteRange(delete),
+            Some(Request::Transaction(txn)) => Operation::RequestTxn(self.as_recovered(txn)),
         };
         let accepts = |patch| {
             let version = (self.minor_version, patch);
@@ -221,17 +222,18 @@ impl Replay {
     }
 
     /// Before etcd 3.7, a member without a waiting client drops the outermost reads unchecked.
-    fn as_recovered(&self, mut txn: Transaction) -> Transaction {
+    fn as_recovered(&self, mut txn: TxnRequest) -> TxnRequest {
         if self.minor_version < 7 {
             for steps in [&mut txn.success, &mut txn.failure] {
-                steps.retain(|step| !matches!(step.operation, Some(Operation::Range(_))));
+                steps.retain(|step| !matches!(step.request, Some(Operation::RequestRange(_))));
             }
         }
         txn
     }
 
-    fn grant(&mut self, grant: &Grant) -> Result<(), Error> {
-        let (id, ttl_s) = (LeaseId(grant.id), u64::try_from(grant.ttl_s).unwrap_or(0));
+    fn grant(&mut self, grant: &LeaseGrantRequest) -> Result<(), Error> {
+        let (id, ttl_s) =
+            (LeaseId(grant.id.cast_unsigned()), u64::try_from(grant.ttl).unwrap_or(0));
         let is_new = id.is_some() && self.builder.import.lease_keys(id).is_none();
         if !is_new || ttl_s > LEASE_TTL_S_MAX || self.has_alarm(NOSPACE) {
             return Ok(());
@@ -296,9 +298,9 @@ impl Replay {
 
 fn needs_space(operation: &Operation, depth: usize, version: Version) -> bool {
     match operation {
-        Operation::Put(_) => true,
-        Operation::Transaction(txn) if depth == 0 || version >= COUNTS_NESTED_PUTS => {
-            txn.operations().any(|it| needs_space(it, depth + 1, version))
+        Operation::RequestPut(_) => true,
+        Operation::RequestTxn(txn) if depth == 0 || version >= COUNTS_NESTED_PUTS => {
+            operations(txn).any(|it| needs_space(it, depth + 1, version))
         }
         _ => false,
     }

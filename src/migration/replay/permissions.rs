@@ -2,7 +2,7 @@
 
 use super::{CHECKS_TRANSACTION_PUTS, Replay, Version};
 use crate::migration::records::{READ, WRITE};
-use crate::migration::requests::{Header, Operation};
+use crate::migration::requests::{Header, Operation, operations};
 use crate::proto::lease::LeaseId;
 
 /// A bound of a half-open key range.
@@ -25,24 +25,24 @@ impl Replay {
         is_in_txn: bool,
         version: Version,
     ) -> bool {
-        let reads = |key, end| self.permits_range(header, READ, key, end);
-        let writes = |key, end| self.permits_range(header, WRITE, key, end);
+        let reads = |key: &[u8], end: &[u8]| self.permits_range(header, READ, key, end);
+        let writes = |key: &[u8], end: &[u8]| self.permits_range(header, WRITE, key, end);
         match operation {
-            Operation::Range(range) => reads(&range.key, &range.range_end),
-            Operation::Put(put) if is_in_txn && version < CHECKS_TRANSACTION_PUTS => {
+            Operation::RequestRange(range) => reads(&range.key, &range.range_end),
+            Operation::RequestPut(put) if is_in_txn && version < CHECKS_TRANSACTION_PUTS => {
                 writes(&put.key, &[])
             }
-            Operation::Put(put) => {
+            Operation::RequestPut(put) => {
                 writes(&put.key, &[])
                     && (!put.prev_kv || reads(&put.key, &[]))
-                    && self.permits_lease(header, LeaseId(put.lease))
+                    && self.permits_lease(header, LeaseId(put.lease.cast_unsigned()))
             }
-            Operation::Delete(it) => {
+            Operation::RequestDeleteRange(it) => {
                 writes(&it.key, &it.range_end) && (!it.prev_kv || reads(&it.key, &it.range_end))
             }
-            Operation::Transaction(txn) => {
+            Operation::RequestTxn(txn) => {
                 txn.compare.iter().all(|it| reads(&it.key, &it.range_end))
-                    && txn.operations().all(|it| self.permits(header, it, true, version))
+                    && operations(txn).all(|it| self.permits(header, it, true, version))
             }
         }
     }

@@ -6,14 +6,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message;
 
 use crate::migration::error::Error;
-use crate::migration::requests::{
-    Delete, Grant, Header, Operation, Put, RaftRequest, Request, Step, Transaction,
-};
+use crate::migration::requests::{Header, Operation, RaftRequest, Request};
 use crate::migration::save::History;
 use crate::proto::command::Revision;
+use crate::proto::etcd::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+};
 use crate::proto::lease::LeaseId;
 use crate::proto::users::ROOT;
 use crate::store::{ClusterMetadata, Reader, Store};
@@ -91,8 +93,12 @@ impl Translator {
         }
         let before = std::mem::replace(&mut self.leases, lease_ids(store));
         let granted = store.leases_after(LeaseId::NONE).filter(|(id, _)| !before.contains(id));
-        let grants = granted
-            .map(|(id, it)| Request::GrantLease(Grant { ttl_s: it.ttl_s.cast_signed(), id: id.0 }));
+        let grants = granted.map(|(id, it)| {
+            Request::GrantLease(LeaseGrantRequest {
+                ttl: it.ttl_s.cast_signed(),
+                id: id.0.cast_signed(),
+            })
+        });
         let revocations = before.difference(&self.leases).map(|id| Request::RevokeLease(id.0));
         (grants.collect(), revocations.collect())
     }
@@ -119,20 +125,24 @@ fn lease_ids(store: &Store) -> BTreeSet<LeaseId> {
 fn transaction(reader: &Reader, revision: Revision) -> Result<Request, Error> {
     let mut success = Vec::new();
     for change in reader.changes_within(revision..=revision) {
-        let key = change.key().to_vec();
+        let key = Bytes::copy_from_slice(change.key());
         let operation = match change.value() {
             Some(new) => {
-                let value = new.value.read()?.to_vec();
-                Operation::Put(Put { key, value, lease: new.lease, ..Put::default() })
+                let value = Bytes::from(new.value.read()?.to_vec());
+                let lease = new.lease.cast_signed();
+                Operation::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
             }
-            None => Operation::Delete(Delete { key, ..Delete::default() }),
+            None => Operation::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
         };
-        success.push(Step { operation: Some(operation) });
+        success.push(RequestOp { request: Some(operation) });
     }
     if success.is_empty() {
         return Err(Error::Uncommitted("an import"));
     }
-    Ok(Request::Transaction(Transaction { success, ..Transaction::default() }))
+    Ok(Request::Transaction(TxnRequest { success, ..TxnRequest::default() }))
 }
 
 /// More than the number of leases in any store, so that every index is positive.

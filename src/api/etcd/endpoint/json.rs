@@ -40,7 +40,7 @@ use crate::api::etcd::wire::open_requests::IsStream;
 use crate::server::Service;
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let bytes = include_bytes!("../messages/descriptors.bin");
+    let bytes = include_bytes!("../../../proto/etcd/descriptors.bin");
     DescriptorPool::decode(&bytes[..]).expect("the descriptors are generated with the messages")
 });
 
