@@ -23,7 +23,7 @@ use crate::enrollment::{
 use crate::pki::verify_signature;
 use crate::proto::audit::{AuditPort, AuditResult};
 use crate::quic::fallback;
-use crate::server::{Attempt, Remote, Service, TcpLimiter};
+use crate::server::{Attempt, Remote, Service, TcpLimiter, enroll, enroll_node};
 use crate::task;
 use crate::tls::{ClientAuth, RejectionLog};
 
@@ -90,7 +90,7 @@ async fn serve(
         let node: NodeRequest = receive(&mut stream).await?;
         let mut attempt = service.enrollment_attempt(remote, &node.request);
         let response = if has_key(&node.request) {
-            service.enroll_node(&node).await
+            enroll_node(service, &node).await
         } else {
             NodeResponse::Refused(NO_PROOF.to_owned())
         };
@@ -108,7 +108,7 @@ async fn serve(
         let request: Request = receive(&mut stream).await?;
         let attempt = service.enrollment_attempt(remote, &request);
         let response: Response =
-            if has_key(&request) { service.enroll(&request).await } else { Err(NO_PROOF.into()) };
+            if has_key(&request) { enroll(service, &request).await } else { Err(NO_PROOF.into()) };
         match &response {
             Ok(enrolled) => accepted(attempt, enrolled),
             Err(reason) => rejected(attempt, reason),

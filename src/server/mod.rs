@@ -8,6 +8,7 @@
 //! [`crate::api`].
 //!
 //! `lifecycle` runs the node, `service` handles client requests, and `admin` administrative ones.
+//! `dispatch` authorizes an administrative request, and passes it to the module that performs it.
 //! `peers` manages peer connections, and `admission` decides which are accepted.
 //! `limits` bounds resource use, `monitoring` collects statistics,
 //! and `health` evaluates them. `backups` runs scheduled backups, and `audit` records
@@ -27,6 +28,7 @@ mod admission;
 mod audit;
 mod backups;
 mod credentials;
+mod dispatch;
 mod error;
 mod health;
 mod lifecycle;
@@ -41,7 +43,6 @@ mod usage;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
 pub use admin::certificates::StreamGrant;
-pub use admin::dispatch::AdminResponse;
 pub use admission::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use admission::path_probe::{PathError, PathProbe};
 pub use admission::{check_joining, check_member_name};
@@ -51,6 +52,7 @@ pub use audit::attempt::{Attempt, Remote};
 pub use audit::format::{describe_range, record_json};
 pub use backups::chunk_reader::ChunkReader;
 pub use credentials::dropped::{check_ca_not_dropped, distrust_dropped_cas};
+pub use dispatch::AdminResponse;
 pub use error::Error;
 pub use health::overview::Overview;
 pub use lifecycle::RunOutcome;
@@ -90,8 +92,16 @@ pub use usage::prefixes::PrefixSampler;
 
 pub(crate) use self::peers::standby::StandbyPort;
 pub(crate) use self::{
+    admin::{
+        certificates::{stream_grant, token_holder},
+        du::measure_data,
+        join_tokens::{create_join_token, enroll},
+        members::manage_members,
+        node_joins::enroll_node,
+    },
     admission::{AdmissionState, binding, fingerprint_of},
     credentials::ui_tokens::Tokens,
+    dispatch::handle_admin,
     lifecycle::replacement::{finish_replacing, join_request, known_endpoints},
     limits::{budget::Accounts, gate::Gate, ports::Gates},
     monitoring::{
@@ -102,7 +112,7 @@ pub(crate) use self::{
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },
-    peers::start::StartClient,
+    peers::{reports::collect_reports, start::StartClient, top::measure_cluster_load},
     service::{
         Published, inbox::Inbox, session_pool::SessionPool, snapshot_source::SnapshotSource,
         urls::url_entry, watches::Watches,

@@ -105,6 +105,18 @@ fn there_are_no_import_cycles() {
     assert_no_violations("there are no import cycles between files", found);
 }
 
+/// A method call needs no import, so a method in a higher layer would evade the rules above.
+#[test]
+fn only_its_module_and_its_constructor_add_methods_to_the_service() {
+    let sources = source_tree().iter().filter(|source| {
+        let has_path = |line: &str| line.starts_with("impl ") && line.ends_with("::Service {");
+        !source.name.starts_with("server/service/")
+            && source.text.lines().any(|line| line == "impl Service {" || has_path(line))
+    });
+    let names = Vec::from_iter(sources.map(|source| &source.name));
+    assert_eq!(names, ["server/lifecycle/new_service.rs"]);
+}
+
 #[test]
 fn lines_have_at_most_100_columns() {
     let mut violations = Vec::new();

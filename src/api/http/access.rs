@@ -18,7 +18,7 @@ use super::response::{Body, text};
 use super::site::Site;
 use crate::pki::Token;
 use crate::proto::audit::AuditResult;
-use crate::server::{Action, Caller, Remote, Service};
+use crate::server::{Action, Caller, Remote, Service, token_holder};
 use crate::tls;
 
 /// The port on which an HTTP request arrived, and the certificate that its client presented.
@@ -51,7 +51,7 @@ pub(super) fn authenticate<'a, B>(
         (_, Requester::Native(caller)) => {
             Some((Caller::clone(caller), Instant::now() + RECHECK_INTERVAL))
         }
-        (Some(token), _) => service.token_holder(token),
+        (Some(token), _) => token_holder(&service, token),
         (None, Requester::HttpPort(chain)) => by_certificate(&service, chain),
         (None, Requester::EtcdPort | Requester::MetricsListener) => None,
     };

@@ -19,7 +19,10 @@ use crate::proto::inspect::AdminRequest;
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::{ChangeRefused, NodeId};
-use crate::server::{Action, AdminResponse, Awaited, Encoder, RequestBatch, Service, invalid};
+use crate::server::{
+    Action, AdminResponse, Awaited, Encoder, RequestBatch, Service, handle_admin, invalid,
+    manage_members,
+};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -200,7 +203,7 @@ impl Dispatcher {
 /// Changes the membership or transfers leadership, and sends the reply.
 async fn run_manage(number: u64, manage: Manage, stream: Arc<Stream>) {
     let mut attempt = stream.caller.attempt(Action::of_manage(&manage, &stream.service.members()));
-    let managed = stream.service.manage(&stream.caller, manage).await;
+    let managed = manage_members(&stream.service, &stream.caller, manage).await;
     attempt.finish_unless_retried(managed.as_ref().err());
     let managed = managed.map_err(Refusal::without_cause);
     let reply = managed.map_or_else(Reply::Refused, |NodeId(id)| Reply::Managed { id });
@@ -208,7 +211,7 @@ async fn run_manage(number: u64, manage: Manage, stream: Arc<Stream>) {
 }
 
 async fn run_admin(number: u64, request: AdminRequest, stream: Arc<Stream>) {
-    let result = stream.service.admin(&stream.caller, request).await;
+    let result = handle_admin(&stream.service, &stream.caller, request).await;
     stream.finish(number, Op::Status, Some(AdminResponse::reply(&result)));
 }
 

@@ -8,7 +8,7 @@ use crate::cli::admin::token::node_line;
 use crate::cli::console::{eprint_line, print_line};
 use crate::pki::CA_KEY_FILE;
 use crate::proto::client::Refusal;
-use crate::server::{Overview, Phase, Settings};
+use crate::server::{Overview, Phase, Settings, create_join_token};
 use crate::task;
 
 pub(super) fn print_bootstrapped(settings: &Settings) {
@@ -36,7 +36,7 @@ pub(super) async fn print_join_command(overview: Arc<Overview>) {
                  are not written to the journal"
             );
         }
-        let pass = match service.create_join_token(None, None, None).await {
+        let pass = match create_join_token(&service, None, None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
                 return tracing::warn!("cannot create a join token for the next machine: {reason}");

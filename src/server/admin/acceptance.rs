@@ -1,9 +1,9 @@
 //! Evaluates recorded certificates against the CAs, revocations and ranges that this node enforces.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::pki::{self, Certificate, Credentials, Role, Trusted};
+use crate::pki::{self, Certificate, Credentials, IdentityKind, Role, Trusted};
 use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
 use crate::proto::users::access::Scope;
 use crate::proto::users::{CertificateOwner, Permission, revocation_of};
@@ -123,6 +123,17 @@ impl<'a> Acceptance<'a> {
         };
         Some(if role == Some(Role::ReadOnly) { Permission::read_only(ranges) } else { ranges })
     }
+}
+
+/// The revocation cutoff for `who`: its certificates issued before this time are invalid.
+pub(super) fn revoked_before(users: &ClusterMetadata, who: &IdentityKind) -> Option<SystemTime> {
+    let (is_node, name) = match who {
+        IdentityKind::Node { name } => (true, name),
+        IdentityKind::Client { name, .. } => (false, name),
+    };
+    let owner = CertificateOwner { is_node, name: name.clone() };
+    let before_ms = revocation_of(&users.enrollment.revocations, &owner)?.before_ms;
+    Some(UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 
 /// Orders certificates by their role, the most privileged first.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::acceptance::{Acceptance, role_of, role_rank};
+use super::join_tokens::list_tokens;
 use crate::pki::Role;
 use crate::proto::certificate_use::{
     CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
@@ -22,80 +23,84 @@ use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
 use crate::store::CertificateTable;
 
-impl Service {
-    /// Lists the clients in the replicated table, by name. The caller must already be authorized.
-    ///
-    /// # Errors
-    /// If the feature level is too low, the caller is revoked, or there is no quorum.
-    pub async fn list_clients(&self, caller: &Caller) -> Result<Vec<ClientInfo>, Refusal> {
-        self.confirm_access(caller).await?;
-        self.replicate_certificates().await;
-        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
-        let level = self.status().level;
-        if level < level::CERTIFICATE_USE {
-            return Err(Refusal::LevelTooLow { needed: level::CERTIFICATE_USE, level });
-        }
-        let users = self.users().ok_or(Refusal::BUSY)?;
-        let now_ms = wall_clock_ms();
-        let acceptance = Acceptance::new(self, &users);
-        let client = |records| describe(records, &acceptance, now_ms);
-        Ok(users.certificates.by_client().map(client).collect())
+/// Lists the clients in the replicated table, by name. The caller must already be authorized.
+///
+/// # Errors
+/// If the feature level is too low, the caller is revoked, or there is no quorum.
+pub(crate) async fn list_clients(
+    service: &Service,
+    caller: &Caller,
+) -> Result<Vec<ClientInfo>, Refusal> {
+    service.confirm_access(caller).await?;
+    service.replicate_certificates().await;
+    service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    let level = service.status().level;
+    if level < level::CERTIFICATE_USE {
+        return Err(Refusal::LevelTooLow { needed: level::CERTIFICATE_USE, level });
     }
+    let users = service.users().ok_or(Refusal::BUSY)?;
+    let now_ms = wall_clock_ms();
+    let acceptance = Acceptance::new(service, &users);
+    let client = |records| describe(records, &acceptance, now_ms);
+    Ok(users.certificates.by_client().map(client).collect())
+}
 
-    /// The role for a client's next certificate, which does not promote a read-only client. The
-    /// caller must already be authorized.
-    ///
-    /// # Errors
-    /// If the client's former role may be unknown, the caller is revoked, or there is no quorum.
-    pub async fn default_role(&self, caller: &Caller, name: &str) -> Result<String, Refusal> {
-        self.replicate_certificates().await;
-        let tokens = self.list_tokens(caller).await?;
-        let users = self.users().ok_or(Refusal::BUSY)?;
-        let (acceptance, known) = (Acceptance::new(self, &users), users.certificates.of(name));
-        let mut relevant = states(known, |it| acceptance.rejects(it), wall_clock_ms());
-        if relevant.iter().any(|(state, _)| state.is_accepted()) {
-            relevant.retain(|(state, _)| state.is_accepted());
-        }
-        // A client that has not enrolled yet has the role of its earlier token.
-        let tokens =
-            tokens.iter().filter(|it| known.is_empty() && it.name.as_deref() == Some(name));
-        let pending = tokens.filter_map(|it| it.role.as_ref()?.parse().ok());
-        let mut roles = relevant.iter().filter_map(|(_, it)| role_of(it)).chain(pending);
-        if users.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
-            Ok(Role::ReadOnly.to_string())
-        } else if known.is_empty() && users.read_only.is_full() {
-            Err(invalid("the cluster cannot record any more readonly clients: specify --role"))
-        } else {
-            Ok(Role::ReadWrite.to_string())
-        }
+/// The role for a client's next certificate, which does not promote a read-only client. The
+/// caller must already be authorized.
+///
+/// # Errors
+/// If the client's former role may be unknown, the caller is revoked, or there is no quorum.
+pub(crate) async fn default_role(
+    service: &Service,
+    caller: &Caller,
+    name: &str,
+) -> Result<String, Refusal> {
+    service.replicate_certificates().await;
+    let tokens = list_tokens(service, caller).await?;
+    let users = service.users().ok_or(Refusal::BUSY)?;
+    let (acceptance, known) = (Acceptance::new(service, &users), users.certificates.of(name));
+    let mut relevant = states(known, |it| acceptance.rejects(it), wall_clock_ms());
+    if relevant.iter().any(|(state, _)| state.is_accepted()) {
+        relevant.retain(|(state, _)| state.is_accepted());
     }
+    // A client that has not enrolled yet has the role of its earlier token.
+    let tokens = tokens.iter().filter(|it| known.is_empty() && it.name.as_deref() == Some(name));
+    let pending = tokens.filter_map(|it| it.role.as_ref()?.parse().ok());
+    let mut roles = relevant.iter().filter_map(|(_, it)| role_of(it)).chain(pending);
+    if users.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
+        Ok(Role::ReadOnly.to_string())
+    } else if known.is_empty() && users.read_only.is_full() {
+        Err(invalid("the cluster cannot record any more readonly clients: specify --role"))
+    } else {
+        Ok(Role::ReadWrite.to_string())
+    }
+}
 
-    /// The clients that use a certificate whose renewal is overdue, the first to expire first.
-    pub(crate) fn expiring_clients(&self, now_ms: u64) -> Vec<ExpiringClient> {
-        // Below this level, a node does not learn of the renewals on other nodes.
-        let is_tracked = self.published().status.level >= level::CERTIFICATE_USE;
-        let Some(users) = self.users().filter(|_| is_tracked) else { return Vec::new() };
-        let seen = &self.enrollment.seen;
-        let is_late = |it: &CertificateRecord| it.role.is_some() && is_used_late(it, now_ms);
-        let replicated = users.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
-        let names: BTreeSet<String> =
-            replicated.chain(seen.records(is_late)).map(|it| it.name).collect();
-        if names.is_empty() {
-            return Vec::new();
-        }
-        let mut merged = CertificateTable::default();
-        let own = seen.records(|it| it.role.is_some() && names.contains(&it.name));
-        let replicated = names.iter().flat_map(|name| users.certificates.of(name));
-        replicated.chain(&own).for_each(|record| merged.merge(record));
-        let acceptance = Acceptance::new(self, &users);
-        let mut found: Vec<ExpiringClient> = merged
-            .by_client()
-            .filter_map(|all| expiring(all, |it| acceptance.rejects(it), now_ms))
-            .collect();
-        found.sort_by_key(|client| client.expires_ms);
-        found.truncate(EXPIRING_CLIENTS_MAX);
-        found
+/// The clients that use a certificate whose renewal is overdue, the first to expire first.
+pub(crate) fn expiring_clients(service: &Service, now_ms: u64) -> Vec<ExpiringClient> {
+    // Below this level, a node does not learn of the renewals on other nodes.
+    let is_tracked = service.published().status.level >= level::CERTIFICATE_USE;
+    let Some(users) = service.users().filter(|_| is_tracked) else { return Vec::new() };
+    let seen = &service.enrollment.seen;
+    let is_late = |it: &CertificateRecord| it.role.is_some() && is_used_late(it, now_ms);
+    let replicated = users.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
+    let names: BTreeSet<String> =
+        replicated.chain(seen.records(is_late)).map(|it| it.name).collect();
+    if names.is_empty() {
+        return Vec::new();
     }
+    let mut merged = CertificateTable::default();
+    let own = seen.records(|it| it.role.is_some() && names.contains(&it.name));
+    let replicated = names.iter().flat_map(|name| users.certificates.of(name));
+    replicated.chain(&own).for_each(|record| merged.merge(record));
+    let acceptance = Acceptance::new(service, &users);
+    let mut found: Vec<ExpiringClient> = merged
+        .by_client()
+        .filter_map(|all| expiring(all, |it| acceptance.rejects(it), now_ms))
+        .collect();
+    found.sort_by_key(|client| client.expires_ms);
+    found.truncate(EXPIRING_CLIENTS_MAX);
+    found
 }
 
 /// Describes a client by the most that any of its certificates allows.

@@ -19,62 +19,60 @@ use crate::server::usage::sizes::SizeTable;
 use crate::server::{Caller, Service, WorkClass};
 use crate::store::SizeCursor;
 
-impl Service {
-    /// Measures the keys with a prefix. Without a quorum, it measures this node's state.
-    ///
-    /// # Errors
-    /// If the caller may not read all of these keys, the node has no readable state, or other
-    /// measurements take too long.
-    pub async fn du(
-        self: &Arc<Service>,
-        caller: &Caller,
-        grouping: Grouping,
-    ) -> Result<Du, Refusal> {
-        groups::check(&grouping)?;
-        let end = prefix_end(&grouping.prefix);
-        let keys = KeyRange::between(&grouping.prefix, end.as_deref());
-        let accesses = [Access::range(Verb::Read, keys)];
-        caller.authorize(&accesses)?;
-        let permit = self.limits.slow_work.acquire(WorkClass::Measurement);
-        let permit = timeout(QUEUE_TIMEOUT, permit).await.map_err(|_| Refusal::BUSY)?;
-        let confirmed = self.read(caller, &accesses, Consistency::Linearizable);
-        let (at, may_be_stale) = match timeout(QUORUM_TIMEOUT, confirmed).await {
-            Ok(Ok(view)) => (view.at, false),
-            Ok(Err(denied @ Refusal::Denied { .. })) => return Err(denied),
-            Ok(Err(_)) | Err(_) => {
-                (self.read(caller, &accesses, Consistency::Local).await?.at, true)
-            }
-        };
-        let service = Arc::clone(self);
-        // Dropping the receiver cancels the measurement.
-        let (sender, _receiver) = oneshot::channel::<()>();
-        let measured = permit.spawn(move || service.measure(grouping, at, || sender.is_closed()));
-        let prefixes = measured.await.unwrap_or(Err(Refusal::BUSY))?;
-        let node = self.published().status.name.clone();
-        Ok(Du { node, revision: at.0, may_be_stale, prefixes })
-    }
-
-    fn measure(
-        &self,
-        grouping: Grouping,
-        at: Revision,
-        is_cancelled: impl Fn() -> bool,
-    ) -> Result<Ranking<Vec<u8>, Size>, Refusal> {
-        let prefix = grouping.prefix.clone();
-        let mut table = SizeTable::new(grouping);
-        let mut cursor = Some(SizeCursor::at(&prefix));
-        while let Some(from) = cursor {
-            if is_cancelled() {
-                return Err(Refusal::BUSY);
-            }
-            let reader = self.read_now()?.reader;
-            cursor = reader.measure(&prefix, &from, at, STEPS, |key, size| table.add(key, size));
-            drop(reader);
-            // On a machine without an idle CPU, let the event loop and the WAL writer go first.
-            std::thread::yield_now();
+/// Measures the keys with a prefix. Without a quorum, it measures this node's state.
+///
+/// # Errors
+/// If the caller may not read all of these keys, the node has no readable state, or other
+/// measurements take too long.
+pub(crate) async fn measure_data(
+    service: &Arc<Service>,
+    caller: &Caller,
+    grouping: Grouping,
+) -> Result<Du, Refusal> {
+    groups::check(&grouping)?;
+    let end = prefix_end(&grouping.prefix);
+    let keys = KeyRange::between(&grouping.prefix, end.as_deref());
+    let accesses = [Access::range(Verb::Read, keys)];
+    caller.authorize(&accesses)?;
+    let permit = service.limits.slow_work.acquire(WorkClass::Measurement);
+    let permit = timeout(QUEUE_TIMEOUT, permit).await.map_err(|_| Refusal::BUSY)?;
+    let confirmed = service.read(caller, &accesses, Consistency::Linearizable);
+    let (at, may_be_stale) = match timeout(QUORUM_TIMEOUT, confirmed).await {
+        Ok(Ok(view)) => (view.at, false),
+        Ok(Err(denied @ Refusal::Denied { .. })) => return Err(denied),
+        Ok(Err(_)) | Err(_) => {
+            (service.read(caller, &accesses, Consistency::Local).await?.at, true)
         }
-        Ok(table.finish())
+    };
+    let shared = Arc::clone(service);
+    // Dropping the receiver cancels the measurement.
+    let (sender, _receiver) = oneshot::channel::<()>();
+    let measured = permit.spawn(move || measure(&shared, grouping, at, || sender.is_closed()));
+    let prefixes = measured.await.unwrap_or(Err(Refusal::BUSY))?;
+    let node = service.published().status.name.clone();
+    Ok(Du { node, revision: at.0, may_be_stale, prefixes })
+}
+
+fn measure(
+    service: &Service,
+    grouping: Grouping,
+    at: Revision,
+    is_cancelled: impl Fn() -> bool,
+) -> Result<Ranking<Vec<u8>, Size>, Refusal> {
+    let prefix = grouping.prefix.clone();
+    let mut table = SizeTable::new(grouping);
+    let mut cursor = Some(SizeCursor::at(&prefix));
+    while let Some(from) = cursor {
+        if is_cancelled() {
+            return Err(Refusal::BUSY);
+        }
+        let reader = service.read_now()?.reader;
+        cursor = reader.measure(&prefix, &from, at, STEPS, |key, size| table.add(key, size));
+        drop(reader);
+        // On a machine without an idle CPU, let the event loop and the WAL writer go first.
+        std::thread::yield_now();
     }
+    Ok(table.finish())
 }
 
 /// How long a request waits for earlier measurements.

@@ -19,50 +19,48 @@ use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
 use crate::store::ClusterMetadata;
 
-impl Service {
-    /// Applies the change, if there is one, and returns the ranges to which the client is confined
-    /// once this node has caught up. The caller must already be authorized.
-    ///
-    /// # Errors
-    /// If the change is invalid, or cannot be committed.
-    pub async fn change_access(
-        &self,
-        caller: &Caller,
-        name: String,
-        change: Option<AccessChange>,
-    ) -> Result<Option<Vec<Permission>>, Refusal> {
-        check_name(&name).map_err(invalid)?;
-        let until = Instant::now() + TIMEOUT;
-        if let Some(change) = change {
-            let change = self.checked_change(caller, &name, change).await?;
-            let op = Op::Users(MetadataOp::ChangeClient(change));
-            match self.apply(caller, &op, until).await? {
-                Outcome::Done => {}
-                Outcome::MigrationRefused(refusal) => return Err(invalid(refusal)),
-                _ => return Err(invalid("too many users, roles or permissions")),
-            }
+/// Applies the change, if there is one, and returns the ranges to which the client is confined
+/// once this node has caught up. The caller must already be authorized.
+///
+/// # Errors
+/// If the change is invalid, or cannot be committed.
+pub(crate) async fn change_access(
+    service: &Service,
+    caller: &Caller,
+    name: String,
+    change: Option<AccessChange>,
+) -> Result<Option<Vec<Permission>>, Refusal> {
+    check_name(&name).map_err(invalid)?;
+    let until = Instant::now() + TIMEOUT;
+    if let Some(change) = change {
+        let change = checked_change(service, caller, &name, change).await?;
+        let op = Op::Users(MetadataOp::ChangeClient(change));
+        match service.apply(caller, &op, until).await? {
+            Outcome::Done => {}
+            Outcome::MigrationRefused(refusal) => return Err(invalid(refusal)),
+            _ => return Err(invalid("too many users, roles or permissions")),
         }
-        self.catch_up(caller, until).await?;
-        Ok(self.users().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
     }
+    service.catch_up(caller, until).await?;
+    Ok(service.users().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
+}
 
-    /// Checks a change against the current permissions, and returns its replicated form.
-    pub(super) async fn checked_change(
-        &self,
-        caller: &Caller,
-        name: &str,
-        change: AccessChange,
-    ) -> Result<Box<ClientChange>, Refusal> {
-        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
-        if name == caller.identity.name() && change != AccessChange::Reset {
-            let text = format!("{name} cannot confine itself: choose another name for the client");
-            return Err(invalid(text));
-        }
-        let users = self.users().ok_or(Refusal::BUSY)?;
-        check(&users, name, &change).map_err(invalid)?;
-        let external = Some(crate::pki::Identity::external_name(name));
-        Ok(Box::new(ClientChange { name: name.to_owned(), external, change }))
+/// Checks a change against the current permissions, and returns its replicated form.
+pub(super) async fn checked_change(
+    service: &Service,
+    caller: &Caller,
+    name: &str,
+    change: AccessChange,
+) -> Result<Box<ClientChange>, Refusal> {
+    service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    if name == caller.identity.name() && change != AccessChange::Reset {
+        let text = format!("{name} cannot confine itself: choose another name for the client");
+        return Err(invalid(text));
     }
+    let users = service.users().ok_or(Refusal::BUSY)?;
+    check(&users, name, &change).map_err(invalid)?;
+    let external = Some(crate::pki::Identity::external_name(name));
+    Ok(Box::new(ClientChange { name: name.to_owned(), external, change }))
 }
 
 /// Checks that `change` has its usual effect on the client `name`.

@@ -7,12 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::certificates::revoked_before;
+use super::acceptance::revoked_before;
 use super::grants;
 use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
-use crate::pki::{
-    CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
-};
+use crate::pki::{CLOCK_SKEW_MAX, IdentityKind, JoinKind, Role, check_leaf_name, token_digest};
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -26,272 +24,272 @@ use crate::server::audit::actions::grantee;
 use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
 
-impl Service {
-    /// Creates a join token for a client with this role, or for a node if there is no role. The
-    /// token is revoked together with `creator`, or belongs to this node if there is none.
-    ///
-    /// # Errors
-    /// If the name or role is invalid, or the token cannot be created or committed.
-    pub async fn create_join_token(
-        &self,
-        creator: Option<&Caller>,
-        name: Option<String>,
-        role: Option<&str>,
-    ) -> Result<Pass, Refusal> {
-        self.create_token(creator, name, role, None).await
-    }
+/// Creates a join token for a client with this role, or for a node if there is no role. The
+/// token is revoked together with `creator`, or belongs to this node if there is none.
+///
+/// # Errors
+/// If the name or role is invalid, or the token cannot be created or committed.
+pub(crate) async fn create_join_token(
+    service: &Service,
+    creator: Option<&Caller>,
+    name: Option<String>,
+    role: Option<&str>,
+) -> Result<Pass, Refusal> {
+    create_token(service, creator, name, role, None).await
+}
 
-    /// Creates a join token that confines its client and grants it these ranges, when it is used.
-    ///
-    /// # Errors
-    /// As [`Service::create_join_token`] and [`Service::change_access`].
-    pub async fn create_confined_token(
-        &self,
-        creator: &Caller,
-        name: String,
-        role: &str,
-        ranges: Vec<Permission>,
-    ) -> Result<Pass, Refusal> {
-        let grant = self.checked_change(creator, &name, AccessChange::Grant(ranges)).await?;
-        self.create_token(Some(creator), Some(name), Some(role), Some(grant)).await
-    }
+/// Creates a join token that confines its client and grants it these ranges, when it is used.
+///
+/// # Errors
+/// As [`create_join_token`] and [`grants::change_access`].
+pub(crate) async fn create_confined_token(
+    service: &Service,
+    creator: &Caller,
+    name: String,
+    role: &str,
+    ranges: Vec<Permission>,
+) -> Result<Pass, Refusal> {
+    let grant =
+        grants::checked_change(service, creator, &name, AccessChange::Grant(ranges)).await?;
+    create_token(service, Some(creator), Some(name), Some(role), Some(grant)).await
+}
 
-    async fn create_token(
-        &self,
-        creator: Option<&Caller>,
-        name: Option<String>,
-        role: Option<&str>,
-        grant: Option<Box<ClientChange>>,
-    ) -> Result<Pass, Refusal> {
-        if let Some(creator) = creator {
-            // A leader of an older version does not authorize the write below.
-            self.confirm_access(creator).await?;
-        }
-        let id = self.node_id();
-        let own = self.members().into_iter().find(|member| member.id == id);
-        let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
-        let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
-        let role = role.map(str::parse::<Role>).transpose().map_err(invalid)?;
-        let name = name.or_else(|| role.map(|_| "client".to_owned()));
-        if let Some(name) = &name {
-            check_leaf_name(name).map_err(invalid)?;
-        }
-        let credentials = self.credentials();
-        let token =
-            self.enrollment.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
-        let signer = credentials.signer().map(token_digest).unwrap_or_default();
-        let role = role.map(|role| role.to_string());
-        let until_ms = wall_clock_ms() + JOIN_TOKEN_TTL_MS;
-        let digest = token_digest(token.secret());
-        let recipient = grantee(name.as_deref(), role.as_deref());
-        let join_token = JoinTokenRecord { name, role, signer, until_ms, joiner: None };
-        if self.record_token(creator, digest, join_token, grant).await? != Outcome::Done {
-            return Err(invalid("too many outstanding tokens (each expires after 1 hour)"));
-        }
-        // A client's request is audited by its frontend.
-        if creator.is_none() {
-            let target = format!("{recipient}, token {}", token_id(&digest));
-            self.auditor.record_own(&Action::change("token.create", target), None);
-        }
-        Ok(Pass {
-            is_tls: true,
-            address: own.client_address,
-            token: token.to_string(),
-            ttl_s: u32::try_from(JOIN_TOKEN_TTL_MS / 1000).unwrap_or(u32::MAX),
-        })
+async fn create_token(
+    service: &Service,
+    creator: Option<&Caller>,
+    name: Option<String>,
+    role: Option<&str>,
+    grant: Option<Box<ClientChange>>,
+) -> Result<Pass, Refusal> {
+    if let Some(creator) = creator {
+        // A leader of an older version does not authorize the write below.
+        service.confirm_access(creator).await?;
     }
+    let id = service.node_id();
+    let own = service.members().into_iter().find(|member| member.id == id);
+    let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
+    let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
+    let role = role.map(str::parse::<Role>).transpose().map_err(invalid)?;
+    let name = name.or_else(|| role.map(|_| "client".to_owned()));
+    if let Some(name) = &name {
+        check_leaf_name(name).map_err(invalid)?;
+    }
+    let credentials = service.credentials();
+    let token =
+        service.enrollment.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
+    let signer = credentials.signer().map(token_digest).unwrap_or_default();
+    let role = role.map(|role| role.to_string());
+    let until_ms = wall_clock_ms() + JOIN_TOKEN_TTL_MS;
+    let digest = token_digest(token.secret());
+    let recipient = grantee(name.as_deref(), role.as_deref());
+    let join_token = JoinTokenRecord { name, role, signer, until_ms, joiner: None };
+    if record_token(service, creator, digest, join_token, grant).await? != Outcome::Done {
+        return Err(invalid("too many outstanding tokens (each expires after 1 hour)"));
+    }
+    // A client's request is audited by its frontend.
+    if creator.is_none() {
+        let target = format!("{recipient}, token {}", token_id(&digest));
+        service.auditor.record_own(&Action::change("token.create", target), None);
+    }
+    Ok(Pass {
+        is_tls: true,
+        address: own.client_address,
+        token: token.to_string(),
+        ttl_s: u32::try_from(JOIN_TOKEN_TTL_MS / 1000).unwrap_or(u32::MAX),
+    })
+}
 
-    /// Writes a join token to the log, with its creator if the feature level allows that.
-    async fn record_token(
-        &self,
-        creator: Option<&Caller>,
-        digest: [u8; 32],
-        join_token: JoinTokenRecord,
-        grant: Option<Box<ClientChange>>,
-    ) -> Result<Outcome, Refusal> {
-        let until = Instant::now() + TIMEOUT;
-        let registrar = self.registrar();
-        let writer = creator.unwrap_or(&registrar);
-        let credentials = self.credentials();
-        let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
-        let join_token = Box::new(join_token);
-        if let Some(grant) = grant {
-            let op = MetadataOp::CreateConfinedToken { digest, join_token, creator, grant };
-            return self.apply(writer, &Op::Users(op), until).await;
-        }
-        let op = MetadataOp::CreateJoinTokenBy { digest, join_token: join_token.clone(), creator };
-        match self.apply(writer, &Op::Users(op), until).await {
-            // A leader of an older version cannot decode the command, and rejects it as invalid.
-            Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
-                self.apply(
+/// Writes a join token to the log, with its creator if the feature level allows that.
+async fn record_token(
+    service: &Service,
+    creator: Option<&Caller>,
+    digest: [u8; 32],
+    join_token: JoinTokenRecord,
+    grant: Option<Box<ClientChange>>,
+) -> Result<Outcome, Refusal> {
+    let until = Instant::now() + TIMEOUT;
+    let registrar = service.registrar();
+    let writer = creator.unwrap_or(&registrar);
+    let credentials = service.credentials();
+    let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
+    let join_token = Box::new(join_token);
+    if let Some(grant) = grant {
+        let op = MetadataOp::CreateConfinedToken { digest, join_token, creator, grant };
+        return service.apply(writer, &Op::Users(op), until).await;
+    }
+    let op = MetadataOp::CreateJoinTokenBy { digest, join_token: join_token.clone(), creator };
+    match service.apply(writer, &Op::Users(op), until).await {
+        // A leader of an older version cannot decode the command, and rejects it as invalid.
+        Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
+            service
+                .apply(
                     writer,
                     &Op::Users(MetadataOp::CreateJoinToken { digest, join_token }),
                     until,
                 )
                 .await
-            }
-            applied => applied,
         }
+        applied => applied,
     }
+}
 
-    /// Lists the unexpired join tokens, including all that were acknowledged before the call.
-    ///
-    /// # Errors
-    /// If the caller is revoked, or the node cannot catch up in time.
-    pub async fn list_tokens(&self, caller: &Caller) -> Result<Vec<TokenInfo>, Refusal> {
-        self.confirm_access(caller).await?;
-        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
-        Ok(self.join_tokens())
-    }
+/// Lists the unexpired join tokens, including all that were acknowledged before the call.
+///
+/// # Errors
+/// If the caller is revoked, or the node cannot catch up in time.
+pub(crate) async fn list_tokens(
+    service: &Service,
+    caller: &Caller,
+) -> Result<Vec<TokenInfo>, Refusal> {
+    service.confirm_access(caller).await?;
+    service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    Ok(join_tokens(service))
+}
 
-    /// The unexpired join tokens that this node has applied, oldest first.
-    pub(super) fn join_tokens(&self) -> Vec<TokenInfo> {
-        let Some(users) = self.users() else { return Vec::new() };
-        let now_ms = wall_clock_ms();
-        let unexpired = users.enrollment.join_tokens.iter().filter(|(_, it)| now_ms < it.until_ms);
-        let mut tokens: Vec<TokenInfo> = unexpired
-            .map(|(digest, it)| TokenInfo {
-                id: token_id(digest),
-                name: it.name.clone(),
-                role: it.role.clone(),
-                creator: users.enrollment.creators.get(digest).cloned(),
-                until_ms: it.until_ms,
-                used_by: it.joiner.as_ref().map(|joiner| joiner.name.clone()),
-                confines: users.enrollment.grants.contains_key(digest),
-            })
-            .collect();
-        tokens.sort_by_key(|token| token.until_ms);
-        tokens
-    }
+/// The unexpired join tokens that this node has applied, oldest first.
+pub(super) fn join_tokens(service: &Service) -> Vec<TokenInfo> {
+    let Some(users) = service.users() else { return Vec::new() };
+    let now_ms = wall_clock_ms();
+    let unexpired = users.enrollment.join_tokens.iter().filter(|(_, it)| now_ms < it.until_ms);
+    let mut tokens: Vec<TokenInfo> = unexpired
+        .map(|(digest, it)| TokenInfo {
+            id: token_id(digest),
+            name: it.name.clone(),
+            role: it.role.clone(),
+            creator: users.enrollment.creators.get(digest).cloned(),
+            until_ms: it.until_ms,
+            used_by: it.joiner.as_ref().map(|joiner| joiner.name.clone()),
+            confines: users.enrollment.grants.contains_key(digest),
+        })
+        .collect();
+    tokens.sort_by_key(|token| token.until_ms);
+    tokens
+}
 
-    /// Revokes an unused join token.
-    ///
-    /// # Errors
-    /// If the token is unknown or used, or its revocation cannot be committed.
-    pub async fn revoke_token(&self, caller: &Caller, id: &str) -> Result<(), Refusal> {
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            self.confirm_access(caller).await?;
-            self.catch_up(caller, until).await?;
-            let users = self.users().ok_or(Refusal::BUSY)?;
-            let mut all = users.enrollment.join_tokens.iter();
-            let (digest, join_token) = all
-                .find(|(digest, _)| token_id(digest) == id)
-                .ok_or_else(|| invalid(NO_SUCH_ID))?;
-            if let Some(Joiner { name, .. }) = &join_token.joiner {
-                let is_member = self.members().iter().any(|member| member.name == *name);
-                let command = match join_token.role {
-                    Some(_) => format!("`quicraft cert revoke {name}`"),
-                    None if is_member => format!("`quicraft member remove {name}`"),
-                    None => format!("`quicraft cert revoke {name} --node`"),
-                };
-                return Err(invalid(format!(
-                    "{name} has already used the token: revoke its certificate with {command}"
-                )));
-            }
-            let op = Op::Users(MetadataOp::RevokeJoinToken { digest: *digest });
-            // If the token was redeemed or revoked meanwhile, the next iteration reports which.
-            if self.apply(caller, &op, until).await? == Outcome::Done {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Handles an enrollment request: redeems its join token and issues a certificate.
-    ///
-    /// # Errors
-    /// A message for the operator of the joining machine.
-    pub async fn enroll(&self, request: &Request) -> Result<EnrollResponse, String> {
-        check_clock(request)?;
-        // Take the issue time first, so that a concurrent revocation covers this certificate.
-        let started = SystemTime::now();
-        let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT, false).await?;
-        // Date the certificate after any earlier revocation, regardless of clock skew.
-        let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
-        let users = self.users().ok_or(LEADERLESS)?;
-        let is_confined =
-            matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
-        let confined_at = is_confined.then_some(users.revision);
-        let files = self.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
-        self.enrollment.seen.issued(&files.certificate, None, &self.credentials());
-        self.replicate_certificates().await;
-        let members = self.members();
-        let endpoints = members.into_iter().map(|member| member.client_address).collect();
-        Ok(EnrollResponse { files, endpoints })
-    }
-
-    /// Redeems a join token. Returns the identity that it grants, and the latest revocation of
-    /// earlier certificates with that name. A dry run leaves the token unused.
-    pub(super) async fn redeem(
-        &self,
-        request: &Request,
-        until: Instant,
-        is_dry_run: bool,
-    ) -> Result<(IdentityKind, Option<SystemTime>), String> {
-        let digest = token_digest(request.secret);
-        let key = token_digest(&request.public_key);
-        let registrar = self.registrar();
-        loop {
-            // Catch up with the leader first, because another node may have issued the token.
-            self.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
-            let users = self.users().ok_or(LEADERLESS)?;
-            let join_tokens = &users.enrollment.join_tokens;
-            let known = join_tokens.get(&digest).ok_or(UNKNOWN)?;
-            if wall_clock_ms() >= known.until_ms {
-                return Err(EXPIRED.to_owned());
-            }
-            if self.credentials().signer().map(token_digest) != Some(known.signer) {
-                return Err(CA_ROTATED.to_owned());
-            }
-            let grant = users.enrollment.grants.get(&digest);
-            if let Some(grant) = grant {
-                grants::check(&users, &grant.name, &grant.change)?;
-            }
-            let members = self.members();
-            let is_taken = |name: &str| {
-                let who = IdentityKind::Node { name: name.to_owned() };
-                let mut joiners = join_tokens.values().filter_map(|it| it.joiner.as_ref());
-                members.iter().any(|member| member.name == name)
-                    || self.membership.is_fenced(&who)
-                    || joiners.any(|joiner| joiner.name == name)
+/// Revokes an unused join token.
+///
+/// # Errors
+/// If the token is unknown or used, or its revocation cannot be committed.
+pub(crate) async fn revoke_token(
+    service: &Service,
+    caller: &Caller,
+    id: &str,
+) -> Result<(), Refusal> {
+    let until = Instant::now() + TIMEOUT;
+    loop {
+        service.confirm_access(caller).await?;
+        service.catch_up(caller, until).await?;
+        let users = service.users().ok_or(Refusal::BUSY)?;
+        let mut all = users.enrollment.join_tokens.iter();
+        let (digest, join_token) =
+            all.find(|(digest, _)| token_id(digest) == id).ok_or_else(|| invalid(NO_SUCH_ID))?;
+        if let Some(Joiner { name, .. }) = &join_token.joiner {
+            let is_member = service.members().iter().any(|member| member.name == *name);
+            let command = match join_token.role {
+                Some(_) => format!("`quicraft cert revoke {name}`"),
+                None if is_member => format!("`quicraft member remove {name}`"),
+                None => format!("`quicraft cert revoke {name} --node`"),
             };
-            let name = match &known.joiner {
-                Some(joiner) if joiner.key != key => return Err(USED.to_owned()),
-                Some(joiner) => joiner.name.clone(),
-                None if is_dry_run => name_for(known, request, is_taken)?,
-                None => {
-                    let name = name_for(known, request, is_taken)?;
-                    let joiner = Box::new(Joiner { key, name: name.clone() });
-                    let op = MetadataOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
-                    match self.apply(&registrar, &Op::Users(op), until).await {
-                        Ok(Outcome::UsersRefused(
-                            UsersRefusal::NameTaken | UsersRefusal::JoinTokenTaken,
-                        )) => continue,
-                        Ok(Outcome::UsersRefused(UsersRefusal::Full)) => {
-                            return Err(FULL.to_owned());
-                        }
-                        Ok(Outcome::UsersRefused(_)) => return Err(UNKNOWN.to_owned()),
-                        // Catch up again, so that the certificate says that it is confined.
-                        Ok(_) if grant.is_some() => continue,
-                        Ok(_) => name,
-                        Err(_) => return Err(LEADERLESS.to_owned()),
+            return Err(invalid(format!(
+                "{name} has already used the token: revoke its certificate with {command}"
+            )));
+        }
+        let op = Op::Users(MetadataOp::RevokeJoinToken { digest: *digest });
+        // If the token was redeemed or revoked meanwhile, the next iteration reports which.
+        if service.apply(caller, &op, until).await? == Outcome::Done {
+            return Ok(());
+        }
+    }
+}
+
+/// Handles an enrollment request: redeems its join token and issues a certificate.
+///
+/// # Errors
+/// A message for the operator of the joining machine.
+pub(crate) async fn enroll(service: &Service, request: &Request) -> Result<EnrollResponse, String> {
+    check_clock(request)?;
+    // Take the issue time first, so that a concurrent revocation covers this certificate.
+    let started = SystemTime::now();
+    let (who, revoked) = redeem(service, request, Instant::now() + TIMEOUT, false).await?;
+    // Date the certificate after any earlier revocation, regardless of clock skew.
+    let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
+    let users = service.users().ok_or(LEADERLESS)?;
+    let is_confined =
+        matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
+    let confined_at = is_confined.then_some(users.revision);
+    let files = service.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
+    service.enrollment.seen.issued(&files.certificate, None, &service.credentials());
+    service.replicate_certificates().await;
+    let members = service.members();
+    let endpoints = members.into_iter().map(|member| member.client_address).collect();
+    Ok(EnrollResponse { files, endpoints })
+}
+
+/// Redeems a join token. Returns the identity that it grants, and the latest revocation of
+/// earlier certificates with that name. A dry run leaves the token unused.
+pub(super) async fn redeem(
+    service: &Service,
+    request: &Request,
+    until: Instant,
+    is_dry_run: bool,
+) -> Result<(IdentityKind, Option<SystemTime>), String> {
+    let digest = token_digest(request.secret);
+    let key = token_digest(&request.public_key);
+    let registrar = service.registrar();
+    loop {
+        // Catch up with the leader first, because another node may have issued the token.
+        service.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
+        let users = service.users().ok_or(LEADERLESS)?;
+        let join_tokens = &users.enrollment.join_tokens;
+        let known = join_tokens.get(&digest).ok_or(UNKNOWN)?;
+        if wall_clock_ms() >= known.until_ms {
+            return Err(EXPIRED.to_owned());
+        }
+        if service.credentials().signer().map(token_digest) != Some(known.signer) {
+            return Err(CA_ROTATED.to_owned());
+        }
+        let grant = users.enrollment.grants.get(&digest);
+        if let Some(grant) = grant {
+            grants::check(&users, &grant.name, &grant.change)?;
+        }
+        let members = service.members();
+        let is_taken = |name: &str| {
+            let who = IdentityKind::Node { name: name.to_owned() };
+            let mut joiners = join_tokens.values().filter_map(|it| it.joiner.as_ref());
+            members.iter().any(|member| member.name == name)
+                || service.membership.is_fenced(&who)
+                || joiners.any(|joiner| joiner.name == name)
+        };
+        let name = match &known.joiner {
+            Some(joiner) if joiner.key != key => return Err(USED.to_owned()),
+            Some(joiner) => joiner.name.clone(),
+            None if is_dry_run => name_for(known, request, is_taken)?,
+            None => {
+                let name = name_for(known, request, is_taken)?;
+                let joiner = Box::new(Joiner { key, name: name.clone() });
+                let op = MetadataOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
+                match service.apply(&registrar, &Op::Users(op), until).await {
+                    Ok(Outcome::UsersRefused(
+                        UsersRefusal::NameTaken | UsersRefusal::JoinTokenTaken,
+                    )) => continue,
+                    Ok(Outcome::UsersRefused(UsersRefusal::Full)) => {
+                        return Err(FULL.to_owned());
                     }
+                    Ok(Outcome::UsersRefused(_)) => return Err(UNKNOWN.to_owned()),
+                    // Catch up again, so that the certificate says that it is confined.
+                    Ok(_) if grant.is_some() => continue,
+                    Ok(_) => name,
+                    Err(_) => return Err(LEADERLESS.to_owned()),
                 }
-            };
-            let who = match known.role.as_deref().map(str::parse::<Role>) {
-                None => IdentityKind::Node { name },
-                Some(Ok(role)) => IdentityKind::Client { name, role },
-                Some(Err(problem)) => return Err(problem.to_string()),
-            };
-            let revoked = revoked_before(&users, &who);
-            return Ok((who, revoked));
-        }
-    }
-
-    /// The internal identity that redeems join tokens, and writes this node's own records.
-    pub(crate) fn registrar(&self) -> Caller {
-        let credentials = self.credentials();
-        self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
+            }
+        };
+        let who = match known.role.as_deref().map(str::parse::<Role>) {
+            None => IdentityKind::Node { name },
+            Some(Ok(role)) => IdentityKind::Client { name, role },
+            Some(Err(problem)) => return Err(problem.to_string()),
+        };
+        let revoked = revoked_before(&users, &who);
+        return Ok((who, revoked));
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::requests::{manage_backups, owns, prepare};
 use crate::pki::{Identity, Role};
 use crate::proto::backup::{BackupRequest, Retention, Schedule};
 use crate::proto::client::Refusal;
@@ -21,7 +22,7 @@ pub(crate) async fn enable(service: Arc<Service>, target: Option<String>) {
         }
     };
     let is_wanted = |it: &Schedule| it.is_enabled && it.destination.target == target;
-    if initial.as_ref().is_some_and(|it| is_wanted(it) && service.owns(it)) {
+    if initial.as_ref().is_some_and(|it| is_wanted(it) && owns(&service, it)) {
         return;
     }
     // Members that start together take turns, so that they do not each start a timeline.
@@ -51,14 +52,14 @@ async fn attempt(
     if current(service, caller).await?.as_ref() != known {
         return Ok(());
     }
-    let destination = service.prepare(target.to_owned(), known).await?;
+    let destination = prepare(service, target.to_owned(), known).await?;
     if current(service, caller).await?.as_ref() != known {
         return Ok(());
     }
     let (interval_s, retention) =
         known.map_or((INTERVAL_S, Retention::INITIAL), |it| (it.interval_s, it.retention));
     let request = BackupRequest::Enable { destination, interval_s, retention };
-    service.manage_backups(caller, request).await?;
+    manage_backups(service, caller, request).await?;
     let action = Action::change("backup.enable", format!("{target}, from backup_target"));
     service.auditor.record_own(&action, None);
     Ok(())

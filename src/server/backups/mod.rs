@@ -20,7 +20,7 @@ pub(super) mod configured;
 mod full;
 mod job;
 mod maintenance;
-mod requests;
+pub(super) mod requests;
 mod uploader;
 
 use std::sync::Arc;
@@ -29,19 +29,21 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use self::job::Job;
+use self::requests::{origin, owns};
 use crate::health::BackupReports;
 use crate::node::{ArchiveHold, Node};
 use crate::proto::backup::Schedule;
 use crate::raft::Index;
 use crate::server::Service;
 use crate::server::activity::clock_ms;
+use crate::server::peers::reports::collect_reports;
 
 /// Follows the replicated schedule until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
     loop {
         let current = schedule_of(&service);
         let schedule = current.clone().unwrap_or_default();
-        let is_suspended = schedule.is_enabled && !service.owns(&schedule);
+        let is_suspended = schedule.is_enabled && !owns(&service, &schedule);
         service.monitoring.backups.reset(schedule.clone(), is_suspended);
         let hold = if is_suspended { ArchiveHold::Nothing } else { ArchiveHold::Everything };
         service.inbox.update(|input| input.archive_hold = Some(hold));
@@ -68,7 +70,7 @@ pub(crate) async fn run(service: Arc<Service>) {
 /// Archives the last writes of a node whose event loop has stopped. Every node does so, because
 /// the uploader may have stopped earlier.
 pub(crate) async fn flush_at_shutdown(service: &Arc<Service>, node: &Node) {
-    let schedule = schedule_of(service).filter(|it| it.is_enabled && service.owns(it));
+    let schedule = schedule_of(service).filter(|it| it.is_enabled && owns(service, it));
     let Some(schedule) = schedule else { return };
     let job = Job::new(Arc::clone(service), schedule);
     let known = job.update(|it| it.known.archive.filter(|_| it.known.schedule == job.schedule));
@@ -81,7 +83,7 @@ pub(crate) async fn flush_at_shutdown(service: &Arc<Service>, node: &Node) {
 
 /// The schedule, once the node knows which cluster it belongs to.
 fn schedule_of(service: &Service) -> Option<Schedule> {
-    service.origin()?;
+    origin(service)?;
     service.users()?.backup.clone()
 }
 
@@ -91,7 +93,7 @@ async fn exchange_progress(job: &Job) {
     loop {
         // Durations count back from before the request, so that no exchange can reduce the lag.
         let requested_ms = clock_ms();
-        let facts = service.collect_reports(Duration::ZERO).await;
+        let facts = collect_reports(service, Duration::ZERO).await;
         let reports = BackupReports::following(&facts, schedule);
         let own = service.node_id();
         let choice = uploader::choose(&reports).filter(|choice| choice.id == own);

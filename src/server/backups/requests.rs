@@ -23,149 +23,151 @@ use crate::proto::users::MetadataOp;
 use crate::server::service::caller::invalid;
 use crate::server::{Caller, Service};
 
-impl Service {
-    /// Handles a backup request whose caller has the required role.
-    ///
-    /// # Errors
-    /// [`Refusal::Invalid`] if the target cannot be used, or another refusal without a quorum.
-    pub async fn manage_backups(
-        self: &Arc<Self>,
-        caller: &Caller,
-        request: BackupRequest,
-    ) -> Result<Json, Refusal> {
-        self.confirm_access(caller).await?;
-        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
-        let current = self.users().and_then(|users| users.backup.clone());
-        Ok(match request {
-            BackupRequest::Identity => json!(self.backup_identity(current.as_ref())),
-            BackupRequest::Prepare(target) => json!(self.prepare(target, current.as_ref()).await?),
-            BackupRequest::Check(destination) => {
-                let is_current = current.is_some_and(|it| it.destination == destination);
-                let Destination { target, lineage, nonce } = destination;
-                let timeline = Timeline { cluster: self.status().cluster, id: lineage.timeline };
-                let target = open(&target, options()).await.map_err(invalid)?;
-                let checked = blocking(move || match target.check(&timeline, nonce) {
-                    Err(Error::Full { .. }) if is_current => Ok(()),
-                    checked => checked,
-                });
-                json!(checked.await.map_err(invalid)?)
-            }
-            BackupRequest::Enable { destination, interval_s, retention } => {
-                check_target(&destination.target)?;
-                let (cluster, origin) = (self.status().cluster, self.origin().unwrap_or_default());
-                let is_enabled = true;
-                let schedule =
-                    Schedule { is_enabled, destination, interval_s, retention, cluster, origin };
-                json!(self.set_schedule(caller, schedule).await?)
-            }
-            BackupRequest::Disable => json!(self.disable_backups(caller, current).await?),
-            BackupRequest::Now => json!(self.request_backup(current)?),
-        })
-    }
-
-    /// The origin of this cluster's bootstrap; `None` until a joining node has received it.
-    pub(super) fn origin(&self) -> Option<[u8; 16]> {
-        self.membership.admission.borrow().bootstrap().map(|bootstrap| bootstrap.origin)
-    }
-
-    /// Whether this cluster has set the schedule, rather than one that it was restored from.
-    pub(super) fn owns(&self, schedule: &Schedule) -> bool {
-        self.origin() == Some(schedule.origin) && self.status().cluster == schedule.cluster
-    }
-
-    /// Until the cluster has a schedule of its own, its timeline is derived from its origin.
-    fn backup_identity(&self, schedule: Option<&Schedule>) -> BackupIdentity {
-        let lineage = match schedule {
-            Some(schedule) if self.owns(schedule) => schedule.destination.lineage,
-            inherited => {
-                let origin = u128::from_le_bytes(self.origin().unwrap_or_default());
-                let parent = inherited.map(|schedule| schedule.destination.lineage.timeline);
-                Lineage { timeline: (origin >> 64) as u64 ^ origin as u64, parent }
-            }
-        };
-        let target = schedule.map(|schedule| schedule.destination.target.clone());
-        let settings = schedule.map(|schedule| (schedule.interval_s, schedule.retention));
-        let disable_error = self.monitoring.backups.lock().disable_error.clone();
-        BackupIdentity { cluster: self.status().cluster, lineage, target, settings, disable_error }
-    }
-
-    /// Creates this cluster's directory in the target.
-    pub(super) async fn prepare(
-        &self,
-        target: String,
-        schedule: Option<&Schedule>,
-    ) -> Result<Destination, Refusal> {
-        let level = self.status().level;
-        if level < level::BACKUPS {
-            return Err(Refusal::LevelTooLow { needed: level::BACKUPS, level });
+/// Handles a backup request whose caller has the required role.
+///
+/// # Errors
+/// [`Refusal::Invalid`] if the target cannot be used, or another refusal without a quorum.
+pub(crate) async fn manage_backups(
+    service: &Arc<Service>,
+    caller: &Caller,
+    request: BackupRequest,
+) -> Result<Json, Refusal> {
+    service.confirm_access(caller).await?;
+    service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    let current = service.users().and_then(|users| users.backup.clone());
+    Ok(match request {
+        BackupRequest::Identity => json!(backup_identity(service, current.as_ref())),
+        BackupRequest::Prepare(target) => json!(prepare(service, target, current.as_ref()).await?),
+        BackupRequest::Check(destination) => {
+            let is_current = current.is_some_and(|it| it.destination == destination);
+            let Destination { target, lineage, nonce } = destination;
+            let timeline = Timeline { cluster: service.status().cluster, id: lineage.timeline };
+            let target = open(&target, options()).await.map_err(invalid)?;
+            let checked = blocking(move || match target.check(&timeline, nonce) {
+                Err(Error::Full { .. }) if is_current => Ok(()),
+                checked => checked,
+            });
+            json!(checked.await.map_err(invalid)?)
         }
-        check_target(&target)?;
-        let BackupIdentity { cluster, mut lineage, .. } = self.backup_identity(schedule);
-        // Two restores of one backup have the same origin, but their entries must never be mixed.
-        if !schedule.is_some_and(|schedule| self.owns(schedule)) {
-            let mut random = [0; 8];
-            rand::fill(&mut random).map_err(|_| Refusal::BUSY)?;
-            let parent = lineage.parent.or(Some(lineage.timeline));
-            lineage = Lineage { timeline: u64::from_le_bytes(random), parent };
+        BackupRequest::Enable { destination, interval_s, retention } => {
+            check_target(&destination.target)?;
+            let (cluster, origin) = (service.status().cluster, origin(service).unwrap_or_default());
+            let is_enabled = true;
+            let schedule =
+                Schedule { is_enabled, destination, interval_s, retention, cluster, origin };
+            json!(set_schedule(service, caller, schedule).await?)
         }
-        let timeline = Timeline { cluster, id: lineage.timeline };
-        let opened = open(&target, options()).await.map_err(invalid)?;
-        let current = schedule.filter(|it| self.owns(it) && it.destination.target == target);
-        let current = current.map(|schedule| schedule.destination.nonce);
-        // A full target must accept the shorter retention that frees space in it.
-        let prepared = blocking(move || match (opened.prepare(&timeline), current) {
-            (Err(Error::Full { .. }), Some(nonce)) => Ok(nonce),
-            (prepared, _) => prepared,
-        });
-        let nonce = prepared.await.map_err(invalid)?;
-        Ok(Destination { target, lineage, nonce })
-    }
+        BackupRequest::Disable => json!(disable_backups(service, caller, current).await?),
+        BackupRequest::Now => json!(request_backup(service, current)?),
+    })
+}
 
-    /// Disables the schedule, and archives the writes that precede the change. A target that no
-    /// longer exists must not prevent the change, so a failed upload is only reported.
-    async fn disable_backups(
-        self: &Arc<Self>,
-        caller: &Caller,
-        schedule: Option<Schedule>,
-    ) -> Result<(), Refusal> {
-        let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
-        self.set_schedule(caller, Schedule { is_enabled: false, ..schedule.clone() }).await?;
-        let job = Job::new(Arc::clone(self), schedule);
-        let mut error = None;
-        if self.owns(&job.schedule) {
-            self.catch_up(caller, Instant::now() + TIMEOUT).await?;
-            let read = |after| archiver::read(&job, after);
-            error = archiver::flush(&job, None, FLUSH_TIMEOUT, read).await.err();
-        }
-        if let Some(error) = &error {
-            tracing::warn!("disabled backups without archiving the last writes: {error}");
-        }
-        job.update(|state| state.disable_error = error);
-        Ok(())
-    }
+/// The origin of this cluster's bootstrap; `None` until a joining node has received it.
+pub(super) fn origin(service: &Service) -> Option<[u8; 16]> {
+    service.membership.admission.borrow().bootstrap().map(|bootstrap| bootstrap.origin)
+}
 
-    async fn set_schedule(&self, caller: &Caller, schedule: Schedule) -> Result<(), Refusal> {
-        let op = Op::Users(MetadataOp::SetBackupSchedule(Box::new(schedule)));
-        if self.apply(caller, &op, Instant::now() + TIMEOUT).await? != Outcome::Done {
-            return Err(invalid("the backup schedule is invalid"));
-        }
-        // Let the members notice the change, so that the client's next command sees it.
-        sleep(super::SCHEDULE_POLL * 2).await;
-        Ok(())
-    }
+/// Whether this cluster has set the schedule, rather than one that it was restored from.
+pub(super) fn owns(service: &Service, schedule: &Schedule) -> bool {
+    origin(service) == Some(schedule.origin) && service.status().cluster == schedule.cluster
+}
 
-    /// Has this node take a full backup, and returns the number of the request.
-    fn request_backup(&self, schedule: Option<Schedule>) -> Result<u64, Refusal> {
-        let schedule = schedule.filter(|schedule| schedule.is_enabled && self.owns(schedule));
-        let schedule = schedule.ok_or_else(|| invalid("backups are not enabled"))?;
-        let known = &mut self.monitoring.backups.lock().known;
-        // The backup tasks may not have noticed a new schedule yet.
-        if known.schedule != schedule {
-            return Err(Refusal::BUSY);
+/// Until the cluster has a schedule of its own, its timeline is derived from its origin.
+fn backup_identity(service: &Service, schedule: Option<&Schedule>) -> BackupIdentity {
+    let lineage = match schedule {
+        Some(schedule) if owns(service, schedule) => schedule.destination.lineage,
+        inherited => {
+            let origin = u128::from_le_bytes(origin(service).unwrap_or_default());
+            let parent = inherited.map(|schedule| schedule.destination.lineage.timeline);
+            Lineage { timeline: (origin >> 64) as u64 ^ origin as u64, parent }
         }
-        known.requested += 1;
-        Ok(known.requested)
+    };
+    let target = schedule.map(|schedule| schedule.destination.target.clone());
+    let settings = schedule.map(|schedule| (schedule.interval_s, schedule.retention));
+    let disable_error = service.monitoring.backups.lock().disable_error.clone();
+    BackupIdentity { cluster: service.status().cluster, lineage, target, settings, disable_error }
+}
+
+/// Creates this cluster's directory in the target.
+pub(super) async fn prepare(
+    service: &Service,
+    target: String,
+    schedule: Option<&Schedule>,
+) -> Result<Destination, Refusal> {
+    let level = service.status().level;
+    if level < level::BACKUPS {
+        return Err(Refusal::LevelTooLow { needed: level::BACKUPS, level });
     }
+    check_target(&target)?;
+    let BackupIdentity { cluster, mut lineage, .. } = backup_identity(service, schedule);
+    // Two restores of one backup have the same origin, but their entries must never be mixed.
+    if !schedule.is_some_and(|schedule| owns(service, schedule)) {
+        let mut random = [0; 8];
+        rand::fill(&mut random).map_err(|_| Refusal::BUSY)?;
+        let parent = lineage.parent.or(Some(lineage.timeline));
+        lineage = Lineage { timeline: u64::from_le_bytes(random), parent };
+    }
+    let timeline = Timeline { cluster, id: lineage.timeline };
+    let opened = open(&target, options()).await.map_err(invalid)?;
+    let current = schedule.filter(|it| owns(service, it) && it.destination.target == target);
+    let current = current.map(|schedule| schedule.destination.nonce);
+    // A full target must accept the shorter retention that frees space in it.
+    let prepared = blocking(move || match (opened.prepare(&timeline), current) {
+        (Err(Error::Full { .. }), Some(nonce)) => Ok(nonce),
+        (prepared, _) => prepared,
+    });
+    let nonce = prepared.await.map_err(invalid)?;
+    Ok(Destination { target, lineage, nonce })
+}
+
+/// Disables the schedule, and archives the writes that precede the change. A target that no
+/// longer exists must not prevent the change, so a failed upload is only reported.
+async fn disable_backups(
+    service: &Arc<Service>,
+    caller: &Caller,
+    schedule: Option<Schedule>,
+) -> Result<(), Refusal> {
+    let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
+    set_schedule(service, caller, Schedule { is_enabled: false, ..schedule.clone() }).await?;
+    let job = Job::new(Arc::clone(service), schedule);
+    let mut error = None;
+    if owns(service, &job.schedule) {
+        service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+        let read = |after| archiver::read(&job, after);
+        error = archiver::flush(&job, None, FLUSH_TIMEOUT, read).await.err();
+    }
+    if let Some(error) = &error {
+        tracing::warn!("disabled backups without archiving the last writes: {error}");
+    }
+    job.update(|state| state.disable_error = error);
+    Ok(())
+}
+
+async fn set_schedule(
+    service: &Service,
+    caller: &Caller,
+    schedule: Schedule,
+) -> Result<(), Refusal> {
+    let op = Op::Users(MetadataOp::SetBackupSchedule(Box::new(schedule)));
+    if service.apply(caller, &op, Instant::now() + TIMEOUT).await? != Outcome::Done {
+        return Err(invalid("the backup schedule is invalid"));
+    }
+    // Let the members notice the change, so that the client's next command sees it.
+    sleep(super::SCHEDULE_POLL * 2).await;
+    Ok(())
+}
+
+/// Has this node take a full backup, and returns the number of the request.
+fn request_backup(service: &Service, schedule: Option<Schedule>) -> Result<u64, Refusal> {
+    let schedule = schedule.filter(|schedule| schedule.is_enabled && owns(service, schedule));
+    let schedule = schedule.ok_or_else(|| invalid("backups are not enabled"))?;
+    let known = &mut service.monitoring.backups.lock().known;
+    // The backup tasks may not have noticed a new schedule yet.
+    if known.schedule != schedule {
+        return Err(Refusal::BUSY);
+    }
+    known.requested += 1;
+    Ok(known.requested)
 }
 
 /// Checks that a target may enter the log: only its canonical form is sure to have no credentials,

@@ -15,6 +15,7 @@ use super::stall::StallDetector;
 use crate::health::{Finding, Severity, evaluate};
 use crate::proto::command::Revision;
 use crate::server::Service;
+use crate::server::peers::reports::collect_reports;
 use crate::text;
 
 /// Evaluates health periodically until dropped. The [`FindingLog`] survives repairs of the node.
@@ -26,7 +27,7 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     loop {
         ticker.tick().await;
         // The node's own report can block on a disk that is not yet known to be hung.
-        let reports = timeout(2 * INTERVAL, service.collect_reports(Duration::ZERO));
+        let reports = timeout(2 * INTERVAL, collect_reports(&service, Duration::ZERO));
         let Ok(facts) = reports.await else { continue };
         let evaluation = evaluate(&facts);
         let status = service.status();

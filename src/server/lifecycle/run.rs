@@ -21,6 +21,7 @@ use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
+use crate::server::dispatch::relay;
 use crate::server::error::{Restart, Stop};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
@@ -32,7 +33,7 @@ use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
-use crate::server::peers::{accept, addresses, intake, predecessors};
+use crate::server::peers::{accept, addresses, intake, predecessors, reports};
 use crate::server::service::{audit, dictionaries, seen_writer, urls};
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
@@ -156,8 +157,12 @@ fn accept_peers(
     receiver: Option<Receiver>,
     service: Arc<Service>,
 ) -> Box<ServeDialed> {
-    let peers = accept::PeerListener { receiver, service, etcd_peers: ports.etcd_peers.clone() };
-    let peers = Arc::new(peers);
+    let peers = Arc::new(accept::PeerListener {
+        receiver,
+        service,
+        etcd_peers: ports.etcd_peers.clone(),
+        serve_relayed: relay::receive,
+    });
     task::spawn(Arc::clone(&peers).accept(ports.peer.clone()));
     Box::new(move |connection, id, name| {
         task::spawn(Arc::clone(&peers).serve_dialed(connection, id, name));
@@ -318,7 +323,7 @@ async fn housekeeping(service: Arc<Service>) {
         ticker.tick().await;
         service.limits.accounts.notify_all();
         service.monitoring.traffic.sample();
-        service.record();
+        reports::record_sample(&service);
     }
 }
 

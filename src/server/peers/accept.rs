@@ -13,8 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::intake::Receiver;
 use super::streams::Frames;
 use super::{
-    addresses, discovery, etcd_members, fetch, forwarded, relay, remaining_etcd, reports, restored,
-    top,
+    addresses, discovery, etcd_members, fetch, forwarded, remaining_etcd, reports, restored, top,
 };
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
@@ -39,7 +38,12 @@ pub(crate) struct PeerListener {
     pub(crate) service: Arc<Service>,
     /// Set if the node was started by `quicraft etcd`.
     pub(crate) etcd_peers: Option<EtcdPeers>,
+    pub(crate) serve_relayed: ServeRelayed,
 }
+
+/// Responds to an administrative request that a peer relays.
+pub(crate) type ServeRelayed =
+    for<'a> fn(&'a Frame, SendStream, &'a Arc<Service>) -> task::Boxed<'a, ()>;
 
 impl PeerListener {
     /// Accepts peer connections until the endpoint is closed.
@@ -401,7 +405,7 @@ impl PeerListener {
         }
         match (kind, &self.receiver) {
             _ if first.kind == FrameKind::Relay => {
-                relay::receive(&first, send, &self.service).await
+                (self.serve_relayed)(&first, send, &self.service).await
             }
             (PeerMessage::Forward, _) => {
                 let is_allowed = || self.is_allowed(kind, peer);

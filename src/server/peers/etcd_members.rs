@@ -17,6 +17,7 @@ use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::EtcdPeers;
 use crate::quic::fallback::wire::canonical;
 use crate::raft::{Contact, NodeId};
+use crate::server::admin::members::submit_change;
 use crate::server::admission::RemotePeer;
 use crate::server::{Service, check_member_name, retry_until};
 use crate::{proto, text};
@@ -168,7 +169,7 @@ fn check_join(name: &str, urls: &str, data: u64, is_proven: bool) -> Result<(), 
 async fn join(service: &Service, add: Manage) -> StartResponse {
     let caller = service.caller(Identity::client(&service.status().cluster, CALLER, Role::Admin));
     let until = Instant::now() + JOIN_TIMEOUT;
-    match retry_until(until, || service.submit_change(&caller, add.clone())).await {
+    match retry_until(until, || submit_change(service, &caller, add.clone())).await {
         Ok(id) => member(service, id.0),
         Err(Refusal::Invalid { reason } | Refusal::Change { reason, .. }) => {
             StartResponse::Rejected(reason)

@@ -10,7 +10,7 @@ use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::quic::{self, FrameReader};
 
 /// Encodes a message as a frame.
-pub(super) fn framed(kind: FrameKind, message: &impl Serialize) -> Vec<u8> {
+pub(crate) fn framed(kind: FrameKind, message: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, kind, 0, |body| proto::encode(message, body));
     bytes
@@ -20,7 +20,7 @@ pub(super) fn framed(kind: FrameKind, message: &impl Serialize) -> Vec<u8> {
 ///
 /// # Errors
 /// If no response arrives.
-pub(super) async fn request(
+pub(crate) async fn request(
     connection: &Connection,
     request: &[u8],
     response_bytes_max: usize,
@@ -53,7 +53,7 @@ pub(super) fn deprioritize(stream: &SendStream) {
 }
 
 /// Sends a response and finishes the stream. If the response is lost, the peer retries.
-pub(super) async fn respond(mut send: SendStream, response: &[u8]) {
+pub(crate) async fn respond(mut send: SendStream, response: &[u8]) {
     if send.write_all(response).await.is_ok() && send.finish().is_ok() {
         let _ = send.stopped().await;
     }

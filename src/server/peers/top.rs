@@ -33,77 +33,75 @@ struct Body<T> {
 /// The load of one member, or the reason why it is missing.
 type Measured = Result<Top, String>;
 
-impl Service {
-    /// Measures the load on all members.
-    ///
-    /// # Errors
-    /// If the request is invalid, or the caller may not read all keys.
-    pub async fn top(
-        self: &Arc<Service>,
-        caller: &Caller,
-        request: TopRequest,
-    ) -> Result<Top, Refusal> {
-        caller.authorize(&[Access::all(Verb::Monitor), Access::all(Verb::Read)])?;
-        // During a WAL repair, this node does not know which clients are confined, but the other
-        // members would still report their prefixes.
-        if self.users().is_none() && !caller.allows(&[Access::all(Verb::Manage)]) {
-            return Err(Refusal::BUSY);
-        }
-        check(&request)?;
-        let own = self.node_id();
-        let mut queries = JoinSet::new();
-        for member in self.members() {
-            let (service, request) = (Arc::clone(self), request.clone());
-            queries.spawn(async move {
-                let measured = if member.id == own {
-                    service.measure_load(request).await
-                } else {
-                    service.request_load(NodeId(member.id), request).await
-                };
-                (member.id, member.name, measured)
-            });
-        }
-        let mut members = queries.join_all().await;
-        members.sort_by_key(|(id, ..)| *id);
-        Ok(merge(members.into_iter().map(|(_, name, measured)| (name, measured)), &request))
+/// Measures the load on all members.
+///
+/// # Errors
+/// If the request is invalid, or the caller may not read all keys.
+pub(crate) async fn measure_cluster_load(
+    service: &Arc<Service>,
+    caller: &Caller,
+    request: TopRequest,
+) -> Result<Top, Refusal> {
+    caller.authorize(&[Access::all(Verb::Monitor), Access::all(Verb::Read)])?;
+    // During a WAL repair, this node does not know which clients are confined, but the other
+    // members would still report their prefixes.
+    if service.users().is_none() && !caller.allows(&[Access::all(Verb::Manage)]) {
+        return Err(Refusal::BUSY);
     }
-
-    /// Measures the load on this node.
-    async fn measure_load(self: Arc<Service>, request: TopRequest) -> Measured {
-        let measurement = self.monitoring.prefixes.start(request.grouping);
-        let measurement = measurement.ok_or("it is running too many measurements")?;
-        let baseline = self.limits.accounts.loads.baseline();
-        let started = Instant::now();
-        sleep(Duration::from_millis(request.interval_ms.into())).await;
-        let interval_ms = started.elapsed().as_millis() as u64;
-        let mut table = measurement.finish();
-        let clients = self.limits.accounts.loads.since(&baseline);
-        let hub = Arc::clone(&self.watches.hub);
-        // There may be tens of thousands of watches, so keep them off the event-loop thread.
-        let top = task::spawn_blocking(move || {
-            hub.for_each_range(|keys| table.add(keys.from, Load { watches: 1, ..Load::default() }));
-            let is_estimated = table.is_estimated;
-            let prefixes = table.into_ranking();
-            Top { interval_ms, clients, prefixes, is_estimated, nodes: Vec::new() }
+    check(&request)?;
+    let own = service.node_id();
+    let mut queries = JoinSet::new();
+    for member in service.members() {
+        let (service, request) = (Arc::clone(service), request.clone());
+        queries.spawn(async move {
+            let measured = if member.id == own {
+                measure_load(&service, request).await
+            } else {
+                request_load(&service, NodeId(member.id), request).await
+            };
+            (member.id, member.name, measured)
         });
-        top.await.map_err(|_| "it is shutting down".to_owned())
     }
+    let mut members = queries.join_all().await;
+    members.sort_by_key(|(id, ..)| *id);
+    Ok(merge(members.into_iter().map(|(_, name, measured)| (name, measured)), &request))
+}
 
-    async fn request_load(&self, peer: NodeId, request: TopRequest) -> Measured {
-        let traffic = &self.monitoring.traffic;
-        let unreachable = |otherwise: &str| {
-            traffic.unreachable_reason(peer).map_or_else(|| otherwise.to_owned(), |it| it.why)
-        };
-        let link = traffic.link(peer).ok_or_else(|| unreachable("not connected"))?;
-        let limit = Duration::from_millis(request.interval_ms.into()) + RESPONSE_TIMEOUT;
-        let frame = encode(FrameKind::GetReport, &Body { top: request });
-        let response = timeout(limit, streams::request(&link, &frame, RESPONSE_BYTES_MAX)).await;
-        let response = response.map_err(|_| unreachable("it did not respond in time"))?;
-        let response = response.map_err(|error| text::sanitize_fragment(&error.to_string()))?;
-        match serde_json::from_slice::<Body<Measured>>(&response.body) {
-            Ok(body) => body.top,
-            Err(_) => Err("it runs an older version".to_owned()),
-        }
+/// Measures the load on this node.
+async fn measure_load(service: &Service, request: TopRequest) -> Measured {
+    let measurement = service.monitoring.prefixes.start(request.grouping);
+    let measurement = measurement.ok_or("it is running too many measurements")?;
+    let baseline = service.limits.accounts.loads.baseline();
+    let started = Instant::now();
+    sleep(Duration::from_millis(request.interval_ms.into())).await;
+    let interval_ms = started.elapsed().as_millis() as u64;
+    let mut table = measurement.finish();
+    let clients = service.limits.accounts.loads.since(&baseline);
+    let hub = Arc::clone(&service.watches.hub);
+    // There may be tens of thousands of watches, so keep them off the event-loop thread.
+    let top = task::spawn_blocking(move || {
+        hub.for_each_range(|keys| table.add(keys.from, Load { watches: 1, ..Load::default() }));
+        let is_estimated = table.is_estimated;
+        let prefixes = table.into_ranking();
+        Top { interval_ms, clients, prefixes, is_estimated, nodes: Vec::new() }
+    });
+    top.await.map_err(|_| "it is shutting down".to_owned())
+}
+
+async fn request_load(service: &Service, peer: NodeId, request: TopRequest) -> Measured {
+    let traffic = &service.monitoring.traffic;
+    let unreachable = |otherwise: &str| {
+        traffic.unreachable_reason(peer).map_or_else(|| otherwise.to_owned(), |it| it.why)
+    };
+    let link = traffic.link(peer).ok_or_else(|| unreachable("not connected"))?;
+    let limit = Duration::from_millis(request.interval_ms.into()) + RESPONSE_TIMEOUT;
+    let frame = encode(FrameKind::GetReport, &Body { top: request });
+    let response = timeout(limit, streams::request(&link, &frame, RESPONSE_BYTES_MAX)).await;
+    let response = response.map_err(|_| unreachable("it did not respond in time"))?;
+    let response = response.map_err(|error| text::sanitize_fragment(&error.to_string()))?;
+    match serde_json::from_slice::<Body<Measured>>(&response.body) {
+        Ok(body) => body.top,
+        Err(_) => Err("it runs an older version".to_owned()),
     }
 }
 
@@ -117,7 +115,7 @@ pub(super) fn request_in(frame: &Frame) -> Option<TopRequest> {
 pub(super) async fn respond(request: TopRequest, send: SendStream, service: &Arc<Service>) {
     // Do not keep the service alive for a peer that has gone away.
     let top = tokio::select! {
-        top = Arc::clone(service).measure_load(request) => top,
+        top = measure_load(service, request) => top,
         _ = send.stopped() => return,
     };
     streams::respond(send, &encode(FrameKind::Report, &Body { top })).await;

@@ -14,8 +14,9 @@
 //! certificates, and `seen_writer` replicates the records. `retry` retries a request while the
 //! cluster has no leader. `dictionaries` keeps compression up to date. `renewals` renews leases in
 //! batches, and `quorum_waits` counts the round trips of a call. `former_data` supplies values from
-//! before a rejoin.
+//! before a rejoin. `access` confirms a caller with the leader, and `properties` has the alarms.
 
+mod access;
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod confinement;
@@ -26,6 +27,7 @@ pub(super) mod inbox;
 pub(super) mod login;
 mod login_state;
 mod lost_values;
+mod properties;
 pub(super) mod pulse;
 pub(super) mod quorum_waits;
 mod renewals;
@@ -176,6 +178,12 @@ impl Service {
     /// Creates the [`Caller`] for an identity without a certificate, which cannot be revoked.
     pub fn caller(&self, identity: Identity) -> Caller {
         self.new_caller(identity, Authentication::NONE)
+    }
+
+    /// The internal identity that redeems join tokens, and writes this node's own records.
+    pub(crate) fn registrar(&self) -> Caller {
+        let credentials = self.credentials();
+        self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
     }
 
     pub(crate) fn new_caller(&self, identity: Identity, how: Authentication) -> Caller {

@@ -25,7 +25,7 @@ use crate::proto::command::Revision;
 use crate::proto::lease::LeaseInfo;
 use crate::proto::mode::Mode;
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
-use crate::server::{Action, Attempt, Reservation, WorkClass, retry_until};
+use crate::server::{Action, Attempt, Reservation, WorkClass, manage_members, retry_until};
 use crate::store::{ClusterMetadata, Range, Reader, Unreadable};
 
 /// Returns the status of this node.
@@ -148,7 +148,7 @@ pub(crate) async fn move_leader(
     let members = service.members();
     let to = members.iter().find(|to| call.shared.member_id(to.id) == request.target_id);
     let to = to.ok_or(errors::BAD_TRANSFEREE)?.id;
-    let manage = || service.manage(&call.caller, Manage::Transfer { to });
+    let manage = || manage_members(service, &call.caller, Manage::Transfer { to });
     retry_until(call.deadline, manage).await.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } => errors::BAD_TRANSFEREE.into(),
         refusal => errors::of_read(refusal),

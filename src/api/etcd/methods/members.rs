@@ -9,7 +9,7 @@ use crate::auth::{Access, Verb};
 use crate::proto::address::{are_peer_urls, url_address};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::raft::NodeId;
-use crate::server::retry_until;
+use crate::server::{manage_members, retry_until};
 
 /// Lists the members with their URLs.
 pub(crate) async fn list(
@@ -165,7 +165,8 @@ async fn find(call: &Call, id: u64) -> Result<MemberInfo> {
 async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     call.confirm_auth().await?;
     let service = call.service();
-    let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
+    let managed =
+        retry_until(call.deadline, || manage_members(service, &call.caller, manage.clone())).await;
     let managed = managed.map_err(|refusal| match refusal {
         // Below `level::CHANGE_CAUSES`, another node reports no cause.
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {

@@ -18,7 +18,7 @@ use crate::proto::client::Refusal;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::proto::users::Permission;
-use crate::server::{AdminResponse, Caller};
+use crate::server::{AdminResponse, Caller, handle_admin};
 
 /// Describes the caller's own permissions, so that the page requests nothing that is denied.
 pub(super) fn access(caller: &Caller) -> Response<Body> {
@@ -112,7 +112,9 @@ async fn query<T: DeserializeOwned>(
     request: &ApiRequest<'_>,
     wanted: AdminRequest,
 ) -> Result<T, Refusal> {
-    let AdminResponse::Files(files) = request.service.admin(&request.caller, wanted).await? else {
+    let AdminResponse::Files(files) =
+        handle_admin(&request.service, &request.caller, wanted).await?
+    else {
         return Err(invalid(UNEXPECTED));
     };
     let decoded = files.first().and_then(|file| serde_json::from_slice(&file.content).ok());

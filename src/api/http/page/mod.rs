@@ -57,7 +57,7 @@ use crate::node::ReadView;
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::proto::range::{KeyRange, prefix_end};
-use crate::server::{Caller, Overview, Service, invalid};
+use crate::server::{Caller, Overview, Service, invalid, stream_grant};
 
 pub(super) use files::File;
 pub(super) use status_cache::StatusCache;
@@ -150,7 +150,7 @@ pub(super) async fn respond(
             Ok(json(StatusCode::OK, cache.history(&request.service, HISTORY, since_ms).await))
         }
         Endpoint::Events => status_cache::follow(
-            request.service.stream_grant(&request.caller, request.until),
+            stream_grant(&request.service, &request.caller, request.until),
             request.caller,
             cache,
             overview,

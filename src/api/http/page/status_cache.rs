@@ -19,7 +19,7 @@ use super::{stream, write};
 use crate::api::http::response::Body;
 use crate::auth::{Access, Verb};
 use crate::proto::client::Refusal;
-use crate::server::{Caller, Overview, Service, StreamGrant};
+use crate::server::{Caller, Overview, Service, StreamGrant, collect_reports};
 use crate::task;
 
 /// The cached cluster status, and the limits that all status pages share.
@@ -61,7 +61,7 @@ impl StatusCache {
         {
             return json.clone();
         }
-        let facts = service.collect_reports(RECENT).await;
+        let facts = collect_reports(service, RECENT).await;
         let now = Instant::now();
         last.reports.retain(|id, _| facts.members.iter().any(|seen| seen.member.id == *id));
         for seen in &facts.members {
@@ -82,7 +82,7 @@ impl StatusCache {
         since_ms: u64,
     ) -> Bytes {
         let _guard = self.history.lock().await;
-        let reports = service.collect_reports(period).await.members;
+        let reports = collect_reports(service, period).await.members;
         let own = service.node_id();
         let series = series::of(&reports, own, since_ms);
         let mut events = series::events(&reports, own);

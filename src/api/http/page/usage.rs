@@ -11,11 +11,12 @@ use super::{ApiRequest, as_json, base64url, bytes};
 use crate::api::http::response::Body;
 use crate::proto::client::Refusal;
 use crate::proto::usage::{Grouping, Ranking, TopRequest};
+use crate::server::{measure_cluster_load, measure_data};
 
 pub(super) async fn top(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     let _permit = REQUESTS.try_acquire().map_err(|_| Refusal::BUSY)?;
     let wanted = TopRequest { grouping: grouping(request)?, interval_ms: INTERVAL_MS };
-    let top = request.service.top(&request.caller, wanted).await?;
+    let top = measure_cluster_load(&request.service, &request.caller, wanted).await?;
     let nodes = top.nodes.iter().map(|(name, error)| json!({"name": name, "error": error}));
     Ok(as_json(&json!({
         "interval_ms": top.interval_ms,
@@ -28,7 +29,7 @@ pub(super) async fn top(request: &ApiRequest<'_>) -> Result<Response<Body>, Refu
 
 pub(super) async fn du(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     let _permit = REQUESTS.try_acquire().map_err(|_| Refusal::BUSY)?;
-    let du = request.service.du(&request.caller, grouping(request)?).await?;
+    let du = measure_data(&request.service, &request.caller, grouping(request)?).await?;
     Ok(as_json(&json!({
         "revision": du.revision,
         "may_be_stale": du.may_be_stale,

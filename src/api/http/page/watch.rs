@@ -18,7 +18,7 @@ use crate::api::http::response::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::range::KeyRange;
-use crate::server::{Caller, Service, StreamGrant};
+use crate::server::{Caller, Service, StreamGrant, stream_grant};
 use crate::store;
 use crate::task;
 
@@ -56,7 +56,7 @@ pub(super) async fn respond(
     }
     let keys = KeyRange::between(&first, end.as_deref());
     let watch = Watch { keys, from, previous: false, kinds: ChangeKinds::All };
-    let grant = service.stream_grant(&caller, until);
+    let grant = stream_grant(&service, &caller, until);
     let subscription = Subscription::start(&service, &caller, &watch).await?;
     let (events, response) = stream::open();
     let node = Arc::downgrade(&service);

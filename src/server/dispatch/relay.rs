@@ -11,7 +11,7 @@ use quinn::SendStream;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::streams;
+use super::{AdminResponse, authorize_admin, handle_admin};
 use crate::health::Unreachable;
 use crate::node::{Origin, permissions_of};
 use crate::proto::client::{Denial, Refusal, Reply};
@@ -21,73 +21,79 @@ use crate::proto::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES_MAX};
 use crate::proto::peer::{ForwardedClient, RelayedRequest};
 use crate::proto::users::Login;
 use crate::raft::NodeId;
+use crate::server::peers::streams;
 use crate::server::service::caller::{Authentication, invalid};
-use crate::server::{AdminResponse, Caller, Remote, Service};
+use crate::server::{Caller, Remote, Service};
+use crate::task::Boxed;
 use crate::{proto, quic};
 
-impl Service {
-    /// Passes an encoded request on to member `to`, and returns the encoded reply.
-    pub(in crate::server) async fn relay(
-        &self,
-        caller: &Caller,
-        to: u64,
-        request: &[u8],
-    ) -> Result<Bytes, RelayFailure> {
-        let failure = |reason: &str| RelayFailure { is_closed: false, reason: reason.to_owned() };
-        let request = proto::decode(request, "request").ok().filter(AdminRequest::is_relayable);
-        let request = request.ok_or_else(|| failure("this request needs a direct connection"))?;
-        match self.authorize_admin(caller, &request) {
-            Ok(mut attempt) => attempt.discard(),
-            Err(refusal) => return Ok(encoded(refusal)),
+/// Passes an encoded request on to member `to`, and returns the encoded reply.
+pub(super) async fn send(
+    service: &Service,
+    caller: &Caller,
+    to: u64,
+    request: &[u8],
+) -> Result<Bytes, RelayFailure> {
+    let failure = |reason: &str| RelayFailure { is_closed: false, reason: reason.to_owned() };
+    let request = proto::decode(request, "request").ok().filter(AdminRequest::is_relayable);
+    let request = request.ok_or_else(|| failure("this request needs a direct connection"))?;
+    match authorize_admin(service, caller, &request) {
+        Ok(mut attempt) => attempt.discard(),
+        Err(refusal) => return Ok(encoded(refusal)),
+    }
+    let traffic = &service.monitoring.traffic;
+    let unreachable = |otherwise: &str| match traffic.unreachable_reason(NodeId(to)) {
+        Some(Unreachable { is_closed, why }) => RelayFailure { is_closed, reason: why },
+        None => failure(otherwise),
+    };
+    let link = traffic.link(NodeId(to)).ok_or_else(|| unreachable("not connected"))?;
+    let limit = match request {
+        AdminRequest::Status | AdminRequest::Hello | AdminRequest::Facts => STATUS_TIMEOUT,
+        _ => TIMEOUT,
+    };
+    let frame = relay_frame(service, caller, request);
+    let request = async {
+        let _permit = PERMITS[to as usize % PERMITS.len()].acquire().await;
+        streams::request(&link, &frame, REPLY_BYTES_MAX).await
+    };
+    let response = tokio::select! {
+        response = request => response,
+        () = sleep(limit) => return Err(unreachable("timed out")),
+        () = until(|| traffic.unreachable_reason(NodeId(to)).is_some()) => {
+            return Err(unreachable("timed out"));
         }
-        let traffic = &self.monitoring.traffic;
-        let unreachable = |otherwise: &str| match traffic.unreachable_reason(NodeId(to)) {
-            Some(Unreachable { is_closed, why }) => RelayFailure { is_closed, reason: why },
-            None => failure(otherwise),
-        };
-        let link = traffic.link(NodeId(to)).ok_or_else(|| unreachable("not connected"))?;
-        let limit = match request {
-            AdminRequest::Status | AdminRequest::Hello | AdminRequest::Facts => STATUS_TIMEOUT,
-            _ => TIMEOUT,
-        };
-        let frame = self.relay_frame(caller, request);
-        let request = async {
-            let _permit = PERMITS[to as usize % PERMITS.len()].acquire().await;
-            streams::request(&link, &frame, REPLY_BYTES_MAX).await
-        };
-        let response = tokio::select! {
-            response = request => response,
-            () = sleep(limit) => return Err(unreachable("timed out")),
-            () = until(|| traffic.unreachable_reason(NodeId(to)).is_some()) => {
-                return Err(unreachable("timed out"));
-            }
-        };
-        response.map(|frame| frame.body).map_err(|error| match error {
-            quic::Error::Lost(_) => unreachable(&error.to_string()),
-            _ => failure("it accepts no relayed requests: is it running an older version?"),
-        })
-    }
+    };
+    response.map(|frame| frame.body).map_err(|error| match error {
+        quic::Error::Lost(_) => unreachable(&error.to_string()),
+        _ => failure("it accepts no relayed requests: is it running an older version?"),
+    })
+}
 
-    fn relay_frame(&self, caller: &Caller, request: AdminRequest) -> Vec<u8> {
-        let client = caller.client();
-        let (issued_ms, login) = (client.issued_ms, client.login.clone());
-        let revision = || self.users().map_or(u64::MAX, |users| users.revision);
-        let relayed = RelayedRequest {
-            client: ForwardedClient { uri: &client.uri, issued_ms, login },
-            confined_at: caller.is_confined().then(revision),
-            common_name: caller.common_name.as_deref(),
-            remote: caller.remote().map(|Remote { port, address }| (port, address)),
-            request,
-        };
-        streams::framed(FrameKind::Relay, &relayed)
-    }
+fn relay_frame(service: &Service, caller: &Caller, request: AdminRequest) -> Vec<u8> {
+    let client = caller.client();
+    let (issued_ms, login) = (client.issued_ms, client.login.clone());
+    let revision = || service.users().map_or(u64::MAX, |users| users.revision);
+    let relayed = RelayedRequest {
+        client: ForwardedClient { uri: &client.uri, issued_ms, login },
+        confined_at: caller.is_confined().then(revision),
+        common_name: caller.common_name.as_deref(),
+        remote: caller.remote().map(|Remote { port, address }| (port, address)),
+        request,
+    };
+    streams::framed(FrameKind::Relay, &relayed)
 }
 
 /// Responds to a request that a peer relays.
-pub(super) async fn receive(frame: &Frame, send: SendStream, service: &Arc<Service>) {
-    let result = perform(frame, service).await;
-    let reply = streams::framed(FrameKind::Reply, &AdminResponse::reply(&result));
-    streams::respond(send, &reply).await;
+pub(crate) fn receive<'a>(
+    frame: &'a Frame,
+    send: SendStream,
+    service: &'a Arc<Service>,
+) -> Boxed<'a, ()> {
+    Box::pin(async move {
+        let result = perform(frame, service).await;
+        let reply = streams::framed(FrameKind::Reply, &AdminResponse::reply(&result));
+        streams::respond(send, &reply).await;
+    })
 }
 
 async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse, Refusal> {
@@ -112,7 +118,7 @@ async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse,
     if let Some((port, address)) = remote {
         caller = caller.audited(service, Remote { port, address });
     }
-    service.admin(&caller, request).await
+    handle_admin(service, &caller, request).await
 }
 
 fn encoded(refusal: Refusal) -> Bytes {
