@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archiver::verified;
 use super::chunk_reader::ChunkReader;
-use super::job::{Job, blocking, open};
+use super::job::{Job, call_target, open};
 use crate::backup::{Backup, Options, Phase, Progress};
 use crate::lock::Mutex;
 use crate::node::{RequestBody, Response};
@@ -104,7 +104,7 @@ async fn take(job: &Job) -> Result<Backup, String> {
     let (timeline, parent) = (job.timeline(), job.schedule.destination.lineage.parent);
     let label = Label { taken_ms: time_ms, cluster: timeline.cluster.clone() }.encode();
     let (sender, snapshot) = ChunkReader::new();
-    let upload = blocking(move || {
+    let upload = call_target(move || {
         let mut source = snapshot.chain(&label[..]);
         let backup = target.upload_backup(&timeline, time_ms, parent, &mut source)?;
         Ok((target.url_of(&backup), backup))

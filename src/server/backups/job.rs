@@ -60,7 +60,7 @@ impl Job {
         };
         *self.target.lock() = Some(target.clone());
         let timeline = self.timeline();
-        blocking(move || work(&target, &timeline)).await
+        call_target(move || work(&target, &timeline)).await
     }
 }
 
@@ -73,11 +73,11 @@ impl Drop for Job {
 /// Opens a target with this node's credentials.
 pub(super) async fn open(target: &str, options: Options) -> Result<Target, String> {
     let target = target.to_owned();
-    blocking(move || Target::open(&Location::parse(&target)?, options)).await
+    call_target(move || Target::open(&Location::parse(&target)?, options)).await
 }
 
 /// Runs a request to a target on a blocking thread.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn call_target<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, backup::Error> + Send + 'static,
 ) -> Result<T, String> {
     let done = task::spawn_blocking(work).await.map_err(|_| "the node is shutting down")?;

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
 use super::archiver;
-use super::job::{Job, blocking, open};
+use super::job::{Job, call_target, open};
 use crate::backup::{Error, Location, Options, Timeline};
 use crate::proto::backup::{
     BackupIdentity, BackupRequest, Destination, Lineage, Schedule, TARGET_BYTES_MAX,
@@ -43,7 +43,7 @@ pub(crate) async fn manage_backups(
             let Destination { target, lineage, nonce } = destination;
             let timeline = Timeline { cluster: service.status().cluster, id: lineage.timeline };
             let target = open(&target, options()).await.map_err(invalid)?;
-            let checked = blocking(move || match target.check(&timeline, nonce) {
+            let checked = call_target(move || match target.check(&timeline, nonce) {
                 Err(Error::Full { .. }) if is_current => Ok(()),
                 checked => checked,
             });
@@ -112,7 +112,7 @@ pub(super) async fn prepare(
     let current = schedule.filter(|it| owns(service, it) && it.destination.target == target);
     let current = current.map(|schedule| schedule.destination.nonce);
     // A full target must accept the shorter retention that frees space in it.
-    let prepared = blocking(move || match (opened.prepare(&timeline), current) {
+    let prepared = call_target(move || match (opened.prepare(&timeline), current) {
         (Err(Error::Full { .. }), Some(nonce)) => Ok(nonce),
         (prepared, _) => prepared,
     });

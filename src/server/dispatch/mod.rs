@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tokio::task::JoinError;
 
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
@@ -34,7 +35,7 @@ use crate::server::peers::reports::own_report;
 use crate::server::peers::top::measure_cluster_load;
 use crate::server::service::caller::invalid;
 use crate::server::{Action, Attempt, Caller, Check, CheckInputs, Service, check_joining};
-use crate::task;
+use crate::task::spawn_blocking;
 
 /// The result of an administrative request.
 pub enum AdminResponse {
@@ -142,12 +143,12 @@ async fn perform(
         }
         AdminRequest::Metrics => {
             let render = *service.render_metrics.get().ok_or(Refusal::BUSY)?;
-            let text = blocking(move || Ok(render(&shared))).await?;
+            let text = spawn_blocking(move || render(&shared)).await.map_err(stopping)?;
             AdminResponse::file("metrics.txt", text.into_bytes())
         }
         AdminRequest::Facts => {
-            let report = move || own_report(&shared, Question::default());
-            blocking(move || Ok(json("facts.json", &report()))).await?
+            let report = move || json("facts.json", &own_report(&shared, Question::default()));
+            spawn_blocking(report).await.map_err(stopping)?
         }
         AdminRequest::Migration => {
             let view = service.read(caller, &[], Consistency::Linearizable).await?;
@@ -159,7 +160,8 @@ async fn perform(
         AdminRequest::Report => {
             let diagnostics = own_diagnostics()?;
             service.confirm_access_if_possible(caller).await?;
-            AdminResponse::Files(blocking(|| diagnostics.report().ok_or(Refusal::BUSY)).await?)
+            let files = spawn_blocking(|| diagnostics.report()).await.map_err(stopping)?;
+            AdminResponse::Files(files.ok_or(Refusal::BUSY)?)
         }
         AdminRequest::Top(request) => {
             json("top.json", &measure_cluster_load(service, caller, request).await?)
@@ -197,7 +199,8 @@ async fn manage_certificates(
                 service.confirm_access(caller).await?;
             }
             let shared = Arc::clone(service);
-            let state = blocking(move || change_authority(&shared, &step)).await?;
+            let change = move || change_authority(&shared, &step);
+            let state = spawn_blocking(change).await.map_err(stopping)??;
             // A backup that follows `ca drop` must know of it.
             service.replicate_authorities().await;
             json("authorities.json", &state)
@@ -276,12 +279,9 @@ fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
     })
 }
 
-/// Runs work that may block on disk I/O on a blocking thread, off the node's event loop.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
-) -> Result<T, Refusal> {
-    // Joining the thread fails only while the node is shutting down.
-    task::spawn_blocking(work).await.unwrap_or(Err(Refusal::BUSY))
+/// A blocking task fails only while the node is shutting down.
+fn stopping(_: JoinError) -> Refusal {
+    Refusal::BUSY
 }
 
 fn findings(facts: &CheckInputs) -> Vec<CheckResult> {

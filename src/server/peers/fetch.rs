@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::intake;
 use super::snapshots::{self, RATE_MIN};
 use super::streams::{self, Frames, framed};
+use crate::datadir;
 use crate::lock::Mutex;
 use crate::node::{RequestBody, Response, Transfer};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
@@ -26,12 +27,11 @@ use crate::proto::peer::{
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
 use crate::server::error::Restart;
-use crate::server::service::snapshot_source::blocking;
 use crate::server::{Phase, Service, SnapshotReader};
 use crate::store::Export;
 use crate::store::snapshot::Dir;
+use crate::task::spawn_blocking;
 use crate::wal::Batch;
-use crate::{datadir, task};
 
 /// Serves a peer's request for entries, keys, a value or a snapshot.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
@@ -153,7 +153,7 @@ async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Ser
         tracing::info!("sending a shard to {to}");
     }
     let (pages, mut next) = mpsc::channel(1);
-    task::spawn_blocking(move || {
+    spawn_blocking(move || {
         export.send(|page| pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok());
     });
     streams::deprioritize(&send);
@@ -199,7 +199,7 @@ async fn receive_value(frame: &Frame, send: SendStream, from: &str, service: &Se
             former.iter().map(|it| Dir::new(Arc::clone(&dir.disk), datadir::snapshots_dir(it)));
         current.into_iter().chain(former).find_map(|dir| dir.read_value(want))
     };
-    if let Ok(Some(value)) = blocking(read).await {
+    if let Ok(Some(value)) = spawn_blocking(read).await {
         let mut response = Vec::new();
         encode_frame(&mut response, FrameKind::FetchedValue, 0, |body| body.extend(value));
         streams::respond(send, &response).await;
@@ -221,25 +221,25 @@ pub(crate) async fn request_snapshot(
     let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
     let dir = service.snapshots.dir.clone();
     let (target, index, bytes) = (dir.clone(), header.index, header.bytes);
-    if blocking(move || target.fits_only_after_discarding(bytes)).await? {
+    if spawn_blocking(move || target.fits_only_after_discarding(bytes)).await? {
         intake::confirm_readable(&mut frames, bytes).await?;
         // The offered snapshot and this node's WAL have everything that the corrupt one had.
         service.membership.shut_down(Restart::DiscardSnapshot { index });
         return Ok(None);
     }
     let target = dir.clone();
-    if blocking(move || target.available_bytes()).await? < bytes {
+    if spawn_blocking(move || target.available_bytes()).await? < bytes {
         // Starting the transfer would remove unreferenced files, which may be last copies.
         return Err(snapshots::Error::NoSpace { bytes });
     }
     let target = dir.clone();
-    let mut transfer = blocking(move || Transfer::start(header, None, &target)).await??;
+    let mut transfer = spawn_blocking(move || Transfer::start(header, None, &target)).await??;
     while !transfer.is_complete() {
         let chunks = intake::next_chunks(&mut frames, Instant::now() + KEYS_TIMEOUT).await?;
         let add = move || intake::add(&mut transfer, &chunks).map(|()| transfer);
-        transfer = blocking(add).await??;
+        transfer = spawn_blocking(add).await??;
     }
-    Ok(Some(blocking(move || transfer.keep(&cluster, &dir)).await??))
+    Ok(Some(spawn_blocking(move || transfer.keep(&cluster, &dir)).await??))
 }
 
 /// Receives a whole snapshot without storing it. Returns `None` unless the peer can send all of it.

@@ -26,10 +26,9 @@ use crate::quic;
 use crate::raft::Index;
 use crate::server::admission::RemotePeer;
 use crate::server::error::Restart;
-use crate::server::service::snapshot_source::blocking;
 use crate::server::{Direction, Service};
 use crate::store::{self, snapshot};
-use crate::task;
+use crate::task::{self, spawn_blocking};
 
 /// Receives snapshots, one at a time.
 pub(crate) struct Receiver {
@@ -150,7 +149,7 @@ impl Receiver {
         let _long = (bytes > LONG_TRANSFER_BYTES).then(|| service.activity.start_long_transfer());
         let (discard, offer, target) = (self.discard.clone(), header.clone(), dir.clone());
         let status = service.published().status.clone();
-        if blocking(move || discard.is_due(&offer, &status, &target)).await? {
+        if spawn_blocking(move || discard.is_due(&offer, &status, &target)).await? {
             send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset: 0 }))
                 .await?;
             // Another leader may bring this node up to date, or wait to send its own snapshot.
@@ -166,7 +165,7 @@ impl Receiver {
             }
             return Err(Error::NeedsOwnSpace { index: header.index });
         }
-        let started = blocking(move || Transfer::start(header, interrupted, &dir)).await?;
+        let started = spawn_blocking(move || Transfer::start(header, interrupted, &dir)).await?;
         let mut transfer = started.map_err(|error| disk_error(error, bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
@@ -187,7 +186,7 @@ impl Receiver {
                 Ok(chunks) => {
                     received_bytes +=
                         chunks.iter().map(|chunk| chunk.body.len() as u64).sum::<u64>();
-                    blocking(move || (add(&mut transfer, &chunks), transfer)).await?
+                    spawn_blocking(move || (add(&mut transfer, &chunks), transfer)).await?
                 }
                 Err(error) => (Err(error), transfer),
             };
@@ -218,13 +217,13 @@ impl Receiver {
         let options = self.store;
         if !has_memory(transfer.header().bytes, service) {
             tracing::info!("the snapshot does not fit in memory alongside the current store");
-            let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
+            let index = spawn_blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));
         }
         let from = peer.hello.from;
         let data = peer.hello.data;
         let install = move || transfer.install(from, data, &cluster, options);
-        Ok(Received::Loaded(Box::new(blocking(install).await??)))
+        Ok(Received::Loaded(Box::new(spawn_blocking(install).await??)))
     }
 
     /// Checks that the snapshot comes from the current term's leader and is within the size limit.
@@ -278,7 +277,7 @@ async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &
 
 /// Removes the files of interrupted transfers.
 async fn remove_unused(dir: snapshot::Dir) {
-    if let Ok(Err(error)) = blocking(move || dir.remove_unused()).await {
+    if let Ok(Err(error)) = spawn_blocking(move || dir.remove_unused()).await {
         tracing::debug!(%error, "cannot remove an old snapshot file");
     }
 }

@@ -16,7 +16,7 @@ use crate::disk::OsDisk;
 use crate::proto::peer::FetchSnapshot;
 use crate::server::Service;
 use crate::server::service::former_data::FormerData;
-use crate::server::service::snapshot_source::blocking;
+use crate::task::spawn_blocking;
 
 /// Runs until the former data has been removed, if there is any.
 pub(crate) async fn run(service: Arc<Service>) {
@@ -28,7 +28,7 @@ pub(crate) async fn run(service: Arc<Service>) {
             "removing {}: this node needs the disk space, and the leader has all of the data",
             dir.display()
         );
-        if let Ok(Err(error)) = blocking(move || datadir::remove_lost(&OsDisk, &dir)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || datadir::remove_lost(&OsDisk, &dir)).await {
             tracing::warn!("{error}");
         }
     }
@@ -60,7 +60,7 @@ async fn superseded_dirs(former: Arc<FormerData>, service: &Service) -> Option<V
         let dirs = former.predecessors.dirs(&cluster);
         Some((dirs.iter().map(|dir| former.predecessors.snapshot_index(dir)).max()?, dirs))
     };
-    let (at_least, dirs) = blocking(find).await.ok()??;
+    let (at_least, dirs) = spawn_blocking(find).await.ok()??;
     fetch::verify_snapshot(&connection, FetchSnapshot { at_least }).await?;
     Some(dirs)
 }

@@ -8,11 +8,11 @@
 //! The receiver checks for space before any data is sent, and verifies the whole file before it
 //! acknowledges the transfer.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{Connection, SendStream};
+use tokio::task::JoinError;
 use tokio::time::timeout;
 
 use super::streams::{self, Frames, framed};
@@ -45,7 +45,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     NotInstalled(#[from] node::InstallError),
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Task(#[from] JoinError),
     #[error("stream failed: {0}")]
     Write(#[from] quinn::WriteError),
     #[error("another transfer is in progress")]

@@ -7,10 +7,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Service;
 use super::caller::Caller;
-use super::snapshot_source::blocking;
 use crate::proto::client::Refusal;
 use crate::raft::Index;
 use crate::store::{LostValue, Reader};
+use crate::task::spawn_blocking;
 use crate::text::counted;
 
 impl Service {
@@ -43,7 +43,7 @@ impl Service {
             search(&reader);
             describe(reader.lost_values())
         };
-        blocking(list).await.ok()?
+        spawn_blocking(list).await.ok()?
     }
 
     fn corrupt_reader(&self) -> Option<Reader> {

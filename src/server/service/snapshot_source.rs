@@ -1,16 +1,16 @@
 //! Reads snapshot files for sending to peers and clients, off the event loop and rate-limited.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep_until};
 
 use crate::proto::peer::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::Index;
 use crate::store::{self, Outgoing, Pace, snapshot};
-use crate::task;
+use crate::task::spawn_blocking;
 
 /// The snapshot directory, and the rate limit for sending snapshots.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub enum Error {
     Store(#[from] store::Error),
     /// The node is shutting down.
     #[error("the snapshot reader thread has stopped: {0}")]
-    Stopped(io::Error),
+    Stopped(JoinError),
 }
 
 impl Error {
@@ -96,7 +96,7 @@ impl SnapshotReader {
     async fn open_with(
         open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
     ) -> Result<SnapshotReader, Error> {
-        let file = blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
+        let file = spawn_blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
         Ok(SnapshotReader { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
     }
 
@@ -123,7 +123,7 @@ impl SnapshotReader {
         let (ahead, from) = &mut self.ahead;
         if !(*from..*from + ahead.len() as u64).contains(&offset) {
             let file = Arc::clone(&self.file);
-            let read = blocking(move || file.read(offset, AHEAD_BYTES)).await;
+            let read = spawn_blocking(move || file.read(offset, AHEAD_BYTES)).await;
             (*ahead, *from) = (read.map_err(Error::Stopped)??, offset);
         }
         let rest = &ahead[(offset - *from) as usize..];
@@ -166,10 +166,3 @@ impl Throttle {
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
 /// Maximum delay (from timers or file reads) that a transfer may make up by sending faster.
 const LATE_MAX: Duration = Duration::from_millis(20);
-
-/// Runs file I/O on a blocking thread, off the event loop.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, io::Error> {
-    task::spawn_blocking(work).await.map_err(io::Error::other)
-}

@@ -70,7 +70,7 @@ impl Checks {
             };
             let checksum = match known.get(&slot) {
                 Some(checksum) => *checksum,
-                None => super::blocking(compute).await?,
+                None => super::run_step(compute).await?,
             };
             known.insert(slot, checksum);
             self.content.keys.insert(slot, checksum);

@@ -96,7 +96,7 @@ impl Standby {
                 existing_cluster::check_restored(&self.file, settings).await?;
             }
             let settings = settings.clone();
-            blocking(move || self.takeover.run(&self.file, &settings).map(|()| settings)).await?
+            run_step(move || self.takeover.run(&self.file, &settings).map(|()| settings)).await?
         };
         proxy.close().await;
         overview.activity().enter(Phase::Reading);
@@ -123,7 +123,7 @@ impl Standby {
         proxy.set_step("The member is joining the new cluster");
         overview.activity().start_takeover();
         let (Standby { takeover, file, .. }, settings) = (self, settings.clone());
-        let create = blocking(move || match outcome {
+        let create = run_step(move || match outcome {
             Outcome::Create(offer, id, store) => {
                 successor::create(&takeover, file, &settings, &offer, id, *store)
             }
@@ -253,7 +253,7 @@ impl Standby {
         {
             let is_own = offer.source.member == own.member;
             let (takeover, settings) = (Arc::clone(&self.takeover), settings.clone());
-            let applied = blocking(move || {
+            let applied = run_step(move || {
                 let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
                 Ok(Outcome::Create(offer, id, Box::new(store)))
             });
@@ -280,7 +280,7 @@ impl Standby {
         if let Some(warning) = query_version(files, settings).await {
             warn!("{warning}");
         }
-        let load = blocking(move || takeover.check(&limits));
+        let load = run_step(move || takeover.check(&limits));
         // A supervisor copies the data only when the other members are about to stop etcd too.
         if is_fenced || has_copy {
             return load.await;
@@ -344,10 +344,10 @@ impl Standby {
     async fn record(&self, stage: StandbyStage) -> Result {
         let dir = self.takeover.dir.clone();
         if let StandbyStage::Voted(member) = stage {
-            return blocking(move || Ok(dir.record_vote(member)?)).await;
+            return run_step(move || Ok(dir.record_vote(member)?)).await;
         }
         info!("a majority of the voters is in standby; fencing the data directory against etcd");
-        blocking(move || Ok(dir.fence()?)).await
+        run_step(move || Ok(dir.fence()?)).await
     }
 
     /// The cluster that has taken over, if a member has reported it.
@@ -406,7 +406,8 @@ async fn exchange<'a>(
     Ok(others.into_values().collect())
 }
 
-async fn blocking<T: Send + 'static>(
+/// Runs a step of the takeover on a blocking thread.
+async fn run_step<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
