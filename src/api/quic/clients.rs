@@ -9,7 +9,7 @@ use super::{Frontend, requests};
 use crate::proto::audit::AuditPort;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
-use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX};
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
 use crate::server::{Caller, ConnectionGuard, Remote, WindowReservation};
 use crate::task;
@@ -66,7 +66,9 @@ pub(super) async fn serve_streams(
     // On exit, wake stream readers that are waiting for memory, so that they free their buffers.
     let _end =
         scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
-    let frame_bytes_max = service.limits.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
+    // However small `value_max` is, a read may have two range bounds of the maximum key size.
+    let frame_bytes_max =
+        service.limits.value_bytes_max.max(2 * KEY_BYTES_MAX) + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = WindowReservation::new(Arc::clone(&caller.account));
     widen(&mut window, connection);
     // Small requests share the first stream. Large ones and scans use others, at lower priority.

@@ -17,6 +17,7 @@ test_native_and_etcd! {
     a_malformed_frame_closes_the_connection,
     resetting_a_stream_mid_request_does_not_affect_other_requests,
     an_invalid_request_is_rejected_with_a_reason,
+    a_key_above_value_max_does_not_close_the_connection,
     garbage_from_a_peer_does_not_affect_the_cluster,
     a_large_value_does_not_block_small_ones,
 }
@@ -116,6 +117,20 @@ async fn an_invalid_request_is_rejected_with_a_reason(mode: Bootstrap) {
         assert!(is_refusal && frames.len() == 1, "{kind:?} {body:?}: {reply:?}");
     }
     assert_serving(&cluster, "requests").await;
+}
+
+async fn a_key_above_value_max_does_not_close_the_connection(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("value_max = \"1MiB\"").start().await;
+    assert_serving(&cluster, "ready").await;
+    let connection = cluster.connect(0, PortKind::Client, "client").await;
+    let key = vec![1; 2 << 20];
+    let frames = exchange(&connection, &frame(FrameKind::Transact, &key)).await;
+    let reply: Reply<'_> = decode(&frames[0].body, "reply").unwrap();
+    assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+    let mut get = Vec::new();
+    encode(&Get { key: &key, consistency: Consistency::Local, revision: None }, &mut get);
+    let frames = exchange(&connection, &frame(FrameKind::Get, &get)).await;
+    assert!(matches!(decode(&frames[0].body, "reply"), Ok(Reply::NotFound)));
 }
 
 async fn garbage_from_a_peer_does_not_affect_the_cluster(mode: Bootstrap) {
