@@ -319,7 +319,8 @@ impl Source {
 
     fn on_response(&mut self, response: Response) -> Result<(), Interruption> {
         match response {
-            Response::ScanStart { revision } => self.revision = Some(revision),
+            // A repeated start has an invalid revision, which keeps older clients from resuming.
+            Response::ScanStart { revision } => self.revision = self.revision.or(Some(revision)),
             Response::Rows(rows) => {
                 self.received += rows.len() as u64;
                 self.empty_resumes = 0;

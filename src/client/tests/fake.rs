@@ -377,6 +377,8 @@ fn scan(shared: &Shared, scan: &Scan<'_>, id: u64, out: &mut Vec<u8>) {
     rows.truncate(usize::try_from(scan.limit).unwrap_or(usize::MAX));
     let revision = scan.revision.unwrap_or(shared.revision);
     reply(out, id, &Reply::ScanStart { revision });
+    // As a node does among long keys. The client must still resume at the first revision.
+    reply(out, id, &Reply::ScanStart { revision: u64::MAX - 1 });
     for (number, page) in rows.chunks(10).enumerate() {
         if shared.pages_max == Some(number) {
             return;
