@@ -189,9 +189,10 @@ pub(crate) fn put_step(request: &pb::PutRequest) -> Result<Step<'_>> {
 
 pub(crate) async fn delete_range(
     call: Call,
-    request: pb::DeleteRangeRequest,
+    mut request: pb::DeleteRangeRequest,
 ) -> Result<UnaryResponse> {
     call.count_request(&request.key, true, &request);
+    keys::fit_level(&request.key, &mut request.range_end, &|| call.service().level());
     if let Step::Delete { keys: KeyRange { from: key, to: End::One }, previous: false } =
         delete_step(&request)?
     {

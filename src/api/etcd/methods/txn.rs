@@ -13,13 +13,15 @@ use crate::api::etcd::messages::etcdserverpb::compare::{
 use crate::api::etcd::messages::etcdserverpb::request_op::Request;
 use crate::api::etcd::wire::responses::UnaryResponse;
 use crate::api::etcd::wire::rows::RowMessage;
+use crate::proto::command::Level;
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::{self, Operand, Relation, Step, Txn};
 use crate::server::Reservation;
 use crate::store::StepView;
 
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
-pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<UnaryResponse> {
+pub(crate) async fn txn(call: Call, mut request: pb::TxnRequest) -> Result<UnaryResponse> {
+    fit_level(&mut request, &|| call.service().level());
     large_responses::run(request.encoded_len(), move |output| async move {
         let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
         call.count_request(txn.first_key().unwrap_or_default(), !txn.is_read_only(), &request);
@@ -35,6 +37,23 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<UnaryResp
         results::send(&call, output, &txn, &request, (&view, done), reservation).await
     })
     .await
+}
+
+/// Applies [`keys::fit_level`] to every key that the transaction compares, reads or deletes.
+fn fit_level(request: &mut pb::TxnRequest, level: &impl Fn() -> Level) {
+    for compare in &mut request.compare {
+        keys::fit_level(&compare.key, &mut compare.range_end, level);
+    }
+    for operation in request.success.iter_mut().chain(&mut request.failure) {
+        match &mut operation.request {
+            Some(
+                Request::RequestRange(pb::RangeRequest { key, range_end, .. })
+                | Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, .. }),
+            ) => keys::fit_level(key, range_end, level),
+            Some(Request::RequestTxn(nested)) => fit_level(nested, level),
+            Some(Request::RequestPut(_)) | None => {}
+        }
+    }
 }
 
 /// Flattens and validates a transaction. Also returns whether all its reads are serializable.
