@@ -22,7 +22,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{
-    CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_RENEWED, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
+    CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
+    SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
 use super::files::{
@@ -88,7 +89,7 @@ pub(crate) struct IssueParams {
     pub(crate) lifetime: Duration,
     /// Whether nodes renew the certificate automatically.
     pub(crate) renews: bool,
-    /// When the node was enrolled (Unix milliseconds), if it is renewing its own certificate.
+    /// The earlier issue time (Unix milliseconds) by which revocations apply to a renewal.
     pub(crate) enrolled_ms: Option<u64>,
     /// The auth revision at which a client is confined to key ranges, if it is.
     pub(crate) confined_at: Option<u64>,
@@ -279,7 +280,7 @@ impl Authority {
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
         set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
-        let second = terms.enrolled_ms.or(terms.confined_at);
+        let second = terms.enrolled_ms.or(terms.confined_at.filter(|_| terms.renews));
         params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
@@ -382,10 +383,26 @@ impl Authority {
     /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
     /// Returns the path of the certificate.
     ///
+    /// A revoked client stays revoked unless it gets a new key. A revoked node is admitted again,
+    /// because that is how nodes are added after a forced recovery.
+    ///
     /// # Errors
     /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
         self.renew_with(name, IssueParams::now(lifetime_of(days)?, false), with_new_key)
+    }
+
+    /// Like [`Authority::renew`], but every revocation of the old certificate covers the new one.
+    pub(crate) fn extend(
+        &self,
+        name: &str,
+        old: &Certificate,
+        days: u32,
+        with_new_key: bool,
+    ) -> Result<PathBuf, Error> {
+        let enrolled_ms = Some(old.earliest_issue_ms());
+        let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
+        self.renew_with(name, terms, with_new_key)
     }
 
     /// Like [`Authority::renew`], with explicit validity parameters.
@@ -428,7 +445,14 @@ impl Authority {
         let ahead = terms.issued_at..=terms.issued_at + CLOCK_SKEW_MAX;
         let is_ahead = terms.renews && ahead.contains(&old.issued_at());
         let issued_at = if is_ahead { old.issued_at() } else { terms.issued_at };
-        let terms = IssueParams { issued_at, enrolled_ms: old.enrolled_ms(), ..terms };
+        let enrolled_ms = if terms.renews {
+            old.enrolled_ms()
+        } else if identity.is_node() || with_new_key {
+            terms.enrolled_ms
+        } else {
+            Some(old.earliest_issue_ms())
+        };
+        let terms = IssueParams { issued_at, enrolled_ms, ..terms };
         let certificate = if with_new_key {
             let key = new_key()?;
             let certificate = self.sign(identity, hosts, terms, &key)?;
@@ -465,7 +489,6 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 }
 
 /// Builds a serial number from the issue time and random bytes, so it is unique even for a renewal.
-/// Only an automatic renewal records the enrollment time: a manual one readmits a revoked node.
 fn serial_number(
     issued_at: SystemTime,
     renews: bool,
@@ -475,7 +498,8 @@ fn serial_number(
     let (bytes, times) = match (renews, second) {
         (true, Some(second)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, second]),
         (true, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),
-        (false, _) => (SERIAL_BYTES, vec![issued_ms]),
+        (false, Some(second)) => (SERIAL_BYTES_EXTENDED, vec![issued_ms, second]),
+        (false, None) => (SERIAL_BYTES, vec![issued_ms]),
     };
     let mut serial = random::<SERIAL_BYTES_RENEWED>()?;
     for (index, time) in times.into_iter().map(u64::to_be_bytes).enumerate() {

@@ -67,7 +67,8 @@ impl Certificate {
     /// The issue time, which our CAs encode in the serial number because `not_before` is backdated
     /// by an hour. Falls back to `not_before` for other certificates.
     pub(crate) fn issued_at(&self) -> SystemTime {
-        let lengths = [SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_BYTES_RENEWED];
+        let lengths =
+            [SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED];
         let has_timestamp = lengths.contains(&(self.serial.len() / 2));
         let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| has_timestamp);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
@@ -81,8 +82,8 @@ impl Certificate {
     /// The earliest time at which the certificate may have been issued, in Unix milliseconds. A
     /// later revocation covers it. Allows for the clock of an issuing node being ahead.
     ///
-    /// A certificate that a node has renewed itself is as old as the one that it replaces, so that
-    /// no node escapes a revocation by renewing.
+    /// A certificate that a node has renewed itself, or that was extended manually, is as old as
+    /// the one that it replaces, so that no key escapes a revocation through a routine renewal.
     pub(crate) fn earliest_issue_ms(&self) -> u64 {
         let margin = if self.is_auto_renewed() { CLOCK_SKEW_MAX } else { Duration::ZERO };
         let issued_at = unix_time(self.issued_at());
@@ -99,6 +100,9 @@ impl Certificate {
     }
 
     fn inherited_ms(&self) -> Option<u64> {
+        if self.serial.len() / 2 == SERIAL_BYTES_EXTENDED && self.issued_at() != self.not_before {
+            return second_field(&self.serial);
+        }
         self.second_serial_field().filter(|_| self.owner().is_some_and(|owner| owner.is_node))
     }
 
@@ -114,8 +118,7 @@ impl Certificate {
 
     /// The second field in the serial number of an automatically renewed certificate.
     pub(crate) fn second_field_of(serial: &str) -> Option<u64> {
-        let digits = serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES);
-        u64::from_str_radix(digits.filter(|_| serial.len() / 2 == SERIAL_BYTES_RENEWED)?, 16).ok()
+        second_field(serial).filter(|_| serial.len() / 2 == SERIAL_BYTES_RENEWED)
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
@@ -232,6 +235,10 @@ impl Certificate {
     }
 }
 
+fn second_field(serial: &str) -> Option<u64> {
+    u64::from_str_radix(serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES)?, 16).ok()
+}
+
 fn address(bytes: &[u8]) -> Option<String> {
     let address = match bytes.len() {
         4 => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
@@ -252,6 +259,9 @@ pub(super) const SERIAL_BYTES_RENEWING: usize = SERIAL_BYTES + 1;
 /// the time of the node's enrollment, follows the first. A confined client's certificate has an
 /// auth revision in that field.
 pub(super) const SERIAL_BYTES_RENEWED: usize = 2 * SERIAL_TIME_BYTES + 7;
+/// The serial number length of a manually renewed certificate whose second timestamp is the
+/// earliest issue time of its predecessor. Older versions ignore both, and use `not_before`.
+pub(super) const SERIAL_BYTES_EXTENDED: usize = SERIAL_BYTES_RENEWED - 1;
 /// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -175,8 +175,8 @@ pub(crate) fn use_signer(
     let hosts = &old.certificate().hosts;
     // Revocation goes by issue time, so an earlier time could make the new certificate revoked.
     let issued_at = SystemTime::now().max(old.certificate().issued_at());
-    let (renews, enrolled_ms) =
-        (old.certificate().is_auto_renewed(), old.certificate().enrolled_ms());
+    let renews = old.certificate().is_auto_renewed();
+    let enrolled_ms = old.certificate().enrolled_ms().filter(|_| renews);
     let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms, confined_at: None };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let authorities = read(&dir.join(CA_CERT_FILE), HINT)?;

@@ -37,7 +37,8 @@ pub enum Disconnect {
     CertificateNotAllowed,
     /// Our certificate was revoked.
     #[error(
-        "refused: our certificate was revoked. `quicraft token client NAME` enrolls NAME again"
+        "refused: our certificate was revoked. `quicraft token client NAME` or, with ca.key, \
+         `quicraft cert renew NAME --new-key` issues a new one"
     )]
     CertificateRevoked,
     /// The peer considers our certificate corrupt or unsupported.

@@ -40,6 +40,8 @@ pub(crate) enum CertCommand {
     /// updated with it. Any other certificate is signed with the CA key in the --certs directory,
     /// which is also used whenever it is present and NAME is given without --watch.
     ///
+    /// A revoked certificate stays revoked, unless NAME is a node or is renewed with --new-key.
+    ///
     /// With --watch, the command runs as a sidecar for a program that reads the files, such as an
     /// etcd client. It retries during outages, and exits if the certificate is revoked or expires.
     Renew(renew::RenewArgs),
@@ -47,7 +49,8 @@ pub(crate) enum CertCommand {
     ///
     /// All nodes reject the certificates issued to NAME so far and close its connections, and the
     /// join tokens that it created are revoked. To admit the client again, run `quicraft token
-    /// client NAME`. Requires the admin role.
+    /// client NAME`, or `quicraft cert renew NAME --new-key` where ca.key is stored. Requires
+    /// the admin role.
     ///
     /// If no certificate with this name is known, the command says so. It still revokes the name,
     /// because the cluster does not know a certificate that was issued offline and never used, but

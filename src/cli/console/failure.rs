@@ -408,7 +408,10 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
         Error::Unreachable { tried } if !tried.is_empty() => unreachable_text(error, tried, dials),
         Error::Denied { role } => match Denial::decode(role) {
             Denial::Revoked => {
-                format!("{error}: ask an administrator to run `quicraft token client NAME`")
+                format!(
+                    "{error}: ask an administrator to run `quicraft token client NAME` or, with \
+                 ca.key, `quicraft cert renew NAME --new-key`"
+                )
             }
             Denial::Confined => format!(
                 "{error}: stay within its prefixes, or ask an administrator to run `quicraft \

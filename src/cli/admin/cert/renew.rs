@@ -7,6 +7,8 @@
 //!
 //! - The private key is unchanged unless `--new-key` is given, and each file is replaced
 //!   atomically, so a concurrent reader always finds a matching certificate and key.
+//! - A revocation also covers the renewed certificate, even if the cluster was unreachable. Only a
+//!   single renewal of a node, or of a client with `--new-key`, admits its owner again.
 //! - With `--watch`, the reload command follows every change of the files, even one by another
 //!   process, and a slow or failing reload command never delays a renewal.
 
@@ -21,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
-use super::{certificates_in, read, revoke, short_validity_warning};
+use super::{certificates_in, read, short_validity_warning};
 use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
 use crate::client::{self, Client};
 use crate::config::count;
@@ -151,9 +153,7 @@ impl Renewal<'_> {
                 eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
             } else if !certificate.is_auto_renewed() {
                 let revocation = revocation_of(&revocations, &identity.owner());
-                if revoke::is_recorded(&file)
-                    || revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms()))
-                {
+                if revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms())) {
                     eprint_line(format_args!("skipping {}: it is revoked", file.display()));
                 } else {
                     all.push(renewal);
@@ -191,8 +191,13 @@ impl Renewal<'_> {
 
     /// Renews the certificate with the CA key in the certificate directory.
     fn sign(&self) -> Result {
-        let RenewArgs { days, new_key, cluster, .. } = self.args;
-        Authority::load(&cluster.certs)?.renew(&self.name, *days, *new_key)?;
+        let RenewArgs { all, watch, days, new_key, cluster, .. } = self.args;
+        let authority = Authority::load(&cluster.certs)?;
+        if *all || *watch {
+            authority.extend(&self.name, &read(&self.path())?[0], *days, *new_key)?;
+        } else {
+            authority.renew(&self.name, *days, *new_key)?;
+        }
         Ok(())
     }
 
@@ -220,6 +225,15 @@ impl Renewal<'_> {
             "Copy {each}{name}.crt{key} to the machine that uses the old certificate. A running \
              node reloads it within seconds, or immediately on SIGHUP."
         ));
+        if !self.args.all && !self.args.new_key {
+            let owner = read(&self.path()).ok().and_then(|chain| chain.first()?.owner());
+            let effect = if owner.is_some_and(|owner| owner.is_node) {
+                "its old key is now valid again: use --new-key if that key is compromised"
+            } else {
+                "it stays revoked: use --new-key to admit it again"
+            };
+            eprint_line(format_args!("If {name} was revoked, {effect}."));
+        }
         short_validity_warning(&self.path(), self.args.days).into_iter().for_each(eprint_line);
     }
 
@@ -322,9 +336,8 @@ fn fetch_revocations(cluster: &ClientFlags) -> Revocations {
     });
     let revoked = fetched.unwrap_or_else(|_| {
         eprint_line(
-            "warning: cannot read the cluster's revocations. Delete the files of removed nodes, \
-             and of clients that were revoked from another directory, because their renewed \
-             certificates are valid again",
+            "warning: cannot read the cluster's revocations. Revoked certificates are renewed \
+             too, but stay revoked, except on nodes of earlier releases",
         );
         Vec::new()
     });

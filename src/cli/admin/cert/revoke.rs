@@ -6,9 +6,7 @@
 //! fails if it is probably a misspelling of a known name.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use clap::Args;
 use serde_json::json;
@@ -21,8 +19,6 @@ use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
 use crate::proto::certificates::{CertificateRequest, KnownOwners, TokenInfo};
 use crate::proto::users::CertificateOwner;
 use crate::text::sanitize_fragment;
-
-const RECORD_EXTENSION: &str = "revoked";
 
 /// Arguments of `quicraft cert revoke`.
 #[derive(Clone, Debug, Args)]
@@ -69,9 +65,6 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
         let ranges = async || ranges_of(client, name).await.unwrap_or_default();
         let before = ranges().await;
         client.revoke(CertificateRequest::Revoke { owner: owner.clone() }).await?;
-        if let Err(error) = record_locally(&args.cluster.certs, &owner) {
-            eprint_line(format_args!("warning: cannot create {name}.{RECORD_EXTENSION}: {error}"));
-        }
         if before.is_some() && ranges().await != before {
             eprint_line(format_args!(
                 "Also withdrew its prefixes: {}",
@@ -95,23 +88,6 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
             _ => Ok(()),
         }
     })
-}
-
-/// Copies a revoked, manually issued certificate to `NAME.revoked`, so that `cert renew --all`
-/// recognizes it while the cluster is unreachable.
-fn record_locally(certs: &Path, owner: &CertificateOwner) -> io::Result<()> {
-    let file = certs.join(format!("{}.crt", owner.name));
-    let leaf = read(&file).ok().and_then(|chain| chain.into_iter().next());
-    if leaf.is_some_and(|it| !it.is_auto_renewed() && it.owner().as_ref() == Some(owner)) {
-        fs::copy(&file, file.with_extension(RECORD_EXTENSION))?;
-    }
-    Ok(())
-}
-
-/// Whether `cert revoke` has recorded the certificate in this file.
-pub(super) fn is_recorded(file: &Path) -> bool {
-    let revoked = fs::read(file.with_extension(RECORD_EXTENSION));
-    revoked.is_ok_and(|revoked| fs::read(file).is_ok_and(|current| current == revoked))
 }
 
 /// Fails if `name` is a client of an external CA, whose certificate the cluster cannot revoke.

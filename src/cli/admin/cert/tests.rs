@@ -45,6 +45,34 @@ fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
 }
 
 #[test]
+fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let authority = Authority::create(dir, "demo").unwrap();
+    let mut terms = pki::IssueParams::now(Duration::from_secs(3600), false);
+    terms.issued_at -= Duration::from_secs(60);
+    let cluster = authority.cluster();
+    for identity in [Identity::node(cluster, "n1"), Identity::client(cluster, "app", Role::Admin)] {
+        authority.issue(&identity, &[], terms, false).unwrap();
+    }
+    let load = || ["n1.crt", "app.crt"].map(|file| read(&dir.join(file)).unwrap().remove(0));
+    let first_ms = load()[0].earliest_issue_ms();
+    for (line, covered) in [
+        ("renew app", [true, true]),
+        ("renew --all", [true, true]),
+        ("renew --all --new-key", [true, true]),
+        ("renew n1", [false, true]),
+        ("renew app --new-key", [false, false]),
+    ] {
+        cert(dir, &Vec::from_iter(line.split(' '))).unwrap();
+        assert_eq!(load().map(|it| it.earliest_issue_ms() == first_ms), covered, "{line}");
+        let [_, app] = load();
+        assert!(app.issued_at() > terms.issued_at && !app.is_auto_renewed(), "{line}");
+        assert_eq!(app.confined_at(), None);
+    }
+}
+
+#[test]
 fn a_cluster_takes_three_commands_and_show_lists_it() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("certs");
