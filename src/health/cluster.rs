@@ -20,7 +20,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
 pub(super) fn symptoms(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     if !quorum.accepts_writes() && quorum.available(facts) >= quorum.size() {
-        found.push(writes_blocked(quorum));
+        found.push(partly_restored(facts, quorum).unwrap_or_else(|| writes_blocked(quorum)));
     }
     found.extend(behind(facts, quorum));
     if quorum.accepts_writes() && quorum.tolerance() == 0 && quorum.voters.len() > 2 {
@@ -220,6 +220,32 @@ fn reported_cause(facts: &ClusterState, silent: &MemberView) -> Option<Finding> 
     let causes = [Name::CertificateExpired, Name::AddressLost].map(Name::as_str);
     let is_it = |it: &&Finding| causes.contains(&it.name.as_str()) && it.members == [&*name];
     reported.find(is_it).cloned()
+}
+
+/// The finding for a restored cluster whose first election waits for voters with other data. The
+/// log of a restored member starts beyond the log of the old cluster.
+fn partly_restored(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
+    if facts.has_etcd_flags() || quorum.leader.is_some() {
+        return None;
+    }
+    let (restored, first) = facts.responding().find(|(_, it)| {
+        it.is_bootstrapping && it.status.commit_index > 1 && it.leaderless_ms >= Some(LEADERLESS_MS)
+    })?;
+    let left_out = facts.responding().filter(|(seen, it)| {
+        // Restored members differ in their index until they have agreed on the first revision.
+        let is_restored = it.is_bootstrapping && it.status.commit_index > 1;
+        seen.is_voter() && !is_restored && it.status.commit_index < first.status.commit_index
+    });
+    let list = names(left_out.map(|(seen, _)| seen));
+    let location =
+        format!("on the machine of {}, after stopping it and moving its data away", list.first()?);
+    let text = format!(
+        "a backup was restored on {}, but not on {}: {BOOTSTRAP_EFFECT}",
+        names([restored]).concat(),
+        list.join(", ")
+    );
+    let found = finding(Name::NoLeader, Severity::Bad, list, text);
+    Some(with_command(found, "quicraft snapshot restore FILE", &location))
 }
 
 /// The finding for writes that are blocked although enough voters are available.
