@@ -64,7 +64,11 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The disk is full, or a quota or file size limit was reached. Reads still work.
-    #[error("cannot {op} {}: {full}; a running node then resumes automatically", path.display())]
+    #[error(
+        "cannot {op} {}: {full}; a running node then resumes automatically, otherwise repeat \
+         the command",
+        path.display()
+    )]
     NoSpace {
         /// The failed operation, as a verb.
         op: &'static str,
