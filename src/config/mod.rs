@@ -54,6 +54,7 @@ pub use forms::{
 };
 pub use forms::{parse_size, parse_time, show_size};
 pub use keys::{KEYS, Key, MEMORY_BYTES_MIN};
+pub(crate) use paths::unexpanded_prefix;
 
 /// The configuration of `quicraft node`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,13 +5,17 @@ use std::path::Path;
 use super::{Config, Error, Origin};
 use crate::pki::CA_CERT_FILE;
 
+/// The first component of `path`, if it is shell syntax and no directory really has that name.
+pub(crate) fn unexpanded_prefix(path: &str) -> Option<&str> {
+    path.split('/').next().filter(|it| it.starts_with(['~', '$']) && !Path::new(it).exists())
+}
+
 impl Config {
-    /// Rejects a path that starts with shell syntax, unless a directory really has that name.
+    /// Rejects a path that starts with shell syntax.
     pub(super) fn check_unexpanded_paths(&self) -> Result<(), Error> {
         for key in super::KEYS.iter().filter(|key| matches!(key.value_name, "DIR" | "FILE")) {
             let path = key.field.show(self);
-            let first = path.split('/').next().unwrap_or_default();
-            if first.starts_with(['~', '$']) && !Path::new(first).exists() {
+            if let Some(first) = unexpanded_prefix(&path) {
                 let rule = format!(
                     "{} = {path:?} is invalid, because {first} is not expanded; use the full path",
                     key.name

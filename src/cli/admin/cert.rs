@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -22,7 +23,7 @@ use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
-use crate::config::count;
+use crate::config::{count, unexpanded_prefix};
 use crate::pki::{
     self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, Certificate, Error, Identity, IdentityKind,
     Issue, LEAF_DAYS_DEFAULT, Role, Subject,
@@ -123,9 +124,18 @@ pub(crate) struct Dir {
         alias = "dir",
         env = "QUICRAFT_CERTS",
         default_value = "certs",
-        value_name = "DIR"
+        value_name = "DIR",
+        value_parser = PathBufValueParser::new().try_map(check_expanded)
     )]
     pub dir: PathBuf,
+}
+
+/// Rejects a path such as that of `--certs=~/x`, which shells do not expand.
+fn check_expanded(path: PathBuf) -> std::result::Result<PathBuf, String> {
+    if let Some(first) = path.to_str().and_then(unexpanded_prefix) {
+        return Err(format!("{first} is not expanded; use the full path"));
+    }
+    Ok(path)
 }
 
 /// Flags for issuing a certificate.

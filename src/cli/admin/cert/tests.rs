@@ -73,6 +73,12 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
 }
 
 #[test]
+fn an_unexpanded_home_directory_is_rejected() {
+    let error = Cli::try_parse_from(["cert", "init", "--certs=~/x"]).err().unwrap();
+    assert!(error.to_string().contains("~ is not expanded"), "{error}");
+}
+
+#[test]
 fn a_cluster_takes_three_commands_and_show_lists_it() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("certs");
