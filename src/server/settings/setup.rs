@@ -42,12 +42,26 @@ pub(crate) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
     }
     renew_if_invalid(settings)?;
     let Settings { certs, name, .. } = settings;
-    let credentials = Credentials::load(certs, name)?;
+    let credentials = Credentials::load(certs, name).map_err(|it| suggest_name(settings, it))?;
     let identity = credentials.identity();
     if identity.is_node() && identity.name() == name {
         return Ok(credentials);
     }
     Err(Error::WrongCertificate { certificate: identity.to_string(), name: name.clone() })
+}
+
+/// Extends the advice for a missing file if the directory has the private key of only one member,
+/// and that is another member: `name` was probably not changed in a copied configuration file.
+fn suggest_name(settings: &Settings, mut error: pki::Error) -> pki::Error {
+    let has_key = |it: &&Member| settings.certs.join(format!("{}.key", it.name)).exists();
+    let owners: Vec<&Member> = settings.members.iter().filter(has_key).collect();
+    if let pki::Error::Missing { hint, .. } = &mut error
+        && let [Member { name, .. }] = owners[..]
+        && *name != settings.name
+    {
+        *hint = format!("if this node is {name}, set name = {name:?}; otherwise {hint}");
+    }
+    error
 }
 
 /// Loads the peer transport of a node that `quicraft etcd` started; `None` for any other node.

@@ -240,3 +240,17 @@ async fn a_reverse_link_is_closed_when_the_certificate_of_its_sender_expires() {
     wait_for_log(&cluster, 0, "n2 cannot be dialed").await;
     wait_for_log(&cluster, 1, "closing a connection: ").await;
 }
+
+#[test]
+fn a_name_that_was_left_in_a_copied_configuration_is_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let members = [1, 2].map(|id| {
+        format!("[[members]]\nid = {id}\nname = 'n{id}'\n")
+            + &format!("peer = '127.0.0.1:710{id}'\nclient = '127.0.0.1:700{id}'\n")
+    });
+    let config = format!("name = 'n1'\n{}", members.concat());
+    std::fs::write(root.path().join("node.toml"), config).unwrap();
+    let line = "quicraft cert init && quicraft cert node n2 && quicraft node --init";
+    let (ok, output) = harness::documents::run(root.path(), line);
+    assert!(!ok && output.contains("if this node is n2, set name = \"n2\""), "{output}");
+}
