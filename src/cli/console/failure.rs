@@ -410,7 +410,7 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
             Denial::Revoked => {
                 format!(
                     "{error}: ask an administrator to run `quicraft token client NAME` or, with \
-                 ca.key, `quicraft cert renew NAME --new-key`"
+                     ca.key, `quicraft cert renew NAME --new-key`"
                 )
             }
             Denial::Confined => format!(
