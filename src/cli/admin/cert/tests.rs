@@ -59,8 +59,9 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
     let first_ms = load()[0].earliest_issue_ms();
     for (line, covered) in [
         ("renew app", [true, true]),
-        ("renew --all", [true, true]),
-        ("renew --all --new-key", [true, true]),
+        // Without a client certificate, the command cannot read the revocations.
+        ("renew --all --name nobody", [true, true]),
+        ("renew --all --name nobody --new-key", [true, true]),
         ("renew n1", [false, true]),
         ("renew app --new-key", [false, false]),
     ] {
