@@ -94,9 +94,9 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
         .collect()
 }
 
-/// Returns the JSON fields that neither `docs/commands.md` nor `docs/audit.md` documents.
+/// Returns the JSON fields that `docs/commands.md` does not document.
 pub(crate) fn undocumented(current: &BTreeSet<String>) -> BTreeSet<&str> {
-    let page = concat!(include_str!("../../docs/commands.md"), include_str!("../../docs/audit.md"));
+    let page = include_str!("../../docs/commands.md");
     let paths = current.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
     let names = paths.map(|(_, path)| match path.strip_suffix(".p99.9") {
         Some(_) => "p99.9",

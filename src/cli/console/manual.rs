@@ -21,12 +21,16 @@ pub(crate) struct ManualArgs {
     search: Option<String>,
 }
 
-/// The sections that the messages of earlier versions refer to, each with its current page.
-const MOVED: [(&str, &str); 4] = [
+/// The pages and sections of released versions that have moved, each with its current location.
+const MOVED: &[(&str, &str)] = &[
+    ("etcd-cluster.md", "drop-in.md"),
+    ("etcd-flags.md", "drop-in.md#etcd-flags"),
     ("migrate.md#cancel-a-takeover", "migrate-reference.md"),
     ("migrate.md#interrupted-takeover", "migrate-reference.md"),
     ("backup.md#after-a-restore", "restore.md"),
     ("operate.md#change-a-nodes-address", "membership.md"),
+    ("audit.md", "security.md#auditing"),
+    ("unsafe.md", "guarantees.md#unsafe-operations"),
 ];
 /// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
 /// `build.rs` generates, so that editing a page does not recompile the library.
@@ -64,16 +68,15 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
 /// The text of a page, or of a section with its subsections. The reference may have the directory
 /// prefix of an alert or a link, and may lack the extension.
 fn look_up(reference: &str) -> Option<&'static str> {
-    let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
-    let path = MOVED.iter().find(|(old, _)| *old == reference).map_or(path, |(_, page)| page);
+    let (path, anchor) = split(reference);
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
     let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
-    // Released versions have these pages, whose sections have moved.
-    let (path, anchor) = match &*stem(path) {
-        "etcd-cluster" => ("drop-in.md", anchor),
-        "etcd-flags" => ("drop-in.md", "etcd-flags"),
-        _ => (path, anchor),
-    };
+    let moved = MOVED.iter().find(|(old, _)| {
+        let (page, section) = split(old);
+        stem(page) == stem(path) && (section.is_empty() || section == anchor)
+    });
+    let (path, section) = moved.map_or((path, ""), |(_, new)| split(new));
+    let anchor = if anchor.is_empty() { section } else { anchor };
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
     let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
     if anchor.is_empty() {
@@ -83,6 +86,11 @@ fn look_up(reference: &str) -> Option<&'static str> {
     let first = headings.next()?;
     let end = headings.find(|it| it.level <= first.level).map_or(page.len(), |it| it.offset);
     Some(&page[first.offset..end])
+}
+
+/// Splits a reference into its page and its anchor, which may be empty.
+fn split(reference: &str) -> (&str, &str) {
+    reference.split_once('#').unwrap_or((reference, ""))
 }
 
 /// References to the sections that mention `term` most often.
@@ -156,8 +164,20 @@ mod tests {
         for name in Name::all() {
             assert!(look_up(name.page()).is_some(), "{}", name.page());
         }
+    }
+
+    #[test]
+    fn released_references_lead_to_the_moved_text() {
         for (reference, _) in MOVED {
             assert!(look_up(reference).is_some(), "{reference}");
+        }
+        for (reference, heading) in [
+            ("audit", "## Auditing\n"),
+            ("docs/audit.md#log-lines", "### Log lines\n"),
+            ("backup#after-a-restore", "## After a restore\n"),
+            ("backup.md#enable-backups", "## Enable backups\n"),
+        ] {
+            assert!(look_up(reference).unwrap().starts_with(heading), "{reference}");
         }
     }
 
