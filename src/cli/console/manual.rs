@@ -31,6 +31,7 @@ const MOVED: &[(&str, &str)] = &[
     ("operate.md#change-a-nodes-address", "membership.md"),
     ("audit.md", "security.md#auditing"),
     ("unsafe.md", "guarantees.md#unsafe-operations"),
+    ("members.md", "membership-rules.md"),
 ];
 /// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
 /// `build.rs` generates, so that editing a page does not recompile the library.

@@ -85,7 +85,7 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
         }
         (Obstacle::Outdated, _) if has_etcd_flags => &format!(
             "move it aside, because it may hold other writes. If the other members have a quorum, \
-             {ADD_AGAIN} (see `quicraft manual members.md#first-member-without-its-data`)"
+             {ADD_AGAIN} (see `quicraft manual membership-rules.md#first-member-without-its-data`)"
         ),
         (Obstacle::Outdated, _) => return node::Error::Outdated(dir.to_owned()).to_string(),
         (Obstacle::Joining, _) if has_etcd_flags => {

@@ -20,13 +20,14 @@ pub(super) fn on_stopped(error: Error) -> Result {
         Error::Superseded { by } => format!(
             "according to {by}, this member has already been bootstrapped with other data. Check \
              --data-dir, and that its volume is mounted. If a majority has lost its data, see \
-             `quicraft manual members.md#majority-without-its-data`. If the other members have a \
-             quorum"
+             `quicraft manual membership-rules.md#majority-without-its-data`. If the other members \
+             have a quorum"
         ),
         Error::Outgrown { by, .. } => format!(
             "the data directory was emptied or rolled back after the member at {by} joined, and \
              must not form a second cluster. It keeps any writes made since then (see `quicraft \
-             manual members.md#first-member-without-its-data`). If the other members have a quorum"
+             manual membership-rules.md#first-member-without-its-data`). If the other members \
+             have a quorum"
         ),
         Error::LostEntries { .. } | Error::Data(DataError::Outdated(_)) => {
             "the data directory is an outdated copy that lacks acknowledged entries".to_owned()
