@@ -32,6 +32,9 @@ const MOVED: &[(&str, &str)] = &[
     ("audit.md", "security.md#auditing"),
     ("unsafe.md", "guarantees.md#unsafe-operations"),
     ("members.md", "membership-rules.md"),
+    ("recover.md#commands-with-etcds-flags", "drop-in.md"),
+    ("restore.md#restore-members-with-etcds-flags", "drop-in.md"),
+    ("restore.md#restoring-an-etcd-snapshot", "etcd.md"),
 ];
 /// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
 /// `build.rs` generates, so that editing a page does not recompile the library.
