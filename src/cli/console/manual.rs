@@ -35,6 +35,7 @@ const MOVED: &[(&str, &str)] = &[
     ("recover.md#commands-with-etcds-flags", "drop-in.md"),
     ("restore.md#restore-members-with-etcds-flags", "drop-in.md"),
     ("restore.md#restoring-an-etcd-snapshot", "etcd.md"),
+    ("commands.md#checking-an-etcd-member", "migrate-reference.md#takeover-checks"),
 ];
 /// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
 /// `build.rs` generates, so that editing a page does not recompile the library.
@@ -75,12 +76,13 @@ fn look_up(reference: &str) -> Option<&'static str> {
     let (path, anchor) = split(reference);
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
     let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
-    let moved = MOVED.iter().find(|(old, _)| {
-        let (page, section) = split(old);
-        stem(page) == stem(path) && (section.is_empty() || section == anchor)
+    let moved = MOVED.iter().find_map(|&(old, new)| {
+        let ((old_path, old_anchor), (new_path, new_anchor)) = (split(old), split(new));
+        let is_match = stem(old_path) == stem(path) && ["", anchor].contains(&old_anchor);
+        let is_renamed = old_anchor == anchor && !new_anchor.is_empty();
+        is_match.then_some((new_path, if is_renamed { new_anchor } else { anchor }))
     });
-    let (path, section) = moved.map_or((path, ""), |(_, new)| split(new));
-    let anchor = if anchor.is_empty() { section } else { anchor };
+    let (path, anchor) = moved.unwrap_or((path, anchor));
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
     let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
     if anchor.is_empty() {
