@@ -21,14 +21,16 @@ pub(crate) struct ManualArgs {
     search: Option<String>,
 }
 
-/// The pages and sections of released versions that have moved, each with its current location.
+/// The pages and sections of released versions that have moved, each with its current location. A
+/// row without a section applies to every section that its page no longer has.
 const MOVED: &[(&str, &str)] = &[
     ("etcd-cluster.md", "drop-in.md"),
     ("etcd-flags.md", "drop-in.md#etcd-flags"),
-    ("migrate.md#cancel-a-takeover", "migrate-reference.md"),
-    ("migrate.md#interrupted-takeover", "migrate-reference.md"),
-    ("backup.md#after-a-restore", "restore.md"),
-    ("operate.md#change-a-nodes-address", "membership.md"),
+    ("migrate.md", "migrate-reference.md"),
+    ("migrate.md#take-over-an-etcd-data-directory", "migrate.md#supervised-rollout"),
+    ("backup.md", "restore.md"),
+    ("operate.md", "membership.md"),
+    ("operate.md#take-a-first-backup", "operate.md#take-a-backup"),
     ("audit.md", "security.md#auditing"),
     ("unsafe.md", "guarantees.md#unsafe-operations"),
     ("members.md", "membership-rules.md"),
@@ -75,14 +77,20 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
 fn look_up(reference: &str) -> Option<&'static str> {
     let (path, anchor) = split(reference);
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
-    let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
-    let moved = MOVED.iter().find_map(|&(old, new)| {
+    let moved = MOVED.iter().filter_map(|&(old, new)| {
         let ((old_path, old_anchor), (new_path, new_anchor)) = (split(old), split(new));
         let is_match = stem(old_path) == stem(path) && ["", anchor].contains(&old_anchor);
         let is_renamed = old_anchor == anchor && !new_anchor.is_empty();
         is_match.then_some((new_path, if is_renamed { new_anchor } else { anchor }))
     });
-    let (path, anchor) = moved.unwrap_or((path, anchor));
+    [(path, anchor)].into_iter().chain(moved).find_map(|(path, anchor)| text_at(path, anchor))
+}
+
+fn stem(path: &str) -> String {
+    path.trim_end_matches(".md").to_lowercase()
+}
+
+fn text_at(path: &str, anchor: &str) -> Option<&'static str> {
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
     let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
     if anchor.is_empty() {
@@ -178,6 +186,9 @@ mod tests {
             assert!(look_up(reference).is_some(), "{reference}");
         }
         for (reference, heading) in [
+            ("migrate.md#cancel-a-takeover", "### Cancel a takeover\n"),
+            ("migrate.md#interrupted-takeover", "## Interrupted takeover\n"),
+            ("operate.md#change-a-nodes-address", "## Change a node's address\n"),
             ("audit", "## Auditing\n"),
             ("docs/audit.md#log-lines", "### Log lines\n"),
             ("backup#after-a-restore", "## After a restore\n"),
