@@ -16,7 +16,7 @@ use crate::proto::client::{Consistency, Get, Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::handshake::{Hello, VERSIONS, Versions};
 use crate::proto::inspect::AdminRequest;
-use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::{ChangeRefused, NodeId};
 use crate::server::{
@@ -140,6 +140,7 @@ impl Dispatcher {
         let service = &stream.service;
         let caller = &stream.caller;
         check_fence(service, &caller.identity)?;
+        check_size(service, &frame)?;
         match frame.kind {
             FrameKind::Write | FrameKind::WriteAnywhere => {
                 let is_anywhere = frame.kind == FrameKind::WriteAnywhere;
@@ -256,6 +257,19 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
             task::spawn(snapshot::run(number, is_partial, stream))
         }
     };
+    Ok(())
+}
+
+/// Limits a request to the size of one value, unless it is a read, whose keys may be longer.
+fn check_size(service: &Service, frame: &Frame) -> Result<(), Refusal> {
+    let limit = service.limits.value_bytes_max;
+    let is_read = matches!(
+        frame.kind,
+        FrameKind::Scan | FrameKind::History | FrameKind::Watch | FrameKind::Query
+    );
+    if !is_read && frame.body.len() > limit + FRAME_OVERHEAD_BYTES_MAX {
+        return Err(Refusal::TooLarge { limit: limit as u64 });
+    }
     Ok(())
 }
 
