@@ -420,7 +420,7 @@ impl Driver {
                 tracing::warn!(
                     "not bootstrapping a new cluster, because the cluster already exists according \
                      to {peer}; waiting for its leader. If this member has lost its data, see \
-                     `quicraft manual members.md#majority-without-its-data`"
+                     `quicraft manual membership-rules.md#majority-without-its-data`"
                 );
             } else if !missing.is_empty() {
                 let needed = match self.node.core().member_key() {
