@@ -56,10 +56,10 @@ use self::keys::keyspace::Keyspace;
 pub use self::keys::read_ahead::{LoadedValues, ReadAhead};
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 pub use self::keys::scratch::Scratch;
+use self::keys::shard_writer::ShardWriter;
 pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
 pub(crate) use self::keys::stamps::RevisionAtTime;
-use self::keys::tree::Tree;
 pub(crate) use self::keys::value::ReadMode;
 pub use self::keys::value::Value;
 pub use self::state::audit::{AuditLog, Recovery};
@@ -379,20 +379,20 @@ impl Store {
     /// Estimates the memory held by old versions and deleted keys, excluding what a memory
     /// compaction would not free.
     pub fn dead_bytes(&self) -> u64 {
-        self.space.sum(Tree::dead_bytes)
+        self.space.sum(ShardWriter::dead_bytes)
     }
 
     /// Estimates the bytes that aggressive memory compactions would free if all history were
     /// discarded. More accurate than [`Store::dead_bytes`] for many small keys.
     pub fn reclaimable_bytes(&self) -> u64 {
-        self.space.sum(|tree| {
-            tree.reclaimable_bytes().max(tree.dead_bytes()) + tree.values().fragmented_bytes()
+        self.space.sum(|writer| {
+            writer.reclaimable_bytes().max(writer.dead_bytes()) + writer.values().fragmented_bytes()
         })
     }
 
     /// The bytes of obsolete long values that the last memory compactions left for later ones.
     pub fn leftover_bytes(&self) -> u64 {
-        self.space.sum(|tree| tree.values().leftover_bytes())
+        self.space.sum(|writer| writer.values().leftover_bytes())
     }
 
     /// Whether outcomes of sessionless writes are cached and waiting to expire.

@@ -42,7 +42,7 @@ impl Store {
 
     /// Whether a file of evicted values was found corrupt.
     pub fn has_corrupt_values(&self) -> bool {
-        self.space.trees().iter().any(|tree| tree.arena().extents().has_corrupt())
+        self.space.writers().iter().any(|writer| writer.arena().extents().has_corrupt())
     }
 
     /// The memory of the shards with a full cache and no unsaved values.

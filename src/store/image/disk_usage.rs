@@ -5,7 +5,7 @@
 
 use crate::store::Store;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::keys::tree::Tree;
+use crate::store::keys::shard_writer::ShardWriter;
 
 impl Store {
     /// The size of the long values that have no final file yet.
@@ -15,7 +15,7 @@ impl Store {
 
     /// The most that the next snapshot writes if it reuses the files of the newest one.
     pub fn unwritten_bytes(&self) -> u64 {
-        let arenas = self.space.sum(Tree::unwritten_arena_bytes);
+        let arenas = self.space.sum(ShardWriter::unwritten_arena_bytes);
         with_parity(self.unwritten_value_bytes() + arenas + self.metadata_bytes())
     }
 
@@ -27,16 +27,16 @@ impl Store {
 
     /// Estimates the bytes in the store's files that no readable revision needs.
     pub fn garbage_bytes(&self) -> u64 {
-        self.space.sum(|tree| self.shard_garbage_bytes(tree)) + self.space.abandoned_bytes
+        self.space.sum(|writer| self.shard_garbage_bytes(writer)) + self.space.abandoned_bytes
     }
 
-    pub(super) fn shard_garbage_bytes(&self, tree: &Tree) -> u64 {
-        self.expired_bytes(tree) + tree.values().leftover_bytes()
+    pub(super) fn shard_garbage_bytes(&self, writer: &ShardWriter) -> u64 {
+        self.expired_bytes(writer) + writer.values().leftover_bytes()
     }
 
     /// Accounts for the files that a completed checkpoint has written, and the values it evicted.
     pub fn on_checkpoint(&mut self) {
-        self.space.trees_mut().iter_mut().for_each(Tree::on_written);
+        self.space.writers_mut().iter_mut().for_each(ShardWriter::on_written);
         self.space.measure();
         self.measure_retired();
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::extents::ExtentRef;
-use super::tree::Tree;
+use super::shard_writer::ShardWriter;
 
 /// The divided extents of a store, by address.
 pub(crate) struct DividedExtents(BTreeMap<usize, Division>);
@@ -17,9 +17,9 @@ struct Division {
 }
 
 impl DividedExtents {
-    pub(crate) fn of(trees: &[Tree]) -> DividedExtents {
+    pub(crate) fn of(writers: &[ShardWriter]) -> DividedExtents {
         let mut divided = BTreeMap::new();
-        let references = trees.iter().flat_map(|tree| tree.arena().extents().references());
+        let references = writers.iter().flat_map(|writer| writer.arena().extents().references());
         for reference in references.filter(|it| it.portion.is_some()) {
             let new = Division { len: reference.extent.len() as u64, referenced_bytes: 0 };
             divided.entry(address(reference)).or_insert(new).referenced_bytes += reference.bytes();

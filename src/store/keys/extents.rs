@@ -1,8 +1,9 @@
 //! Extents: append-only storage for long values, which an arena shares with its compacted copies
 //! so that a memory compaction copies the keys but only a few of the long values.
 //!
-//! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them. `tree`
-//! decides which values are long, and `image::compaction` which extents a compaction keeps.
+//! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them.
+//! `shard_writer` decides which values are long, and `image::compaction` which extents a compaction
+//! keeps.
 //!
 //! An extent starts in memory. A snapshot that has written it may *evict* it, after which its
 //! values are read from that file.

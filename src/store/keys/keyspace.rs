@@ -1,4 +1,4 @@
-//! The writer's view of the whole key space, with one [`Tree`] per shard.
+//! The writer's view of the whole key space, with one [`ShardWriter`] per shard.
 //!
 //! [`Keyspace::put`] and [`Keyspace::delete`] change a key at a revision, and [`Keyspace::publish`]
 //! makes the revision visible to readers. [`Keyspace::replace`] replaces adjacent shards with their
@@ -15,9 +15,9 @@ use super::divided::DividedExtents;
 use super::extents::{Extent, ExtentRef};
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
+use super::shard_writer::ShardWriter;
 use super::shards::{Shard, Shards};
 use super::stamps::StampWriter;
-use super::tree::Tree;
 use super::versions::VersionHeader;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
@@ -27,7 +27,7 @@ use crate::store::Error;
 /// The write handle for all shards.
 pub(crate) struct Keyspace {
     /// The write handle of each shard, in the same order as `shards`.
-    trees: Vec<Tree>,
+    writers: Vec<ShardWriter>,
     shards: Arc<Shards>,
     /// The author and time of each revision, which must be recorded before it is published.
     pub(crate) stamps: StampWriter,
@@ -50,23 +50,23 @@ pub(crate) struct Keyspace {
     free_bytes: u64,
 }
 
-/// A shard's inclusive lower key bound, and its tree.
-pub(crate) type NewShard = (Box<[u8]>, Tree);
+/// A shard's inclusive lower key bound, and its writer.
+pub(crate) type NewShard = (Box<[u8]>, ShardWriter);
 
 impl Keyspace {
     /// Creates an empty key space with one shard.
     pub(crate) fn new(arena_bytes: u64, seed: u64, oldest: Revision) -> Result<Keyspace, Error> {
-        let tree = Tree::new(arena_bytes, seed)?;
-        Ok(Keyspace::of(vec![(Box::default(), tree)], oldest))
+        let writer = ShardWriter::new(arena_bytes, seed)?;
+        Ok(Keyspace::of(vec![(Box::default(), writer)], oldest))
     }
 
     /// Creates a key space from shards in key order that hold all revisions since `retained_from`.
     pub(crate) fn of(shards: Vec<NewShard>, retained_from: Revision) -> Keyspace {
-        let (trees, shards) = split(shards);
+        let (writers, shards) = split(shards);
         let stamps = StampWriter::new();
         let shards = Arc::new(Shards::new(shards.into(), retained_from).with_stamps(stamps.log()));
         let mut all = Keyspace {
-            trees,
+            writers,
             shards,
             stamps,
             last: ChangeId::default(),
@@ -83,12 +83,12 @@ impl Keyspace {
         all
     }
 
-    pub(crate) fn trees(&self) -> &[Tree] {
-        &self.trees
+    pub(crate) fn writers(&self) -> &[ShardWriter] {
+        &self.writers
     }
 
-    pub(crate) fn trees_mut(&mut self) -> &mut [Tree] {
-        &mut self.trees
+    pub(crate) fn writers_mut(&mut self) -> &mut [ShardWriter] {
+        &mut self.writers
     }
 
     pub(crate) fn shards(&self) -> &Arc<Shards> {
@@ -116,11 +116,13 @@ impl Keyspace {
 
     /// The compression dictionaries, which are the same in every shard.
     pub(crate) fn dictionaries(&self) -> &Dictionaries {
-        self.trees[0].arena().dictionaries()
+        self.writers[0].arena().dictionaries()
     }
 
     pub(crate) fn used_dictionaries(&self) -> DictionarySet {
-        self.trees.iter().fold(DictionarySet::default(), |all, tree| all.union(tree.dictionaries))
+        self.writers
+            .iter()
+            .fold(DictionarySet::default(), |all, writer| all.union(writer.dictionaries))
     }
 
     /// Adds a dictionary; see [`Dictionaries::add`].
@@ -129,13 +131,13 @@ impl Keyspace {
         self.update_dictionaries(self.dictionaries());
         if is_added {
             // A shard from an older snapshot is assumed to use all dictionaries that precede it.
-            self.trees.iter_mut().for_each(|tree| tree.dictionaries.remove(number));
+            self.writers.iter_mut().for_each(|writer| writer.dictionaries.remove(number));
         }
         is_added
     }
 
     pub(crate) fn update_dictionaries(&self, newer: &Dictionaries) {
-        self.trees.iter().for_each(|tree| tree.arena().dictionaries().update(newer));
+        self.writers.iter().for_each(|writer| writer.arena().dictionaries().update(newer));
     }
 
     pub(crate) fn keys(&self) -> u64 {
@@ -143,12 +145,12 @@ impl Keyspace {
     }
 
     pub(crate) fn counts(&self) -> SizeCounts {
-        self.trees.iter().map(Tree::counts).fold(SizeCounts::default(), SizeCounts::plus)
+        self.writers.iter().map(ShardWriter::counts).fold(SizeCounts::default(), SizeCounts::plus)
     }
 
     /// Sums a statistic over all shards.
-    pub(crate) fn sum(&self, number: impl Fn(&Tree) -> u64) -> u64 {
-        self.trees.iter().map(number).sum()
+    pub(crate) fn sum(&self, number: impl Fn(&ShardWriter) -> u64) -> u64 {
+        self.writers.iter().map(number).sum()
     }
 
     /// Makes all changes up to `revision` visible to readers.
@@ -164,22 +166,22 @@ impl Keyspace {
 
     /// Sets whether new long values are stored in extents.
     pub(crate) fn use_extents(&mut self, uses_extents: bool) {
-        self.trees.iter_mut().for_each(|tree| tree.use_extents(uses_extents));
+        self.writers.iter_mut().for_each(|writer| writer.use_extents(uses_extents));
     }
 
     /// The plain length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
-        self.trees[self.shards.shard_index(key)].value_bytes(key)
+        self.writers[self.shards.shard_index(key)].value_bytes(key)
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.trees[self.shards.shard_index(key)].exists(key)
+        self.writers[self.shards.shard_index(key)].exists(key)
     }
 
     /// Prefetches the data needed to write these keys into the CPU caches.
     pub(crate) fn warm_up<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        let trees = &mut self.trees;
-        self.shards.by_shard(keys, |number, keys| trees[number].warm_up(keys));
+        let writers = &mut self.writers;
+        self.shards.by_shard(keys, |number, keys| writers[number].warm_up(keys));
     }
 
     /// Writes `key`. Returns its previous lease (`None` if it did not exist) and its new lease.
@@ -192,13 +194,13 @@ impl Keyspace {
     ) -> (Option<LeaseId>, LeaseId) {
         let at = self.last.next(revision);
         self.last = at;
-        self.change(key, |tree| tree.put(at, key, value, lease))
+        self.change(key, |writer| writer.put(at, key, value, lease))
     }
 
     /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
     pub(crate) fn delete(&mut self, revision: u64, key: &[u8]) -> Option<LeaseId> {
         let at = self.last.next(revision);
-        let old = self.change(key, |tree| tree.delete(at, key))?;
+        let old = self.change(key, |writer| writer.delete(at, key))?;
         self.last = at;
         Some(old)
     }
@@ -207,35 +209,35 @@ impl Keyspace {
     pub(crate) fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) {
         self.last = self.last.next(header.revision);
         let sub = self.last.sub;
-        self.change(key, |tree| tree.add(key, sub, header, value));
+        self.change(key, |writer| writer.add(key, sub, header, value));
     }
 
     #[inline]
-    fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Tree) -> T) -> T {
-        let tree = &mut self.trees[self.shards.shard_index(key)];
-        let (before, saved_before) = (tree.bytes(), tree.saved_bytes);
-        let others = self.keys - tree.counts().keys;
-        let extents_before = tree.values().bytes();
-        let changed = change(tree);
-        self.extent_bytes += tree.values().bytes() - extents_before;
-        self.keys = others + tree.counts().keys;
-        self.bytes += tree.bytes() - before;
-        self.saved_bytes += tree.saved_bytes - saved_before;
-        self.free_bytes = self.free_bytes.min(free_bytes(tree));
+    fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut ShardWriter) -> T) -> T {
+        let writer = &mut self.writers[self.shards.shard_index(key)];
+        let (before, saved_before) = (writer.bytes(), writer.saved_bytes);
+        let others = self.keys - writer.counts().keys;
+        let extents_before = writer.values().bytes();
+        let changed = change(writer);
+        self.extent_bytes += writer.values().bytes() - extents_before;
+        self.keys = others + writer.counts().keys;
+        self.bytes += writer.bytes() - before;
+        self.saved_bytes += writer.saved_bytes - saved_before;
+        self.free_bytes = self.free_bytes.min(free_bytes(writer));
         changed
     }
 
     /// Takes a point-in-time image of the shards for another thread to read.
     pub(crate) fn freeze(&mut self) -> FrozenKeys {
-        let all = self.trees.iter_mut().zip(self.shards.all());
-        let frozen = all.filter(|(tree, _)| tree.counts().nodes > 0).map(|(tree, shard)| {
-            let mut frozen = tree.freeze();
+        let all = self.writers.iter_mut().zip(self.shards.all());
+        let frozen = all.filter(|(writer, _)| writer.counts().nodes > 0).map(|(writer, shard)| {
+            let mut frozen = writer.freeze();
             frozen.from.clone_from(&shard.from);
             frozen
         });
         let mut shards: Vec<_> = frozen.collect();
         if shards.is_empty() {
-            shards.push(self.trees[0].freeze());
+            shards.push(self.writers[0].freeze());
         }
         FrozenKeys { shards }
     }
@@ -249,10 +251,10 @@ impl Keyspace {
         retained_from: Revision,
     ) -> Vec<Arc<Arena>> {
         let old = Arc::clone(&self.shards);
-        let (trees, new) = split(new);
+        let (writers, new) = split(new);
         let mut shards = old.all().to_vec();
         shards.splice(range.clone(), new);
-        self.trees.splice(range.clone(), trees);
+        self.writers.splice(range.clone(), writers);
         self.update_dictionaries(old.all()[0].arena.dictionaries());
         let retained_from = retained_from.max(Revision(old.retained_from()));
         let shards = Shards::new(shards.into(), retained_from);
@@ -269,38 +271,38 @@ impl Keyspace {
     }
 
     fn extent_bytes_where(&self, condition: fn(&Extent) -> bool) -> u64 {
-        self.sum(|tree| {
-            let matching = tree.arena().extents().references().filter(|it| condition(&it.extent));
-            matching.map(ExtentRef::bytes).sum::<u64>().min(tree.values().bytes())
+        self.sum(|writer| {
+            let matching = writer.arena().extents().references().filter(|it| condition(&it.extent));
+            matching.map(ExtentRef::bytes).sum::<u64>().min(writer.values().bytes())
         })
     }
 
     pub(crate) fn measure(&mut self) {
-        self.extent_bytes = self.sum(|tree| tree.values().bytes());
+        self.extent_bytes = self.sum(|writer| writer.values().bytes());
         self.evicted_bytes = self.extent_bytes_where(Extent::is_evicted);
         self.written_bytes = self.extent_bytes_where(Extent::is_written);
-        self.abandoned_bytes = DividedExtents::of(&self.trees).abandoned_bytes();
-        self.bytes = self.sum(Tree::bytes);
-        self.saved_bytes = self.sum(|tree| tree.saved_bytes);
+        self.abandoned_bytes = DividedExtents::of(&self.writers).abandoned_bytes();
+        self.bytes = self.sum(ShardWriter::bytes);
+        self.saved_bytes = self.sum(|writer| writer.saved_bytes);
         self.keys = self.counts().keys;
-        self.free_bytes = self.trees.iter().map(free_bytes).min().unwrap_or(0);
+        self.free_bytes = self.writers.iter().map(free_bytes).min().unwrap_or(0);
     }
 }
 
-fn split(shards: Vec<NewShard>) -> (Vec<Tree>, Vec<Shard>) {
-    let arena = |tree: &Tree| Arc::clone(tree.arena());
+fn split(shards: Vec<NewShard>) -> (Vec<ShardWriter>, Vec<Shard>) {
+    let arena = |writer: &ShardWriter| Arc::clone(writer.arena());
     shards
         .into_iter()
-        .map(|(from, tree)| {
-            let shard = Shard::new(from, arena(&tree));
-            (tree, shard)
+        .map(|(from, writer)| {
+            let shard = Shard::new(from, arena(&writer));
+            (writer, shard)
         })
         .unzip()
 }
 
-/// The free space in a tree's arena, less 1/16 of its capacity as headroom.
+/// The free space in a shard's arena, less 1/16 of its capacity as headroom.
 #[inline]
-fn free_bytes(tree: &Tree) -> u64 {
-    let arena = tree.arena();
+fn free_bytes(writer: &ShardWriter) -> u64 {
+    let arena = writer.arena();
     (arena.capacity_bytes() / 16 * 15).saturating_sub(arena.used_bytes())
 }

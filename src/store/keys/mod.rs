@@ -3,7 +3,7 @@
 //! The key space is divided into shards, each with its own arena. From the bottom up: `extents`
 //! (memory for long values) and `arena` (all other memory) contain the `unsafe` code; `records` and
 //! `versions` define the layout; `skiplist` orders the keys; `index` and `bucket` form the hash
-//! table; `change_log` records the order of changes; and `tree` writes to one shard.
+//! table; `change_log` records the order of changes; and `shard_writer` writes to one shard.
 //!
 //! Above these, `shards` and `changes` present all shards as one, `reader` and `count` read them,
 //! and `keyspace` writes them. `prefetch` speeds up scans and `count_index` counts, `frozen` reads
@@ -39,10 +39,10 @@ pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod records;
 pub(super) mod scratch;
+pub(super) mod shard_writer;
 pub(super) mod shards;
 pub(super) mod sizes;
 pub(super) mod skiplist;
 pub(super) mod stamps;
-pub(super) mod tree;
 pub(super) mod value;
 pub(super) mod versions;

@@ -51,9 +51,9 @@ impl Scratch {
         if *self == Scratch::Memory {
             return Ok(());
         }
-        for tree in space.trees_mut() {
-            tree.seal_extent(true);
-            let mut cached = tree.arena().extents().iter().filter(|it| !it.is_evicted());
+        for writer in space.writers_mut() {
+            writer.seal_extent(true);
+            let mut cached = writer.arena().extents().iter().filter(|it| !it.is_evicted());
             cached.try_for_each(|extent| self.evict(extent))?;
         }
         space.measure();

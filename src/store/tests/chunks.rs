@@ -30,8 +30,8 @@ fn put(fixture: &mut Fixture, key: u64) {
 /// Asserts that the arenas loaded from a snapshot equal the store's arenas byte for byte.
 fn assert_same_bytes(store: &Store, fixture: &Fixture, info: &SnapshotInfo) {
     let (loaded, _) = Store::load(&fixture.dir, &info.path, OPTIONS).unwrap();
-    let ours = store.space.trees().iter().filter(|tree| tree.counts().nodes > 0);
-    assert!(ours.map(|it| it.image()).eq(loaded.space.trees().iter().map(|it| it.image())));
+    let ours = store.space.writers().iter().filter(|writer| writer.counts().nodes > 0);
+    assert!(ours.map(|it| it.image()).eq(loaded.space.writers().iter().map(|it| it.image())));
 }
 
 #[test]
@@ -101,14 +101,15 @@ fn writes_during_a_snapshot_appear_in_the_next_one() {
         let store = &mut fixture.client.store;
         let meta = super::history::meta(store.applied_index());
         let checkpoint = store.checkpoint();
-        let before: Vec<Vec<u8>> = store.space.trees().iter().map(|it| it.image().into()).collect();
+        let before: Vec<Vec<u8>> =
+            store.space.writers().iter().map(|it| it.image().into()).collect();
         let mut on_progress = || {
             let key = fixture.random.below(2 * KEYS);
             put(&mut fixture, key);
         };
         let info = checkpoint.write(&dir, &meta, &Default::default(), &mut on_progress).unwrap();
         let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
-        assert!(loaded.space.trees().iter().map(|it| it.image()).eq(&before), "round {round}");
+        assert!(loaded.space.writers().iter().map(|it| it.image()).eq(&before), "round {round}");
     }
 }
 

@@ -277,11 +277,11 @@ fn a_copy_in_a_recycled_arena_is_byte_identical() {
         let image = compacted(compaction);
         assert!(fresh.image() == image.image(), "round {round}");
         drop(fresh);
-        let address = client.store.space.trees()[0].image().as_ptr();
+        let address = client.store.space.writers()[0].image().as_ptr();
         assert!(matches!(client.store.adopt(image), Adoption::Adopted));
         let memory = client.store.take_unused().pop().unwrap();
         spare = Some((memory, address));
-        let address = client.store.space.trees()[0].image().as_ptr();
+        let address = client.store.space.writers()[0].image().as_ptr();
         assert!(expected.is_none_or(|expected| expected == address), "round {round}");
         // The store behaves the same in a recycled arena.
         for (at, model) in &history[1000..] {

@@ -38,7 +38,7 @@ fn compact_aggressively(client: &mut Client) -> bool {
 }
 
 fn extents(client: &Client) -> Vec<Arc<Extent>> {
-    client.store.space.trees()[0].arena().extents().iter().cloned().collect()
+    client.store.space.writers()[0].arena().extents().iter().cloned().collect()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn long_values_may_exceed_the_arena_capacity() {
     let mut client = one_shard();
     let mut model = Model::new();
     let mut random = Random(3);
-    let arena_bytes = client.store.space.trees()[0].arena().capacity_bytes();
+    let arena_bytes = client.store.space.writers()[0].arena().capacity_bytes();
     client.store.options.arena_bytes = 4 * arena_bytes;
     assert_eq!(client.store.capacity(), arena_bytes / 16 * 15);
     for key in 0..arena_bytes / 100_000 * 3 / 2 {

@@ -57,7 +57,7 @@ fn file(fixture: &Fixture, number: usize) -> PathBuf {
 }
 
 pub(super) fn extent_hashes(store: &Store) -> Vec<String> {
-    let extents = store.space.trees().iter().flat_map(|tree| tree.arena().extents().iter());
+    let extents = store.space.writers().iter().flat_map(|writer| writer.arena().extents().iter());
     extents.map(|it| blake3::Hash::from(it.hash(it.len()).unwrap()).to_string()).collect()
 }
 

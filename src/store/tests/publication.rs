@@ -24,19 +24,19 @@ fn explore(
     model.max_branches = 100_000;
     model.max_duration = Some(std::time::Duration::from_secs(60));
     model.check(move || {
-        let mut tree = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
-        prepare(&mut tree);
-        let reader = tree.reader();
+        let mut writer = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
+        prepare(&mut writer);
+        let reader = writer.reader();
         let read = Arc::clone(&read);
         let other = loom::thread::spawn(move || read(&reader));
-        write(&mut tree);
+        write(&mut writer);
         other.join().unwrap();
     });
 }
 
-fn put(tree: &mut Keyspace, revision: u64, key: &[u8]) {
-    tree.put(revision, key, NewValue::Set(&revision.to_le_bytes()), NewLease::None);
-    tree.publish(Revision(revision));
+fn put(writer: &mut Keyspace, revision: u64, key: &[u8]) {
+    writer.put(revision, key, NewValue::Set(&revision.to_le_bytes()), NewLease::None);
+    writer.publish(Revision(revision));
 }
 
 fn value(reader: &Reader, key: &[u8], at: Revision) -> Option<u64> {
@@ -48,10 +48,10 @@ fn value(reader: &Reader, key: &[u8], at: Revision) -> Option<u64> {
 #[test]
 fn an_overwritten_key_has_the_value_of_the_revision_that_is_read() {
     explore(
-        |tree| put(tree, 1, b"key"),
-        |tree| {
-            put(tree, 2, b"key");
-            put(tree, 3, b"key");
+        |writer| put(writer, 1, b"key"),
+        |writer| {
+            put(writer, 2, b"key");
+            put(writer, 3, b"key");
         },
         |reader| {
             let at = reader.latest();
@@ -64,11 +64,11 @@ fn an_overwritten_key_has_the_value_of_the_revision_that_is_read() {
 #[test]
 fn a_published_key_is_visible_in_both_scan_directions() {
     explore(
-        |tree| {
-            put(tree, 1, b"a");
-            put(tree, 2, b"c");
+        |writer| {
+            put(writer, 1, b"a");
+            put(writer, 2, b"c");
         },
-        |tree| put(tree, 3, b"b"),
+        |writer| put(writer, 3, b"b"),
         |reader| {
             let at = reader.latest();
             let expected: &[&[u8]] = if at.0 == 3 { &[b"a", b"b", b"c"] } else { &[b"a", b"c"] };
@@ -90,8 +90,8 @@ fn a_key_is_found_in_a_bucket_that_fills() {
         let first = numbers[0];
         let new = numbers[before];
         explore(
-            move |tree| put_all(tree, &numbers[..before]),
-            move |tree| put(tree, new, &new.to_be_bytes()),
+            move |writer| put_all(writer, &numbers[..before]),
+            move |writer| put(writer, new, &new.to_be_bytes()),
             move |reader| {
                 let at = reader.latest();
                 assert_eq!(value(reader, &first.to_be_bytes(), at), Some(first));
@@ -116,8 +116,8 @@ fn no_key_is_missed_while_its_bucket_is_split() {
     let probes = [*stays.unwrap(), *moved.unwrap(), numbers[ENTRIES]];
     numbers.sort_unstable();
     explore(
-        move |tree| put_all(tree, &numbers),
-        |tree| put(tree, u64::MAX, b"one more"),
+        move |writer| put_all(writer, &numbers),
+        |writer| put(writer, u64::MAX, b"one more"),
         move |reader| {
             let at = reader.latest();
             for number in probes {
@@ -129,9 +129,9 @@ fn no_key_is_missed_while_its_bucket_is_split() {
 
 #[test]
 fn an_image_is_read_as_it_was_while_it_is_written_to() {
-    let frozen = |tree: &mut Keyspace| {
+    let frozen = |writer: &mut Keyspace| {
         let mut bytes = Vec::new();
-        let read: Result<(), ()> = tree.freeze().shards[0].read(4096, |block| {
+        let read: Result<(), ()> = writer.freeze().shards[0].read(4096, |block| {
             bytes.extend_from_slice(block);
             Ok(())
         });
@@ -139,10 +139,10 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
         bytes
     };
     let prepared = || {
-        let mut tree = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
-        put(&mut tree, 1, b"a");
-        put(&mut tree, 2, b"c");
-        tree
+        let mut writer = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
+        put(&mut writer, 1, b"a");
+        put(&mut writer, 2, b"c");
+        writer
     };
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(2);
@@ -150,8 +150,8 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
     model.max_duration = Some(std::time::Duration::from_secs(60));
     model.check(move || {
         let expected = frozen(&mut prepared());
-        let mut tree = prepared();
-        let image = tree.freeze();
+        let mut writer = prepared();
+        let image = writer.freeze();
         let reader = loom::thread::spawn(move || {
             let mut bytes = Vec::new();
             let read: Result<(), ()> = image.shards[0].read(4096, |block| {
@@ -161,8 +161,8 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
             assert_eq!(read, Ok(()));
             bytes
         });
-        put(&mut tree, 3, b"a");
-        put(&mut tree, 4, b"b");
+        put(&mut writer, 3, b"a");
+        put(&mut writer, 4, b"b");
         assert!(reader.join().unwrap() == expected);
     });
 }
@@ -170,8 +170,8 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
 /// The number of inline entries in a hash bucket.
 const ENTRIES: usize = 11;
 
-fn put_all(tree: &mut Keyspace, numbers: &[u64]) {
-    numbers.iter().for_each(|&number| put(tree, number, &number.to_be_bytes()));
+fn put_all(writer: &mut Keyspace, numbers: &[u64]) {
+    numbers.iter().for_each(|&number| put(writer, number, &number.to_be_bytes()));
 }
 
 fn hash(number: u64) -> u64 {

@@ -144,7 +144,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     fixture.save();
     fixture.dir.retain(1).unwrap();
     // Allow for a partially filled last extent and last chunk in each shard.
-    let keys = fixture.client.store.space.sum(|tree| tree.arena().used_bytes());
+    let keys = fixture.client.store.space.sum(|writer| writer.arena().used_bytes());
     let most =
         all + 2 * fixture.client.store.shards() + (keys / u64::from(OPTIONS.chunk_bytes)) as usize;
     assert!(fixture.names().len() <= most, "{:?}", fixture.names());

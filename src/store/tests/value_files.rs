@@ -46,7 +46,7 @@ fn assert_intact(fixture: &Fixture) {
 /// The name of an evicted extent's file.
 fn file_name(fixture: &Fixture, number: usize, set: &str) -> String {
     let extent =
-        fixture.client.store.space.trees()[0].arena().extents().iter().nth(number).unwrap();
+        fixture.client.store.space.writers()[0].arena().extents().iter().nth(number).unwrap();
     assert!(extent.is_evicted());
     format!("{}.{set}.values", blake3::Hash::from(extent.hash(extent.len()).unwrap()))
 }
@@ -160,7 +160,7 @@ fn an_urgent_snapshot_evicts_as_it_writes_and_keeps_those_files_if_it_fails() {
     let mut fixture = Fixture::of(Client::of(newest(CACHED)));
     (0..KEYS).for_each(|key| fixture.put(key));
     let store = &mut fixture.client.store;
-    let first = Arc::clone(store.space.trees()[0].arena().extents().iter().next().unwrap());
+    let first = Arc::clone(store.space.writers()[0].arena().extents().iter().next().unwrap());
     let (meta, unsaved) = (store.describe([0; 16]).meta, store.unsaved_bytes());
     let pace = Pace { urgent: Arc::new(true.into()), ..Pace::default() };
     let mut cancel = || pace.cancel.store(first.is_evicted(), Ordering::Relaxed);
@@ -179,7 +179,7 @@ fn a_snapshot_frees_each_temporary_copy_before_it_writes_the_next_file() {
     (0..KEYS).for_each(|key| fixture.put(key));
     let store = &mut fixture.client.store;
     store.maybe_spill(&Scratch::Files(std::env::temp_dir())).unwrap();
-    let arena = Arc::clone(store.space.trees()[0].arena());
+    let arena = Arc::clone(store.space.writers()[0].arena());
     let (meta, mut counts) = (store.describe([0; 16]).meta, Vec::new());
     let mut count = || counts.push(arena.extents().iter().filter(|it| it.is_in_scratch()).count());
     store.checkpoint().write(&fixture.dir, &meta, &Pace::default(), &mut count).unwrap();

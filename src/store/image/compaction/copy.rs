@@ -17,9 +17,9 @@ use crate::store::keys::change_log::{self, ChangeId, ChangeRef, Cursor};
 use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::prefetch::Prefetch;
 use crate::store::keys::records::{self, Node};
+use crate::store::keys::shard_writer::ShardWriter;
 use crate::store::keys::shards::Shard;
 use crate::store::keys::skiplist;
-use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::Version;
 use crate::store::{Error, Unreadable};
 
@@ -33,10 +33,10 @@ pub(super) enum Sizing {
 }
 
 impl Sizing {
-    pub(super) fn of(self, tree: &Tree) -> u64 {
+    pub(super) fn of(self, writer: &ShardWriter) -> u64 {
         match self {
-            Sizing::Total => tree.bytes(),
-            Sizing::Arena => tree.arena().used_bytes(),
+            Sizing::Total => writer.bytes(),
+            Sizing::Arena => writer.arena().used_bytes(),
         }
     }
 }
@@ -109,16 +109,17 @@ impl ShardBuilder {
             find_change_ids(arena, &mut copied[start..], &self.shards);
         }
         self.add_change_logs(copied);
-        self.shards.iter_mut().for_each(|(_, tree)| tree.complete());
+        self.shards.iter_mut().for_each(|(_, writer)| writer.complete());
         Ok(self.shards)
     }
 
     fn start_shard(&mut self, from: &[u8]) -> Result<(), Error> {
         let CopyOptions { arena_bytes, uses_extents, .. } = self.options;
-        let writer = self.spare.take().map_or_else(|| Arena::reserve(arena_bytes), Ok)?;
-        let mut tree = Tree::with_capacity(writer, self.hash_seed, self.keys, self.bytes);
-        tree.use_extents(uses_extents);
-        self.shards.push((from.into(), tree));
+        let arena_writer = self.spare.take().map_or_else(|| Arena::reserve(arena_bytes), Ok)?;
+        let mut writer =
+            ShardWriter::with_capacity(arena_writer, self.hash_seed, self.keys, self.bytes);
+        writer.use_extents(uses_extents);
+        self.shards.push((from.into(), writer));
         Ok(())
     }
 
@@ -170,13 +171,13 @@ impl ShardBuilder {
     fn share_extents(&mut self, arena: &Arena, usage: &Usage, budget: &mut Budget) -> Vec<Sharing> {
         let CopyOptions { sizing, effort, .. } = self.options;
         let fits_on_disk = usage.by_shard.iter().flatten().sum::<u64>() <= budget.disk_bytes;
-        let sharing = self.shards.iter_mut().zip(&usage.by_shard).map(|((_, tree), readable)| {
+        let sharing = self.shards.iter_mut().zip(&usage.by_shard).map(|((_, writer), readable)| {
             if usage.by_shard.len() == 1 {
-                Sharing::choose(arena, usage, tree, effort, budget)
+                Sharing::choose(arena, usage, writer, effort, budget)
             } else if sizing == Sizing::Arena || !fits_on_disk || !usage.unreadable.is_empty() {
-                Sharing::apportion(arena, usage, readable, tree)
+                Sharing::apportion(arena, usage, readable, writer)
             } else {
-                Sharing::inherit(arena, readable, tree)
+                Sharing::inherit(arena, readable, writer)
             }
         });
         sharing.collect()
@@ -339,7 +340,7 @@ impl<'a> KeyWalker<'a> {
 
     fn finish(
         &self,
-        tree: &mut Tree,
+        writer: &mut ShardWriter,
         sharing: &Sharing,
         added: impl FnMut(u64, ChangeRef),
     ) -> Result<(), Unreadable> {
@@ -349,7 +350,7 @@ impl<'a> KeyWalker<'a> {
                 let value = sharing.content(version).inspect_err(|&error| result = Err(error));
                 Some((version.header(), value.ok()?))
             });
-            tree.add_new(self.key, versions, added);
+            writer.add_new(self.key, versions, added);
         }
         result
     }

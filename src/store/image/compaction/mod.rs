@@ -34,8 +34,8 @@ use crate::store::keys::change_log::Entry;
 use crate::store::keys::changes::Changes;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::keyspace::NewShard;
+use crate::store::keys::shard_writer::ShardWriter;
 use crate::store::keys::shards::Shards;
-use crate::store::keys::tree::Tree;
 use crate::store::{Error, Store, Unreadable};
 
 /// A planned memory compaction of one or more adjacent shards.
@@ -169,7 +169,7 @@ impl CompactedShards {
 
     /// The current size of the largest new arena.
     pub fn bytes(&self) -> u64 {
-        self.trees().map(|tree| tree.arena().used_bytes()).max().unwrap_or(0)
+        self.writers().map(|writer| writer.arena().used_bytes()).max().unwrap_or(0)
     }
 
     /// The contents of the first new arena.
@@ -178,19 +178,19 @@ impl CompactedShards {
         self.new[0].1.image()
     }
 
-    fn trees(&self) -> impl Iterator<Item = &Tree> {
-        self.new.iter().map(|(_, tree)| tree)
+    fn writers(&self) -> impl Iterator<Item = &ShardWriter> {
+        self.new.iter().map(|(_, writer)| writer)
     }
 
-    fn is_worth_adopting(&self, old: &[Tree]) -> bool {
+    fn is_worth_adopting(&self, old: &[ShardWriter]) -> bool {
         let freed = self.freed_bytes;
         // In a shard with many value files, one step frees less than its share.
         let cost = self.bytes().max(VALUE_FILE_BYTES);
         let least = DEAD_BYTES_MIN.max((self.source.bytes / FREED_DIVISOR).min(cost));
         let is_resharding = old.len() > 1 || self.new.len() > 1;
         // The quota counts plain bytes, which a copy can free without being smaller.
-        let new_saved: u64 = self.trees().map(|tree| tree.saved_bytes).sum();
-        let frees_any = freed > 0 || new_saved < old.iter().map(|tree| tree.saved_bytes).sum();
+        let new_saved: u64 = self.writers().map(|writer| writer.saved_bytes).sum();
+        let frees_any = freed > 0 || new_saved < old.iter().map(|writer| writer.saved_bytes).sum();
         let frees_files = matches!(self.effort, Effort::Reclaim { .. })
             && (self.copy.has_replaced || freed > self.bytes() / FREED_DIVISOR);
         is_resharding
@@ -216,13 +216,13 @@ impl CompactedShards {
                 break;
             }
             group.iter().for_each(|change: &Entry<'_>| change.node.prefetch());
-            for (at, (_, tree)) in self.new.iter_mut().enumerate() {
+            for (at, (_, writer)) in self.new.iter_mut().enumerate() {
                 let keys = group.iter().map(|change| change.node.key());
-                tree.warm_up(keys.filter(|key| number(key) == at));
+                writer.warm_up(keys.filter(|key| number(key) == at));
             }
             for Entry { id, node, version } in group.drain(..) {
-                let tree = &mut self.new[number(node.key())].1;
-                tree.add(node.key(), id.sub, version.header(), &version.plain().stored()?);
+                let writer = &mut self.new[number(node.key())].1;
+                writer.add(node.key(), id.sub, version.header(), &version.plain().stored()?);
             }
         }
         *newest = until;
@@ -258,7 +258,7 @@ impl Store {
     }
 
     pub fn shards(&self) -> usize {
-        self.space.trees().len()
+        self.space.writers().len()
     }
 
     /// Directs new long values to extents that the compaction does not share. The copy replays
@@ -266,8 +266,8 @@ impl Store {
     pub fn start_compaction(&mut self, compaction: &Compaction) {
         // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
         if self.uncached_bytes() > 0 || self.options.shard_bytes < u64::MAX {
-            let trees = &mut self.space.trees_mut()[compaction.source.range.clone()];
-            trees.iter_mut().for_each(|tree| tree.seal_extent(true));
+            let writers = &mut self.space.writers_mut()[compaction.source.range.clone()];
+            writers.iter_mut().for_each(|writer| writer.seal_extent(true));
         }
     }
 
@@ -294,8 +294,8 @@ impl Store {
         }
         let range = compacted.source.range.clone();
         let record = (self.compactions + 1, oldest.0);
-        let mark = |tree: &mut Tree| (tree.compaction, tree.compacted_below) = record;
-        let old = &self.space.trees()[range.clone()];
+        let mark = |writer: &mut ShardWriter| (writer.compaction, writer.compacted_below) = record;
+        let old = &self.space.writers()[range.clone()];
         let is_wanted = compacted.is_worth_adopting(old) && !compacted.is_incomplete;
         let until = self.position(old);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
@@ -304,34 +304,37 @@ impl Store {
             return Adoption::Behind(Box::new(CatchUp { compacted, until }));
         }
         if !is_wanted || is_behind || compacted.replay(until).is_err() {
-            let old = &mut self.space.trees_mut()[range];
+            let old = &mut self.space.writers_mut()[range];
             old.iter_mut().for_each(mark);
             if !is_wanted && let ([old], [(_, new)]) = (old, &compacted.new[..]) {
                 old.adopt_dead_stats(new);
             }
             return self.discard(&compacted);
         }
-        let (new, old) = (counts(compacted.trees()), counts(old));
+        let (new, old) = (counts(compacted.writers()), counts(old));
         assert_eq!(
             (new.keys, new.live_bytes),
             (old.keys, old.live_bytes),
             "compacted shards match the shards that they replace"
         );
         self.compactions += 1;
-        compacted.new.iter_mut().for_each(|(_, tree)| mark(tree));
+        compacted.new.iter_mut().for_each(|(_, writer)| mark(writer));
         let retired = self.space.replace(range, compacted.new, oldest);
         self.space.use_extents(self.level >= level::EXTENTS);
         self.retire(retired);
         Adoption::Adopted
     }
 
-    fn position(&self, trees: &[Tree]) -> Position {
-        Position { revision: self.revision, changes: trees.iter().map(Tree::changes).sum() }
+    fn position(&self, writers: &[ShardWriter]) -> Position {
+        Position {
+            revision: self.revision,
+            changes: writers.iter().map(ShardWriter::changes).sum(),
+        }
     }
 
     fn discard(&mut self, compacted: &CompactedShards) -> Adoption {
         self.compactions += 1;
-        self.retire(compacted.trees().map(|tree| Arc::clone(tree.arena())));
+        self.retire(compacted.writers().map(|writer| Arc::clone(writer.arena())));
         Adoption::Declined
     }
 
@@ -357,7 +360,8 @@ impl Store {
         let extents = self.retired.iter().flat_map(|arena| arena.extents().iter());
         let mut extents: BTreeMap<_, _> = extents.map(|it| (Arc::as_ptr(it), it)).collect();
         if !extents.is_empty() {
-            let live = self.space.trees().iter().flat_map(|tree| tree.arena().extents().iter());
+            let live =
+                self.space.writers().iter().flat_map(|writer| writer.arena().extents().iter());
             live.for_each(|extent| _ = extents.remove(&Arc::as_ptr(extent)));
         }
         let bytes = |is_evicted| -> u64 {
@@ -387,8 +391,8 @@ impl Store {
     }
 }
 
-fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> SizeCounts {
-    trees.into_iter().map(Tree::counts).fold(SizeCounts::default(), SizeCounts::plus)
+fn counts<'a>(writers: impl IntoIterator<Item = &'a ShardWriter>) -> SizeCounts {
+    writers.into_iter().map(ShardWriter::counts).fold(SizeCounts::default(), SizeCounts::plus)
 }
 
 /// The number of changes that are prefetched together during catch-up.

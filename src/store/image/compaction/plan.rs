@@ -15,12 +15,12 @@ use crate::proto::level;
 use crate::store::Store;
 use crate::store::keys::divided::DividedExtents;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::keys::tree::Tree;
+use crate::store::keys::shard_writer::ShardWriter;
 
 impl Store {
     /// Whether compacting some shard is likely to free enough memory for the copy to be adopted.
     pub fn is_worth_compacting(&self) -> bool {
-        self.space.trees().iter().any(is_worth_compacting)
+        self.space.writers().iter().any(is_worth_compacting)
     }
 
     /// Whether a shard is large enough to be split, or the store has several shards although it
@@ -39,15 +39,16 @@ impl Store {
         compactions: u64,
     ) -> Option<Compaction> {
         let effort = if aggressive { Effort::Aggressive } else { Effort::Normal };
-        self.plan(effort, compactions, |tree| is_full || is_worth_compacting(tree))
+        self.plan(effort, compactions, |writer| is_full || is_worth_compacting(writer))
     }
 
     /// Like [`Store::next_compaction`], but only if the freed memory justifies the snapshot writes
     /// that the compaction causes: the shard's whole arena, and the long values that it copies.
     pub fn next_profitable_compaction(&self, compactions: u64) -> Option<Compaction> {
-        self.plan(Effort::Low, compactions, |tree| {
-            let cost = tree.arena().used_bytes().min(tree.bytes() / PROFITABLE_DIVISOR);
-            self.expired_bytes(tree) >= cost.max(tree.bytes() / DEAD_DIVISOR).max(DEAD_BYTES_MIN)
+        self.plan(Effort::Low, compactions, |writer| {
+            let cost = writer.arena().used_bytes().min(writer.bytes() / PROFITABLE_DIVISOR);
+            self.expired_bytes(writer)
+                >= cost.max(writer.bytes() / DEAD_DIVISOR).max(DEAD_BYTES_MIN)
         })
     }
 
@@ -58,24 +59,27 @@ impl Store {
         space_is_needed: bool,
         compactions: u64,
     ) -> Option<Compaction> {
-        let due = self.space.trees().iter().enumerate().filter(|(_, tree)| {
+        let due = self.space.writers().iter().enumerate().filter(|(_, writer)| {
             let has_much =
-                self.shard_garbage_bytes(tree) + self.space.abandoned_bytes >= tree.bytes() / 8;
-            tree.compaction <= compactions && self.can_copy(tree) && (space_is_needed || has_much)
+                self.shard_garbage_bytes(writer) + self.space.abandoned_bytes >= writer.bytes() / 8;
+            writer.compaction <= compactions
+                && self.can_copy(writer)
+                && (space_is_needed || has_much)
         });
-        let (number, _) = due.max_by_key(|(_, tree)| tree.compactable_bytes())?;
+        let (number, _) = due.max_by_key(|(_, writer)| writer.compactable_bytes())?;
         Some(self.plan_shard(number, Effort::Reclaim { space_is_needed }))
     }
 
     /// A shard whose history is too long to copy waits until that history is compacted.
-    fn can_copy(&self, tree: &Tree) -> bool {
-        self.history_copy_bytes(tree) <= self.compaction_headroom()
+    fn can_copy(&self, writer: &ShardWriter) -> bool {
+        self.history_copy_bytes(writer) <= self.compaction_headroom()
     }
 
     /// Plans a compaction that copies the values out of corrupt extents.
     pub fn next_repair_compaction(&self, compactions: u64) -> Option<Compaction> {
-        let is_due = |it: &Tree| it.compaction <= compactions && it.arena().extents().has_corrupt();
-        let number = self.space.trees().iter().position(is_due)?;
+        let is_due =
+            |it: &ShardWriter| it.compaction <= compactions && it.arena().extents().has_corrupt();
+        let number = self.space.writers().iter().position(is_due)?;
         let mut compaction = self.plan_shard(number, Effort::Low);
         compaction.source.is_repair = true;
         Some(compaction)
@@ -85,31 +89,32 @@ impl Store {
         &self,
         effort: Effort,
         compactions: u64,
-        is_due: impl Fn(&Tree) -> bool,
+        is_due: impl Fn(&ShardWriter) -> bool,
     ) -> Option<Compaction> {
-        let trees = self.space.trees();
+        let writers = self.space.writers();
         let split_bytes = self.shard_bytes_max() / SPLIT_FACTOR;
         if let Some(number) = self.oversized_shard() {
             return Some(self.plan_split(number));
         }
-        let is_small =
-            |pair: &[Tree]| self.sizing().of(&pair[0]) + self.sizing().of(&pair[1]) < split_bytes;
-        if let Some(number) = trees.windows(2).position(is_small) {
+        let is_small = |pair: &[ShardWriter]| {
+            self.sizing().of(&pair[0]) + self.sizing().of(&pair[1]) < split_bytes
+        };
+        if let Some(number) = writers.windows(2).position(is_small) {
             return Some(self.compaction(number..number + 2, None));
         }
-        let worth = trees.iter().enumerate().filter(|(_, tree)| {
-            self.can_copy(tree) && tree.compaction <= compactions && is_due(tree)
+        let worth = writers.iter().enumerate().filter(|(_, writer)| {
+            self.can_copy(writer) && writer.compaction <= compactions && is_due(writer)
         });
-        let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
+        let (number, writer) = worth.max_by_key(|(_, writer)| writer.compactable_bytes())?;
         // Split even above `split_bytes_max`: compacting without a split needs almost as much.
-        if self.should_split(tree) && self.split_value_bytes(tree) <= tree.bytes() / 4 {
+        if self.should_split(writer) && self.split_value_bytes(writer) <= writer.bytes() / 4 {
             return Some(self.plan_split(number));
         }
         Some(self.plan_shard(number, effort))
     }
 
     fn plan_split(&self, number: usize) -> Compaction {
-        let bytes = self.sizing().of(&self.space.trees()[number]);
+        let bytes = self.sizing().of(&self.space.writers()[number]);
         let outputs_max = SHARDS_MAX - self.shards();
         let split_bytes =
             (self.shard_bytes_max() / SPLIT_FACTOR).max(bytes / outputs_max as u64 + 1);
@@ -125,14 +130,14 @@ impl Store {
     /// Plans a compaction of adjacent shards at the current revision. If `split_bytes` is given,
     /// the output is split into shards of that size.
     pub(crate) fn compaction(&self, range: Range<usize>, split_bytes: Option<u64>) -> Compaction {
-        let trees = &self.space.trees()[range.clone()];
-        let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
-        let bytes = sum(Tree::bytes);
-        let arena_copy: u64 = trees.iter().map(|tree| self.arena_copy_bytes(tree)).sum();
+        let writers = &self.space.writers()[range.clone()];
+        let sum = |number: fn(&ShardWriter) -> u64| writers.iter().map(number).sum::<u64>();
+        let bytes = sum(ShardWriter::bytes);
+        let arena_copy: u64 = writers.iter().map(|writer| self.arena_copy_bytes(writer)).sum();
         let free = self.compaction_headroom().saturating_sub(arena_copy);
-        let values = sum(|tree| tree.values().bytes());
+        let values = sum(|writer| writer.values().bytes());
         let sizing = self.sizing();
-        let may_copy_all = sizing == Sizing::Total && (split_bytes.is_some() || trees.len() > 1);
+        let may_copy_all = sizing == Sizing::Total && (split_bytes.is_some() || writers.len() > 1);
         // Copying less than one extent would never free a sparse one.
         let value_bytes_max = (free / 2).max(EXTENT_BYTES as u64);
         let value_copy = if may_copy_all { values } else { values.min(value_bytes_max) };
@@ -142,9 +147,9 @@ impl Store {
                 shards: Arc::clone(self.space.shards()),
                 range,
                 oldest: Revision(self.space.shards().oldest()),
-                newest: self.position(trees),
+                newest: self.position(writers),
                 bytes,
-                keys: counts(trees).keys,
+                keys: counts(writers).keys,
                 is_repair: false,
             },
             options: CopyOptions {
@@ -157,10 +162,10 @@ impl Store {
             budget: Budget {
                 memory_bytes: if may_copy_all { values } else { value_bytes_max },
                 disk_bytes: u64::MAX,
-                divided: DividedExtents::of(self.space.trees()),
+                divided: DividedExtents::of(self.space.writers()),
                 report: CopyReport::default(),
             },
-            unsplit_bytes: if let [only] = trees { only.unsplit_bytes } else { 0 },
+            unsplit_bytes: if let [only] = writers { only.unsplit_bytes } else { 0 },
             growth_bytes_max: (free.saturating_sub(value_copy) / 2).max(self.memory_bytes() / 64),
             spare: None,
         }
@@ -179,30 +184,31 @@ impl Store {
         }
     }
 
-    fn should_split(&self, tree: &Tree) -> bool {
-        self.sizing().of(tree) > self.shard_bytes_max().max(tree.unsplit_bytes.saturating_mul(2))
+    fn should_split(&self, writer: &ShardWriter) -> bool {
+        self.sizing().of(writer)
+            > self.shard_bytes_max().max(writer.unsplit_bytes.saturating_mul(2))
             && self.shards() < SHARDS_MAX / 8 * 7
     }
 
     fn oversized_shard(&self) -> Option<usize> {
-        let fits = |tree: &Tree| {
-            arena_copy_bytes_max(tree) + self.split_value_bytes(tree) <= self.headroom()
+        let fits = |writer: &ShardWriter| {
+            arena_copy_bytes_max(writer) + self.split_value_bytes(writer) <= self.headroom()
         };
-        self.space.trees().iter().position(|tree| self.should_split(tree) && fits(tree))
+        self.space.writers().iter().position(|writer| self.should_split(writer) && fits(writer))
     }
 
     /// The most bytes of long values that splitting a shard copies.
-    fn split_value_bytes(&self, tree: &Tree) -> u64 {
-        self.sizing().of(tree) - tree.arena().used_bytes()
+    fn split_value_bytes(&self, writer: &ShardWriter) -> u64 {
+        self.sizing().of(writer) - writer.arena().used_bytes()
     }
 
     /// Estimates the bytes that have become unreadable since the shard's last compaction, assuming
     /// that the obsolete versions are spread evenly over the revisions.
-    pub(crate) fn expired_bytes(&self, tree: &Tree) -> u64 {
-        let values = tree.values();
+    pub(crate) fn expired_bytes(&self, writer: &ShardWriter) -> u64 {
+        let values = writer.values();
         let leftover = values.leftover_bytes().saturating_sub(values.fragmented_bytes());
-        let obsolete = tree.compactable_bytes().saturating_sub(leftover);
-        let since = |revision: u64| u128::from(revision.saturating_sub(tree.compacted_below));
+        let obsolete = writer.compactable_bytes().saturating_sub(leftover);
+        let since = |revision: u64| u128::from(revision.saturating_sub(writer.compacted_below));
         let expired = u128::from(obsolete) * since(self.space.shards().oldest());
         (expired / since(self.revision.0).max(1)) as u64
     }
@@ -221,24 +227,24 @@ impl Store {
     }
 
     /// An upper bound on the memory needed to copy a shard's readable history.
-    fn history_copy_bytes(&self, tree: &Tree) -> u64 {
+    fn history_copy_bytes(&self, writer: &ShardWriter) -> u64 {
         let revisions = self.revision.0.saturating_sub(self.space.shards().oldest());
-        revisions.saturating_mul(REVISION_BYTES).min(arena_copy_bytes_max(tree))
+        revisions.saturating_mul(REVISION_BYTES).min(arena_copy_bytes_max(writer))
     }
 
     /// Estimates the memory needed to copy a shard without its long values.
-    fn arena_copy_bytes(&self, tree: &Tree) -> u64 {
-        let live = tree.bytes().saturating_sub(tree.compactable_bytes());
+    fn arena_copy_bytes(&self, writer: &ShardWriter) -> u64 {
+        let live = writer.bytes().saturating_sub(writer.compactable_bytes());
         // One revision can hold many changes, so assume at least a shard of the usual size.
-        let estimate = (live + self.history_copy_bytes(tree)).max(self.bytes() / 6);
-        estimate.min(arena_copy_bytes_max(tree))
+        let estimate = (live + self.history_copy_bytes(writer)).max(self.bytes() / 6);
+        estimate.min(arena_copy_bytes_max(writer))
     }
 }
 
 /// The memory needed to copy a shard's arena if all of it is readable. Sorting the copied changes
 /// takes up to half as much as the arena.
-fn arena_copy_bytes_max(tree: &Tree) -> u64 {
-    tree.arena().used_bytes() / 2 * 3
+fn arena_copy_bytes_max(writer: &ShardWriter) -> u64 {
+    writer.arena().used_bytes() / 2 * 3
 }
 
 /// The address space to reserve for a shard of size `bytes`. A store's only shard gets `all` of it.
@@ -247,9 +253,9 @@ pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
 }
 
 /// Whether compacting this shard is likely to free enough memory for the copy to be adopted.
-fn is_worth_compacting(tree: &Tree) -> bool {
-    let dead = tree.compactable_bytes();
-    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_DIVISOR
+fn is_worth_compacting(writer: &ShardWriter) -> bool {
+    let dead = writer.compactable_bytes();
+    dead >= DEAD_BYTES_MIN && dead >= writer.bytes() / DEAD_DIVISOR
 }
 
 /// In a large store, a shard is split when it exceeds 1/8 of the store.

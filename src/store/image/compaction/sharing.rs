@@ -11,7 +11,7 @@ use crate::store::image::disk_usage::with_parity;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::divided::DividedExtents;
 use crate::store::keys::extents::{EXTENT_BYTES, ExtentRef, ValueAt};
-use crate::store::keys::tree::Tree;
+use crate::store::keys::shard_writer::ShardWriter;
 use crate::store::keys::versions::{Content, CopiedValue, Version};
 
 /// How much copying a memory compaction accepts in order to free the dead values in extents.
@@ -110,7 +110,7 @@ impl Sharing {
     pub(super) fn choose(
         arena: &Arena,
         Usage { by_shard, unreadable }: &Usage,
-        tree: &mut Tree,
+        writer: &mut ShardWriter,
         effort: Effort,
         budget: &mut Budget,
     ) -> Sharing {
@@ -152,19 +152,19 @@ impl Sharing {
                 budget.defer(&extent);
             }
             let dead = bytes.saturating_sub(readable);
-            numbers[number] = tree.share(old.clone(), dead, permille > FULL_PERMILLE);
+            numbers[number] = writer.share(old.clone(), dead, permille > FULL_PERMILLE);
         }
         Sharing { numbers }
     }
 
     /// Gives one shard of a split the extents that consist mostly of its values. The values in
     /// extents that mix several shards are copied.
-    pub(super) fn inherit(arena: &Arena, readable: &[u64], tree: &mut Tree) -> Sharing {
+    pub(super) fn inherit(arena: &Arena, readable: &[u64], writer: &mut ShardWriter) -> Sharing {
         let numbers = arena.extents().references().zip(readable).map(|(extent, &readable)| {
             let bytes = extent.bytes();
             let is_full = readable * 1000 > bytes * FULL_PERMILLE;
             is_full
-                .then(|| tree.share(extent.clone(), bytes.saturating_sub(readable), true))
+                .then(|| writer.share(extent.clone(), bytes.saturating_sub(readable), true))
                 .flatten()
         });
         Sharing { numbers: numbers.collect() }
@@ -176,7 +176,7 @@ impl Sharing {
         arena: &Arena,
         usage: &Usage,
         readable: &[u64],
-        tree: &mut Tree,
+        writer: &mut ShardWriter,
     ) -> Sharing {
         let extents = arena.extents().references().zip(readable).enumerate();
         let numbers = extents.map(|(number, (old, &own))| {
@@ -184,7 +184,7 @@ impl Sharing {
             let bytes = (own > 0).then(|| old.bytes() * own / all)?;
             let portion = if own == all { old.portion } else { Some(bytes as u32) };
             let is_full = own * 1000 > bytes * FULL_PERMILLE;
-            tree.share(ExtentRef { portion, ..old.clone() }, bytes.saturating_sub(own), is_full)
+            writer.share(ExtentRef { portion, ..old.clone() }, bytes.saturating_sub(own), is_full)
         });
         Sharing { numbers: numbers.collect() }
     }

@@ -36,8 +36,8 @@ use crate::raft::Index;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::ChangeId;
 use crate::store::keys::count::SizeCounts;
+use crate::store::keys::shard_writer::ShardWriter;
 use crate::store::keys::shards::{Shard, Shards};
-use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{Content, CopiedValue, VersionHeader};
 use crate::store::{Dictionaries, Error, Options, Reader, Store};
 
@@ -66,12 +66,12 @@ struct CorruptShard {
     number: usize,
     keys: KeySpan,
     counts: SizeCounts,
-    replacement: Option<Tree>,
+    replacement: Option<ShardWriter>,
 }
 
 struct ReceivedRange {
     want: FetchKeys,
-    tree: Tree,
+    writer: ShardWriter,
     /// The last key received with a version older than `want.oldest`. Such keys must ascend.
     last_key: Vec<u8>,
     last_change: Option<ChangeId>,
@@ -91,8 +91,8 @@ impl SnapshotRepair {
         for number in 0..shards {
             let before = loaded.shards.get(number + 1).map(|next| next.from.to_vec());
             let shard = &mut loaded.shards[number];
-            if shard.tree.is_none() {
-                shard.tree = Some(Tree::new(empty_bytes, options.hash_seed)?);
+            if shard.writer.is_none() {
+                shard.writer = Some(ShardWriter::new(empty_bytes, options.hash_seed)?);
                 let keys = KeySpan { from: shard.from.to_vec(), before };
                 intact.exclude(keys.clone());
                 let counts = shard.counts;
@@ -218,7 +218,7 @@ impl SnapshotRepair {
         loaded.retained_from = self.retained_from;
         for CorruptShard { number, replacement, .. } in self.corrupt {
             if let Some(shard) = loaded.shards.get_mut(number) {
-                shard.tree = replacement;
+                shard.writer = replacement;
             }
         }
         let (mut store, meta) = loaded.store()?;
@@ -244,13 +244,14 @@ impl SnapshotRepair {
         }
         let Options { arena_bytes, hash_seed, .. } = self.options;
         let keys = self.first_missing()?.counts.keys;
-        let mut tree = Tree::with_capacity(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
-        tree.use_extents(true);
-        tree.arena().dictionaries().update(&self.dictionaries);
+        let mut writer =
+            ShardWriter::with_capacity(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
+        writer.use_extents(true);
+        writer.arena().dictionaries().update(&self.dictionaries);
         let before = before.map(<[u8]>::to_vec).or(want.before);
         let want = FetchKeys { from: want.from, before, oldest, newest: want.newest };
         self.receiving =
-            Some(ReceivedRange { want, tree, last_key: Vec::new(), last_change: None });
+            Some(ReceivedRange { want, writer, last_key: Vec::new(), last_change: None });
         Some(())
     }
 
@@ -264,12 +265,12 @@ impl SnapshotRepair {
             self.received.push(range);
             return self.merge_received();
         }
-        let ReceivedRange { want, tree, .. } = range;
-        let found = tree.counts();
+        let ReceivedRange { want, writer, .. } = range;
+        let found = writer.counts();
         if (found.keys, found.live_bytes) != (shard.counts.keys, shard.counts.live_bytes) {
             return None;
         }
-        shard.replacement = Some(tree);
+        shard.replacement = Some(writer);
         self.retained_from = Revision(want.oldest);
         Some(())
     }
@@ -280,7 +281,7 @@ impl SnapshotRepair {
         let oldest = ranges.iter().map(|range| range.want.oldest).max()?;
         let shards = ranges
             .iter()
-            .map(|range| Shard::new(range.want.from[..].into(), Arc::clone(range.tree.arena())));
+            .map(|range| Shard::new(range.want.from[..].into(), Arc::clone(range.writer.arena())));
         let shards = Shards::new(shards.collect(), Revision(oldest));
         shards.publish(self.revision);
         let export = Reader::new(Arc::new(shards)).export(&self.wanted()?.keys)?;
@@ -303,9 +304,9 @@ impl ReceivedRange {
             VersionHeader { revision, create_revision, version, lease, tombstone, compression };
         if let Some(compression) = compression {
             let value = CompressedValue { compression, frame: value };
-            self.tree.arena().dictionaries().accepts(value).then_some(())?;
+            self.writer.arena().dictionaries().accepts(value).then_some(())?;
         }
-        let free_bytes = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
+        let free_bytes = self.writer.arena().capacity_bytes().saturating_sub(self.writer.bytes());
         let fits = value.len() <= VALUE_BYTES_CEILING
             && (key.len() + value.len()) as u64 + SPARE_BYTES <= free_bytes;
         let is_wanted =
@@ -319,15 +320,15 @@ impl ReceivedRange {
             }
             key.clone_into(&mut self.last_key);
             let only = (header, CopiedValue::Content(Content::Bytes([value, &[]])));
-            self.tree.add_new(key, std::iter::once(only), |_, _| ());
+            self.writer.add_new(key, std::iter::once(only), |_, _| ());
             return Some(());
         }
         let id = Some(ChangeId { revision, sub: count });
-        if id <= self.last_change || count == u32::MAX || self.tree.revision(key) >= revision {
+        if id <= self.last_change || count == u32::MAX || self.writer.revision(key) >= revision {
             return None;
         }
         self.last_change = id;
-        self.tree.add(key, count, header, value);
+        self.writer.add(key, count, header, value);
         Some(())
     }
 }

@@ -50,7 +50,7 @@ pub struct Checkpoint {
 impl Store {
     /// The size of everything except the long values, which a snapshot may have to write again.
     pub fn mutable_bytes(&self) -> u64 {
-        self.space.sum(|tree| tree.arena().used_bytes()) + self.metadata_bytes()
+        self.space.sum(|writer| writer.arena().used_bytes()) + self.metadata_bytes()
     }
 
     /// A store that far exceeds its cache gains little from a full one, so a snapshot leaves space
@@ -69,7 +69,7 @@ impl Store {
         let evicts = self.uncached_bytes() > 0;
         // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
         if evicts || self.options.shard_bytes < u64::MAX {
-            self.space.trees_mut().iter_mut().for_each(|tree| tree.seal_extent(evicts));
+            self.space.writers_mut().iter_mut().for_each(|writer| writer.seal_extent(evicts));
         }
         let mut state = FrozenState::of(self);
         state.retain_dictionaries(self.used_dictionaries());

@@ -23,8 +23,8 @@ use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::{Extent, ExtentRef};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
+use crate::store::keys::shard_writer::ShardWriter;
 use crate::store::keys::skiplist;
-use crate::store::keys::tree::Tree;
 use crate::store::{DictionarySet, Error, Options, Store};
 
 impl Store {
@@ -60,7 +60,7 @@ pub(crate) struct LoadedShard {
     pub(crate) from: Box<[u8]>,
     pub(crate) counts: SizeCounts,
     /// The shard's data, or `None` if a file of its arena is corrupt.
-    pub(crate) tree: Option<Tree>,
+    pub(crate) writer: Option<ShardWriter>,
 }
 
 /// How a load handles a corrupt shared file of a shard.
@@ -116,11 +116,11 @@ impl LoadedSnapshot {
         let (_, used): (Vec<u64>, Vec<DictionarySet>) =
             self.sections.decode(Tag::SAVINGS).unwrap_or_default();
         for (number, (shard, saved_bytes)) in self.shards.iter_mut().zip(savings).enumerate() {
-            let Some(tree) = &mut shard.tree else { continue };
+            let Some(writer) = &mut shard.writer else { continue };
             let assumed =
                 if saved_bytes > 0 { DictionarySet::ALL } else { DictionarySet::default() };
-            tree.saved_bytes = saved_bytes;
-            tree.dictionaries = used.get(number).copied().unwrap_or(assumed);
+            writer.saved_bytes = saved_bytes;
+            writer.dictionaries = used.get(number).copied().unwrap_or(assumed);
         }
         Ok(())
     }
@@ -132,14 +132,15 @@ impl LoadedSnapshot {
         for section in loaded.header.split_sections().0 {
             loaded.sections.0.push((section.tag, loaded.input.read_section(section.bytes)?));
         }
-        let store = loaded.build_store(vec![(Box::default(), Tree::new(SPARE_BYTES, 0)?)])?;
+        let store =
+            loaded.build_store(vec![(Box::default(), ShardWriter::new(SPARE_BYTES, 0)?)])?;
         Ok((store, loaded.header, loaded.input))
     }
 
     /// Builds the store. Fails if a shard is missing or a section is invalid.
     pub(crate) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
         let shards = std::mem::take(&mut self.shards).into_iter();
-        let shards: Option<Vec<NewShard>> = shards.map(|it| Some((it.from, it.tree?))).collect();
+        let shards: Option<Vec<NewShard>> = shards.map(|it| Some((it.from, it.writer?))).collect();
         let shards = self.require(shards.filter(|shards| !shards.is_empty()))?;
         Ok((self.build_store(shards)?, self.header.meta))
     }
@@ -165,14 +166,14 @@ impl LoadedSnapshot {
             match tag {
                 _ if !section.is_known() => self.input.for_each_block(bytes, |_| Ok(()))?,
                 Tag::ARENA => {
-                    let mut writer = self.reserve(bytes, shards)?;
-                    self.input.read_section_into(writer.restore(bytes)?)?;
-                    arenas.push(writer);
+                    let mut arena_writer = self.reserve(bytes, shards)?;
+                    self.input.read_section_into(arena_writer.restore(bytes)?)?;
+                    arenas.push(arena_writer);
                 }
                 Tag::VALUES => {
                     // Exclude patch files (at most 1/9 of the bytes): they overwrite loaded memory.
                     let patches = if is_chunked { bytes / 9 } else { 0 };
-                    let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
+                    let keys = arenas.iter().map(|arena_writer| arena_writer.arena().used_bytes());
                     let all = self.options.arena_bytes;
                     let needed = (bytes - patches).saturating_add(keys.sum());
                     if needed > all {
@@ -228,23 +229,24 @@ impl LoadedSnapshot {
         let mut loaded = Vec::new();
         for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
             let own: Vec<_> = extents.by_ref().take(shard.extents as usize).collect();
-            let mut writer = self.reserve(arena.bytes, arenas.len())?;
-            let baseline = chunks::restore(&chunks, chunk_bytes, writer.restore(arena.bytes)?);
-            let tree = match baseline {
+            let mut arena_writer = self.reserve(arena.bytes, arenas.len())?;
+            let baseline =
+                chunks::restore(&chunks, chunk_bytes, arena_writer.restore(arena.bytes)?);
+            let writer = match baseline {
                 Ok(baseline) => {
-                    let mut tree = self.require(tree(writer, shard, &own))?;
+                    let mut writer = self.require(shard_writer(arena_writer, shard, &own))?;
                     // The next snapshot can reuse the files only if the chunk size is unchanged.
                     if chunk_bytes == self.options.chunk_bytes {
-                        tree.set_baseline(baseline);
+                        writer.set_baseline(baseline);
                     }
-                    Some(tree)
+                    Some(writer)
                 }
                 Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
                 Err(error) => return Err(error),
             };
             // The first shard has no lower bound, whatever key the snapshot records for it.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
-            loaded.push(LoadedShard { from, counts: shard.counts(), tree });
+            loaded.push(LoadedShard { from, counts: shard.counts(), writer });
         }
         Ok(loaded)
     }
@@ -340,15 +342,16 @@ impl LoadedSnapshot {
         if arenas.len() != stats.len() {
             return None;
         }
-        for (writer, shard) in arenas.into_iter().zip(&stats) {
-            let tree = tree(writer, shard, extents.split_off(..shard.extents as usize)?)?;
+        for (arena_writer, shard) in arenas.into_iter().zip(&stats) {
+            let writer =
+                shard_writer(arena_writer, shard, extents.split_off(..shard.extents as usize)?)?;
             // The first shard has no lower bound, so it covers all keys below the second shard.
             let from = if shards.is_empty() {
                 Box::default()
             } else {
-                skiplist::first(tree.arena())?.key().into()
+                skiplist::first(writer.arena())?.key().into()
             };
-            shards.push(LoadedShard { from, counts: shard.counts(), tree: Some(tree) });
+            shards.push(LoadedShard { from, counts: shard.counts(), writer: Some(writer) });
         }
         extents.is_empty().then_some(shards)
     }
@@ -373,13 +376,17 @@ impl LoadedSnapshot {
 }
 
 /// Builds a shard from its loaded arena and extents (long values). `None` if there are too many.
-fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[ExtentRef]) -> Option<Tree> {
-    let mut tree = Tree::of_image(writer, shard.counts());
+fn shard_writer(
+    arena_writer: ArenaWriter,
+    shard: &ShardStats,
+    extents: &[ExtentRef],
+) -> Option<ShardWriter> {
+    let mut writer = ShardWriter::of_image(arena_writer, shard.counts());
     if !extents.is_empty() {
-        tree.restore_values(extents, shard.fragmented_bytes)?;
+        writer.restore_values(extents, shard.fragmented_bytes)?;
     }
-    tree.add_dead(shard.dead_bytes);
-    Some(tree)
+    writer.add_dead(shard.dead_bytes);
+    Some(writer)
 }
 
 /// The most files that pass through memory at once on their way to temporary files.

@@ -118,7 +118,7 @@ impl Store {
     /// it does not depend on memory compactions, which differ between machines.
     pub fn digest(&self, cluster: [u8; 16]) -> [u8; 16] {
         // The state hash does not cover imported data. An etcd snapshot's hash is in the seed.
-        let seed = records::seed(self.space.trees()[0].arena());
+        let seed = records::seed(self.space.writers()[0].arena());
         let keys = (cluster, self.applied.0, self.revision.0, self.state_hash, seed);
         let mut hasher = blake3::Hasher::new();
         hasher.update(&encode(&keys));

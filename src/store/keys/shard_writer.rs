@@ -1,8 +1,8 @@
 //! The writer's view of one shard: its arena, skiplist and hash index.
 //!
-//! [`Tree::put`] and [`Tree::delete`] change a key at a revision, while readers share the arena.
-//! The revisions of each key must be ascending. A tree is also built by a memory compaction and by
-//! loading a snapshot. Limits and sessions are enforced by the store.
+//! [`ShardWriter::put`] and [`ShardWriter::delete`] change a key at a revision, while readers share
+//! the arena. The revisions of each key must be ascending. A shard is also built by a memory
+//! compaction and by loading a snapshot. Limits and sessions are enforced by the store.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::proto::txn::{NewLease, NewValue};
 use crate::store::Error;
 
 /// The write handle for one shard.
-pub(crate) struct Tree {
+pub(crate) struct ShardWriter {
     writer: ArenaWriter,
     values: ValueWriter,
     tail: Tail,
     next_split: NextSplit,
-    /// The insert positions that the last [`Tree::warm_up`] found for new keys, in batch order.
+    /// The insert positions that the last [`Self::warm_up`] found for new keys, in batch order.
     positions: VecDeque<Position>,
     counts: SizeCounts,
     /// The bytes of superseded versions and deleted keys.
@@ -82,26 +82,26 @@ impl PrevState {
     }
 }
 
-impl Tree {
-    pub(crate) fn new(arena_bytes: u64, hash_seed: u64) -> Result<Tree, Error> {
-        Ok(Tree::in_arena(Arena::reserve(arena_bytes)?, hash_seed))
+impl ShardWriter {
+    pub(crate) fn new(arena_bytes: u64, hash_seed: u64) -> Result<ShardWriter, Error> {
+        Ok(ShardWriter::in_arena(Arena::reserve(arena_bytes)?, hash_seed))
     }
 
-    fn in_arena(mut writer: ArenaWriter, hash_seed: u64) -> Tree {
+    fn in_arena(mut writer: ArenaWriter, hash_seed: u64) -> ShardWriter {
         records::new_root(&mut writer, hash_seed);
         index::init(&mut writer);
-        Tree {
+        ShardWriter {
             dictionaries: DictionarySet::default(),
-            ..Tree::of_image(writer, SizeCounts::default())
+            ..ShardWriter::of_image(writer, SizeCounts::default())
         }
     }
 
-    pub(crate) fn of_image(writer: ArenaWriter, counts: SizeCounts) -> Tree {
+    pub(crate) fn of_image(writer: ArenaWriter, counts: SizeCounts) -> ShardWriter {
         let tail = Tail::from_arena(writer.arena());
         let changes = ChangeLog::open(writer.arena());
         let next_split = NextSplit::default();
         let positions = VecDeque::new();
-        Tree {
+        ShardWriter {
             writer,
             values: ValueWriter::default(),
             tail,
@@ -195,7 +195,7 @@ impl Tree {
     }
 
     /// Estimates the bytes that a memory compaction would free if all history were discarded. More
-    /// accurate than [`Tree::dead_bytes`] for many small keys.
+    /// accurate than [`Self::dead_bytes`] for many small keys.
     pub(crate) fn compactable_bytes(&self) -> u64 {
         self.reclaimable_bytes.max(self.dead_bytes()) + self.changes.count() * CHANGE_BYTES
     }
@@ -400,7 +400,7 @@ impl Tree {
         node
     }
 
-    /// The insert position that [`Tree::warm_up`] found for a new key, if any.
+    /// The insert position that [`Self::warm_up`] found for a new key, if any.
     fn hint(&mut self, key: Key<'_>) -> Hint {
         let skipped = self.positions.iter().position(|position| position.matches(key));
         let position = skipped.and_then(|skipped| self.positions.drain(..=skipped).next_back());
@@ -419,17 +419,18 @@ impl Tree {
         )
     }
 
-    /// Creates an empty tree sized for `keys` keys and up to `bytes` bytes; see [`Tree::complete`].
+    /// Creates an empty shard sized for `keys` keys and up to `bytes` bytes; see
+    /// [`Self::complete`].
     pub(crate) fn with_capacity(
         writer: ArenaWriter,
         hash_seed: u64,
         keys: u64,
         bytes: u64,
-    ) -> Tree {
-        let mut tree = Tree::in_arena(writer, hash_seed);
-        tree.writer.advise_huge_pages(bytes);
-        index::reserve(&mut tree.writer, keys);
-        tree
+    ) -> ShardWriter {
+        let mut shard = ShardWriter::in_arena(writer, hash_seed);
+        shard.writer.advise_huge_pages(bytes);
+        index::reserve(&mut shard.writer, keys);
+        shard
     }
 
     /// Disables huge pages for the unused memory, before the shard starts to serve writes.
@@ -437,8 +438,8 @@ impl Tree {
         self.writer.advise_huge_pages(self.arena().used_bytes());
     }
 
-    /// Attaches the extents loaded from a snapshot, before the tree has any readers. Returns `None`
-    /// if there are too many extents.
+    /// Attaches the extents loaded from a snapshot, before the shard has any readers. Returns
+    /// `None` if there are too many extents.
     pub(crate) fn restore_values(
         &mut self,
         all: &[ExtentRef],
@@ -469,7 +470,7 @@ impl Tree {
     }
 
     /// Corrects the estimate of reclaimable memory from a compacted copy that was then discarded.
-    pub(crate) fn adopt_dead_stats(&mut self, image: &Tree) {
+    pub(crate) fn adopt_dead_stats(&mut self, image: &ShardWriter) {
         self.reclaimable_bytes = image.reclaimable_bytes;
         self.unsplit_bytes = self.unsplit_bytes.max(image.unsplit_bytes);
         self.values.adopt_dead_stats(&image.values);
@@ -494,7 +495,7 @@ impl Tree {
     }
 
     /// Adds a new key with all its versions, oldest first. They are not appended to the change log;
-    /// instead each is passed to `added`, for a later [`Tree::add_changes`].
+    /// instead each is passed to `added`, for a later [`Self::add_changes`].
     pub(crate) fn add_new<'a>(
         &mut self,
         key: &[u8],
@@ -525,7 +526,7 @@ impl Tree {
         }
     }
 
-    /// Prefetches the hash bucket that [`Tree::add_new`] will need for this key.
+    /// Prefetches the hash bucket that [`Self::add_new`] will need for this key.
     pub(crate) fn prefetch(&self, key: &[u8]) {
         index::prefetch(self.arena(), self.key(key));
     }
