@@ -65,7 +65,7 @@ impl Target {
         options: &CarryOptions,
     ) -> Result<Vec<Withdrawal>, Error> {
         let Recovered { store, backup: loaded, warnings, time_ms, .. } = recovered;
-        let mut metadata = ClusterMetadata::clone(store.users());
+        let mut metadata = ClusterMetadata::clone(store.metadata());
         let own = self.history(loaded.timeline.clone())?;
         let base = self.newest_readable(&own, store.applied_index().next())?.unwrap_or_else(|| {
             MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms)
@@ -102,7 +102,7 @@ impl Target {
             };
             self.carry_from(&other, relation, options, &mut metadata, warnings)?;
         }
-        let withdrawals = metadata.withdrawals_since(store.users());
+        let withdrawals = metadata.withdrawals_since(store.metadata());
         store.replace_metadata(metadata);
         Ok(withdrawals)
     }
@@ -181,7 +181,7 @@ impl Target {
             match read {
                 Ok(it) => {
                     return Ok(Some(MetadataReplay::new(
-                        &it.users,
+                        &it.metadata,
                         it.level,
                         it.index,
                         name.time_ms,

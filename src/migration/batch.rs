@@ -76,9 +76,9 @@ impl Batch {
     }
 
     /// Adds a record that replaces the target's users and roles.
-    pub fn replace_users(&mut self, users: &ClusterMetadata) {
+    pub fn replace_users(&mut self, metadata: &ClusterMetadata) {
         let mut encoded = Vec::new();
-        proto::encode(users, &mut encoded);
+        proto::encode(metadata, &mut encoded);
         self.push(&Record::Users(&encoded));
     }
 

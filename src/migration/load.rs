@@ -85,7 +85,7 @@ pub fn load(
         warning,
         alarms: count(&database, ALARMS)?,
     };
-    import.users(users);
+    import.set_metadata(users);
     let oldest = compacted(&database)?.unwrap_or_default();
     let mut builder = Builder::unlimited(import, scratch);
     keys(&database, None, &mut builder)?;

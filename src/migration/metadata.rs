@@ -94,7 +94,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterMetadata, Error> {
     let (disk, dir) = memory_dir()?;
     let path = Path::new(QUICRAFT).join("metadata");
     disk.create(&path)?.write_at(0, bytes)?;
-    Ok(Arc::unwrap_or_clone(dir.preview(&path)?.users))
+    Ok(Arc::unwrap_or_clone(dir.preview(&path)?.metadata))
 }
 
 /// A directory with the name of the bucket, so that an error refers to the row.

@@ -28,7 +28,7 @@ use crate::store::{ClusterMetadata, Range, Reader, Value, Versioned};
 pub struct Snapshot {
     history: History,
     leases: Vec<LeaseInfo>,
-    users: Arc<ClusterMetadata>,
+    metadata: Arc<ClusterMetadata>,
     rows: Rows,
     revisions: ShortRevisions,
     layout: Layout,
@@ -48,9 +48,9 @@ impl Snapshot {
         reader: Reader,
         at: Revision,
         leases: Vec<LeaseInfo>,
-        users: Arc<ClusterMetadata>,
+        metadata: Arc<ClusterMetadata>,
     ) -> Snapshot {
-        Snapshot::with_rows(reader, at, leases, users, Rows::new())
+        Snapshot::with_rows(reader, at, leases, metadata, Rows::new())
     }
 
     /// Like [`Snapshot::new`], with the rest of the cluster's metadata. Since 3.6, etcd refuses to
@@ -62,19 +62,19 @@ impl Snapshot {
         reader: Reader,
         at: Revision,
         leases: Vec<LeaseInfo>,
-        users: Arc<ClusterMetadata>,
+        metadata: Arc<ClusterMetadata>,
         label: Option<Label>,
         version: Option<&str>,
     ) -> Result<Snapshot, Error> {
-        let mut rows = Rows::from([((QUICRAFT, METADATA.to_vec()), metadata::encode(&users)?)]);
+        let mut rows = Rows::from([((QUICRAFT, METADATA.to_vec()), metadata::encode(&metadata)?)]);
         rows.extend(version.map(|version| ((META, b"storageVersion".to_vec()), version.into())));
         if let Some(label) = label {
             let mut revocations = Vec::new();
-            proto::encode(&users.enrollment.revocations, &mut revocations);
+            proto::encode(&metadata.enrollment.revocations, &mut revocations);
             rows.insert((QUICRAFT, LABEL.to_vec()), label.encode());
             rows.insert((QUICRAFT, REVOCATIONS.to_vec()), revocations);
         }
-        Ok(Snapshot::with_rows(reader, at, leases, users, rows))
+        Ok(Snapshot::with_rows(reader, at, leases, metadata, rows))
     }
 
     /// Like [`Snapshot::new`], with additional rows, which take precedence.
@@ -82,7 +82,7 @@ impl Snapshot {
         reader: Reader,
         at: Revision,
         mut leases: Vec<LeaseInfo>,
-        users: Arc<ClusterMetadata>,
+        metadata: Arc<ClusterMetadata>,
         mut rows: Rows,
     ) -> Snapshot {
         let newest = at.min(reader.latest());
@@ -103,7 +103,7 @@ impl Snapshot {
             rows = compaction_rows(history.oldest).into_iter().chain(rows).collect();
         }
         let (revisions, layout) = Default::default();
-        Snapshot { history, leases, users, rows, revisions, layout }.with_layout()
+        Snapshot { history, leases, metadata, rows, revisions, layout }.with_layout()
     }
 
     /// Drops the history, and replaces revisions of 16 digits with shorter ones in the same order.
@@ -185,12 +185,12 @@ impl Snapshot {
     }
 
     fn auth<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        file.put(b"authEnabled", &[u8::from(self.users.is_enabled)])?;
-        file.put(b"authRevision", &self.users.revision.to_be_bytes())
+        file.put(b"authEnabled", &[u8::from(self.metadata.is_enabled)])?;
+        file.put(b"authRevision", &self.metadata.revision.to_be_bytes())
     }
 
     fn roles<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        named(&self.users.roles).try_for_each(|(name, permissions)| {
+        named(&self.metadata.roles).try_for_each(|(name, permissions)| {
             let role =
                 Role { name: name.clone(), permissions: permissions.iter().map(to_etcd).collect() };
             file.put(name.as_bytes(), &role.encode_to_vec())
@@ -198,7 +198,7 @@ impl Snapshot {
     }
 
     fn users<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        named(&self.users.users).try_for_each(|(name, user)| {
+        named(&self.metadata.users).try_for_each(|(name, user)| {
             let record = User {
                 name: name.clone(),
                 password: user.password.as_ref().map_or_else(String::new, |hash| hash.0.clone()),

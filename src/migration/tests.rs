@@ -50,8 +50,8 @@ fn saved(store: &Store) -> Vec<u8> {
         left_ms: lease.left_ms(),
         keys: lease.keys.len() as u64,
     });
-    let users = Arc::clone(store.users());
-    let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
+    let metadata = Arc::clone(store.metadata());
+    let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), metadata);
     let mut bytes = Vec::new();
     snapshot.write(&mut bytes).unwrap();
     assert_eq!(snapshot.bytes(), bytes.len() as u64);
@@ -275,14 +275,15 @@ fn users_roles_and_authentication_survive_a_round_trip() {
         assert_eq!(apply(&mut store, Op::Users(op)), Outcome::Done);
     }
     let label = Some(Label { taken_ms: 7, cluster: "demo-00c0ffee".to_owned() });
-    let users = Arc::clone(store.users());
+    let metadata = Arc::clone(store.metadata());
     let mut bytes = Vec::new();
     let snapshot =
-        Snapshot::backup(store.reader(), Revision(1), vec![], users, label.clone(), None).unwrap();
+        Snapshot::backup(store.reader(), Revision(1), vec![], metadata, label.clone(), None)
+            .unwrap();
     snapshot.write(&mut bytes).unwrap();
     assert_eq!(snapshot.bytes(), bytes.len() as u64);
     let (restored, found) = loaded(&bytes).unwrap();
-    assert_eq!(restored.users(), store.users());
+    assert_eq!(restored.metadata(), store.metadata());
     assert_eq!((found.has_auth, found.label), (true, label));
 }
 

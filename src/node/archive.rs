@@ -47,7 +47,7 @@ impl Node {
     pub(super) fn archive_needs_after(&self) -> Option<Index> {
         let base = self.log.base().0;
         match self.archive_hold {
-            _ if self.users().backup_schedule().is_none() => None,
+            _ if self.metadata().backup_schedule().is_none() => None,
             ArchiveHold::Everything => Some(base),
             // Once the next entry is purged, the later ones cannot close the gap.
             ArchiveHold::After(archived) => Some(archived).filter(|_| archived >= base),

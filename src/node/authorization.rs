@@ -160,9 +160,9 @@ impl Restriction {
         }
     }
 
-    fn affects(&self, client: &ClientIdentity, users: &ClusterMetadata) -> bool {
+    fn affects(&self, client: &ClientIdentity, metadata: &ClusterMetadata) -> bool {
         let name = &client.owner.name;
-        let has_user = || client.scope() == Scope::Any && users.users.contains_key(name);
+        let has_user = || client.scope() == Scope::Any && metadata.users.contains_key(name);
         match self {
             Restriction::Certificates { owner, before_ms } => {
                 let is_legacy = matches!(client.origin, Origin::Legacy(_));
@@ -171,8 +171,8 @@ impl Restriction {
             Restriction::Authentication => client.login != Login::Exempt || has_user(),
             Restriction::Permissions => {
                 matches!(client.login, Login::User { .. })
-                    || (users.is_enabled && has_user())
-                    || (client.scope() != Scope::Exempt && users.confinements.contains(name))
+                    || (metadata.is_enabled && has_user())
+                    || (client.scope() != Scope::Exempt && metadata.confinements.contains(name))
             }
             Restriction::Confinement(names) => {
                 (client.scope() != Scope::Exempt && names.contains(name))
@@ -212,18 +212,18 @@ struct PermissionCache {
 }
 
 impl PermissionCache {
-    fn refresh(&mut self, users: &ClusterMetadata) {
-        if self.version != users.version() || self.by_user.len() >= CACHED_USERS_MAX {
-            *self = PermissionCache { version: users.version(), ..PermissionCache::default() };
+    fn refresh(&mut self, metadata: &ClusterMetadata) {
+        if self.version != metadata.version() || self.by_user.len() >= CACHED_USERS_MAX {
+            *self = PermissionCache { version: metadata.version(), ..PermissionCache::default() };
         }
     }
 
-    fn of_user(&mut self, users: &ClusterMetadata, name: &str) -> Arc<Permissions> {
-        self.refresh(users);
+    fn of_user(&mut self, metadata: &ClusterMetadata, name: &str) -> Arc<Permissions> {
+        self.refresh(metadata);
         if let Some(known) = self.by_user.get(name) {
             return Arc::clone(known);
         }
-        let permissions = Arc::new(permissions_of(users, name));
+        let permissions = Arc::new(permissions_of(metadata, name));
         self.by_user.insert(name.to_owned(), Arc::clone(&permissions));
         permissions
     }
@@ -231,21 +231,21 @@ impl PermissionCache {
     /// The permissions to which the client's certificate is confined.
     fn confinement(
         &mut self,
-        users: &ClusterMetadata,
+        metadata: &ClusterMetadata,
         client: &ClientIdentity,
     ) -> Option<Arc<Permissions>> {
-        if !users.has_restrictions() {
+        if !metadata.has_restrictions() {
             return None;
         }
-        self.refresh(users);
+        self.refresh(metadata);
         let scope = client.scope();
         if let Some((principal, known_scope, known)) = &self.previous
             && (*principal, *known_scope) == (client.principal, scope)
         {
             return known.clone();
         }
-        let user = users.confining_user(&client.owner.name, scope);
-        let found = user.map(|user| self.of_user(users, user));
+        let user = metadata.confining_user(&client.owner.name, scope);
+        let found = user.map(|user| self.of_user(metadata, user));
         self.previous = Some((client.principal, scope, found.clone()));
         found
     }
@@ -258,9 +258,9 @@ impl Restrictions {
     }
 
     /// Records a command that is about to be proposed.
-    pub(super) fn record(&mut self, command: &Command<'_>, users: &ClusterMetadata) {
+    pub(super) fn record(&mut self, command: &Command<'_>, metadata: &ClusterMetadata) {
         // Otherwise, the command is applied before any client can be restricted.
-        if users.has_restrictions() || !self.pending.is_empty() {
+        if metadata.has_restrictions() || !self.pending.is_empty() {
             self.record_attachments(None, command);
         }
         self.pending.extend(Restriction::of(command).map(|restriction| (None, restriction)));
@@ -338,8 +338,8 @@ impl Node {
         client: &ClientIdentity,
         accesses: impl Fn() -> Vec<Access<'a>>,
     ) -> Result<(), Refusal> {
-        let users = self.store.users();
-        let revocation = revocation_of(&users.enrollment.revocations, &client.owner);
+        let metadata = self.store.metadata();
+        let revocation = revocation_of(&metadata.enrollment.revocations, &client.owner);
         if revocation.is_some_and(|revocation| client.is_revoked_by(revocation.before_ms)) {
             return Err(Denial::Revoked.into());
         }
@@ -348,16 +348,16 @@ impl Node {
         }
         let known = &self.restrictions;
         let is_complete = known.term == self.term() && known.searched >= known.inherited;
-        if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client, users)) {
+        if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client, metadata)) {
             return Err(Refusal::BUSY);
         }
         let last_restriction = known.last;
-        if let confinement @ Some(_) = self.restrictions.cache.confinement(users, client) {
+        if let confinement @ Some(_) = self.restrictions.cache.confinement(metadata, client) {
             let privileges = auth::Privileges { confinement, ..auth::Privileges::ADMIN };
             auth::authorize(&privileges, &accesses())?;
         }
         if let Origin::Legacy(follower) = client.origin
-            && (revocation.is_some() || users.is_enabled)
+            && (revocation.is_some() || metadata.is_enabled)
         {
             // Only the follower can decide, so it must at least have received all restrictions.
             let followers = self.raft.followers();
@@ -365,7 +365,11 @@ impl Node {
                 followers.iter().any(|it| it.id == follower && it.match_index >= last_restriction);
             return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
         }
-        if users.is_enabled { authorize_login(users, &client.login, accesses) } else { Ok(()) }
+        if metadata.is_enabled {
+            authorize_login(metadata, &client.login, accesses)
+        } else {
+            Ok(())
+        }
     }
 
     /// Authorizes an action outside the log: the client must not be revoked, and an administrator
@@ -381,14 +385,14 @@ impl Node {
     /// The key ranges of the client and of its etcd user, or `None` if neither is restricted. The
     /// role in the certificate has been checked already.
     pub(super) fn lease_access(&mut self, client: &ClientIdentity) -> Option<LeaseAccess> {
-        let users = self.store.users();
-        if !users.has_restrictions() || self.raft.role() != RoleKind::Leader {
+        let metadata = self.store.metadata();
+        if !metadata.has_restrictions() || self.raft.role() != RoleKind::Leader {
             return None;
         }
         let cache = &mut self.restrictions.cache;
-        let confinement = cache.confinement(users, client);
+        let confinement = cache.confinement(metadata, client);
         let user = match &client.login {
-            Login::User { name, .. } if users.is_enabled => Some(cache.of_user(users, name)),
+            Login::User { name, .. } if metadata.is_enabled => Some(cache.of_user(metadata, name)),
             Login::User { .. } | Login::Anonymous | Login::Exempt => None,
         };
         let user = user.filter(|permissions| !permissions.is_root());
@@ -407,35 +411,35 @@ impl Node {
 
 /// Authorizes an etcd user again if the users or roles have changed since the request arrived.
 fn authorize_login<'a>(
-    users: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     login: &Login,
     accesses: impl FnOnce() -> Vec<Access<'a>>,
 ) -> Result<(), Refusal> {
     let (name, token) = match login {
         Login::Exempt => return Ok(()),
         Login::Anonymous => return Err(Denial::Unauthenticated.into()),
-        Login::User { auth_revision, .. } if *auth_revision == users.revision => return Ok(()),
+        Login::User { auth_revision, .. } if *auth_revision == metadata.revision => return Ok(()),
         // The follower has applied a change before the leader.
-        Login::User { auth_revision, .. } if *auth_revision > users.revision => {
+        Login::User { auth_revision, .. } if *auth_revision > metadata.revision => {
             return Err(Refusal::BUSY);
         }
         Login::User { name, token, .. } => (name, token),
     };
-    if token.is_some_and(|token| users.user_of(&token) != Some(&**name)) {
+    if token.is_some_and(|token| metadata.user_of(&token) != Some(&**name)) {
         return Err(Denial::Unauthenticated.into());
     }
     // The role in the certificate cannot change, and has been checked already.
-    let user = Some(Arc::new(permissions_of(users, name)));
+    let user = Some(Arc::new(permissions_of(metadata, name)));
     let privileges = auth::Privileges { user, ..auth::Privileges::ADMIN };
     auth::authorize(&privileges, &accesses()).map_err(Refusal::from)
 }
 
 /// The effective permissions of an etcd user.
-pub fn permissions_of(users: &ClusterMetadata, name: &str) -> Permissions {
-    if users.is_root(name) {
+pub fn permissions_of(metadata: &ClusterMetadata, name: &str) -> Permissions {
+    if metadata.is_root(name) {
         Permissions::root()
     } else {
-        Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter())
+        Permissions::of(metadata.permissions_of(name).collect::<Vec<_>>().into_iter())
     }
 }
 

@@ -87,7 +87,7 @@ impl Lessor {
     /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
     pub(super) fn follow(&mut self, is_leader: bool, store: &mut Store) {
         let changed = store.take_changed_leases();
-        if self.is_paused != store.users().is_migrating() {
+        if self.is_paused != store.metadata().is_migrating() {
             let Lessor { clock_ms, is_paused, .. } = *self;
             let is_paused = !is_paused;
             *self = Lessor { clock_ms, now_ms: clock_ms, is_paused, ..Lessor::default() };

@@ -137,7 +137,7 @@ impl Node {
         if self.compacts_early() {
             return newest;
         }
-        if self.store.users().is_migrating() {
+        if self.store.metadata().is_migrating() {
             // The source decides when history is compacted.
             return self.store.oldest();
         }

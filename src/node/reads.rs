@@ -104,13 +104,13 @@ impl Node {
     /// A read view of the currently applied state.
     pub fn read_view(&self) -> ReadView {
         let at = self.store.revision();
-        let users = Arc::clone(self.store.users());
-        ReadView { reader: self.store.reader(), at, users }
+        let metadata = Arc::clone(self.store.metadata());
+        ReadView { reader: self.store.reader(), at, metadata }
     }
 
     /// The etcd users and roles.
-    pub fn users(&self) -> &Arc<ClusterMetadata> {
-        self.store.users()
+    pub fn metadata(&self) -> &Arc<ClusterMetadata> {
+        self.store.metadata()
     }
 
     /// Responds to the reads whose read index has been applied.

@@ -432,7 +432,7 @@ impl Node {
         };
         self.authorize_leases(client, op)?;
         // Another node may not have applied the end of the migration yet.
-        if self.store.users().is_migrating()
+        if self.store.metadata().is_migrating()
             && op.conflicts_with_migration()
             && self.lessor.is_leader
         {
@@ -468,23 +468,23 @@ impl Node {
             }
             self.maintenance.check_memory(usage, self.growth, own_bytes, growth.saved_bytes)?;
         }
-        self.restrictions.record(&command, self.store.users());
+        self.restrictions.record(&command, self.store.metadata());
         Ok(Verdict::Admit(growth, grants))
     }
 
     /// The rejection of a write that an alarm forbids.
     fn alarm(&self, op: &Op<'_>, adds: bool) -> Option<Refusal> {
-        let users = self.store.users();
+        let metadata = self.store.metadata();
         match op {
             Op::Users(_) | Op::Migrate { .. } => None,
-            _ if users.has_alarm(AlarmKind::Corrupt) => Some(Refusal::corrupt_alarm()),
-            _ => (adds && users.has_alarm(AlarmKind::NoSpace)).then_some(Refusal::NoSpace),
+            _ if metadata.has_alarm(AlarmKind::Corrupt) => Some(Refusal::corrupt_alarm()),
+            _ => (adds && metadata.has_alarm(AlarmKind::NoSpace)).then_some(Refusal::NoSpace),
         }
     }
 
     /// Checks the alarms on behalf of a leader whose version may not.
     fn legacy_alarm(&self, command: &[u8]) -> Option<Refusal> {
-        if self.store.level() >= proto::level::ALARMS || self.store.users().alarms.is_empty() {
+        if self.store.level() >= proto::level::ALARMS || self.store.metadata().alarms.is_empty() {
             return None;
         }
         match proto::decode(command, "command").ok()? {

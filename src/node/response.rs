@@ -49,7 +49,7 @@ pub struct ReadView {
     /// The revision of the view, which is the newest that its reads may return.
     pub at: Revision,
     /// The etcd users and roles at that revision.
-    pub users: Arc<ClusterMetadata>,
+    pub metadata: Arc<ClusterMetadata>,
 }
 
 impl ReadView {

@@ -89,7 +89,7 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
     let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
     new.last_member_id = known_membership(settings).last_id;
     // As in etcd, the survivor keeps its member ID, although its node ID may change.
-    new.rebase.etcd_ids = old.users.etcd_ids.as_ref().map(|ids| {
+    new.rebase.etcd_ids = old.metadata.etcd_ids.as_ref().map(|ids| {
         let members = new.members.keys().map(|node| (node.0, ids.member(old_id))).collect();
         EtcdIds { cluster: ids.cluster, members }
     });

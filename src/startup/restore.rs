@@ -112,7 +112,7 @@ impl NodeRestore {
         decide(&settings.data, &Intent::InitFromBackup)?;
         if let Some(old_ca) = old_ca {
             let dir = old_ca.from.as_ref().unwrap_or(&settings.certs);
-            server::check_ca_not_dropped(dir, &backup.about.users)?;
+            server::check_ca_not_dropped(dir, &backup.about.metadata)?;
         }
         let restored = recorded(&settings.data, &self.arguments, || {
             certificates::create(settings, old_ca.as_ref())?;
@@ -206,7 +206,7 @@ fn recorded<T>(dir: &Path, arguments: &str, restore: impl FnOnce() -> Result<T>)
 /// Creates the data directories of a new cluster's `nodes`.
 fn into_nodes(nodes: &[Settings], backup: Backup, has_old_ca: bool) -> Result<Restored> {
     let Backup { mut state, about, highest_revision, .. } = backup;
-    let dropped_cas = server::distrust_dropped_cas(nodes, &about.users)?;
+    let dropped_cas = server::distrust_dropped_cas(nodes, &about.metadata)?;
     let old_nodes = if has_old_ca { OldNodes::Revoke } else { OldNodes::KeepCertificates };
     let latest = Preview { revision: highest_revision, ..about.clone() };
     let mut new = plan_successor(nodes, &latest, old_nodes)?;

@@ -113,7 +113,7 @@ impl Takeover {
         term: Term,
         etcd_ids: Option<EtcdIds>,
     ) -> Result {
-        let (leases, users) = (store.leases() as u64, store.users().users.len() as u64);
+        let (leases, users) = (store.leases() as u64, store.metadata().users.len() as u64);
         let (revision, keys) = (store.revision(), store.keys());
         let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
         let rebase = Rebase { recovery, etcd_ids, ..Rebase::to(revision) };

@@ -69,6 +69,7 @@ use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
+pub use self::state::metadata::{ClusterMetadata, User, Withdrawal};
 pub use self::state::migration::Migration;
 use self::state::once::DedupTable;
 pub(crate) use self::state::prepare::PreparedWrite;
@@ -76,7 +77,6 @@ pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
 pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
-pub use self::state::users::{ClusterMetadata, User, Withdrawal};
 use self::state::write::WriteContext;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
@@ -130,7 +130,7 @@ pub struct Store {
     sessions: Sessions,
     once: DedupTable,
     leases: Leases,
-    users: Arc<ClusterMetadata>,
+    metadata: Arc<ClusterMetadata>,
     history: History,
     last_stamp: LastStamp,
     level: Level,
@@ -160,7 +160,7 @@ impl Store {
             sessions: Sessions::default(),
             once: DedupTable::default(),
             leases: Leases::default(),
-            users: Arc::default(),
+            metadata: Arc::default(),
             history,
             last_stamp: LastStamp::default(),
             level: Level::FIRST,
@@ -209,7 +209,7 @@ impl Store {
         let mut writing = WriteContext {
             space: &mut self.space,
             leases: &mut self.leases,
-            users: &mut self.users,
+            metadata: &mut self.metadata,
             history: &mut self.history,
             revision: &mut self.revision,
             counts: &mut self.operations,
@@ -418,8 +418,8 @@ impl Store {
         self.leases.after(id)
     }
 
-    pub fn users(&self) -> &Arc<ClusterMetadata> {
-        &self.users
+    pub fn metadata(&self) -> &Arc<ClusterMetadata> {
+        &self.metadata
     }
 
     /// Returns the leases that were granted, renewed or removed since the last call.
@@ -430,13 +430,13 @@ impl Store {
     /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases, the
     /// audit log, the dictionaries, and the stamps of the revisions.
     pub fn metadata_bytes(&self) -> u64 {
-        let staged = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
+        let staged = self.metadata.migration.as_ref().map_or(0, Migration::staged_bytes);
         self.sessions.bytes()
             + self.once.bytes()
             + self.leases.bytes()
             + staged
-            + self.users.confinements.bytes()
-            + self.users.audit.bytes()
+            + self.metadata.confinements.bytes()
+            + self.metadata.audit.bytes()
             + self.space.dictionaries().bytes()
             + self.space.stamps.bytes()
     }

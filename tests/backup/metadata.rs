@@ -73,8 +73,9 @@ fn add_user(cluster: &mut Cluster, name: &str, role: &str) {
 /// The result of `etcdctl snapshot save`.
 fn save(store: &Store) -> Vec<u8> {
     let label = Some(Label { taken_ms: START_MS, cluster: "prod".to_owned() });
-    let users = Arc::clone(store.users());
-    let snapshot = Snapshot::backup(store.reader(), store.revision(), vec![], users, label, None);
+    let metadata = Arc::clone(store.metadata());
+    let snapshot =
+        Snapshot::backup(store.reader(), store.revision(), vec![], metadata, label, None);
     let mut file = Vec::new();
     snapshot.unwrap().write(&mut file).unwrap();
     file
@@ -154,7 +155,7 @@ proptest! {
         let native = cluster.assert_recoverable(&target).store;
         let file = save(&cluster.store);
         for restored in [replayed, native, load(&file).unwrap().0, take_over(&file).0.store] {
-            prop_assert_eq!(restored.users(), cluster.store.users());
+            prop_assert_eq!(restored.metadata(), cluster.store.metadata());
             prop_assert!(restored.level() >= level::DEFAULT_ROLES);
         }
     }
@@ -175,11 +176,11 @@ fn changes_to_users_in_etcd_apply_and_lift_no_restriction() {
     cluster.write(Op::Users(MetadataOp::DeleteUser { name: "app".into() }));
     cluster.write(Op::Users(MetadataOp::DeleteUser { name: "ann".into() }));
     buckets.extend(read_buckets(&save(&cluster.store), &["auth", "authRoles", "authUsers"]));
-    assert_eq!(take_over(&write_buckets(&buckets)).0.store.users(), cluster.store.users());
+    assert_eq!(take_over(&write_buckets(&buckets)).0.store.metadata(), cluster.store.metadata());
     buckets.insert("members", [(b"1".to_vec(), b"{}".to_vec())].into());
     let (restored, found) = load(&write_buckets(&buckets)).unwrap();
-    assert_eq!(restored.users(), cluster.store.users());
-    assert_eq!(restored.users().ranges_of_client("ann", false), Some(Vec::new()));
+    assert_eq!(restored.metadata(), cluster.store.metadata());
+    assert_eq!(restored.metadata().ranges_of_client("ann", false), Some(Vec::new()));
     assert_eq!((found.cluster.as_deref(), found.label, found.warning), (Some("prod"), None, None));
 }
 
@@ -194,7 +195,7 @@ fn missing_metadata_is_reported_and_corrupt_metadata_is_rejected() {
 
     buckets.get_mut("quicraft").unwrap().remove(&b"metadata"[..]);
     let (restored, found) = load(&write_buckets(&buckets)).unwrap();
-    assert_eq!(restored.users(), cluster.store.users());
+    assert_eq!(restored.metadata(), cluster.store.metadata());
     assert_contains(found.warning.unwrap(), "lacks the confinements");
     let (imported, other_identity) = take_over(&write_buckets(&buckets));
     assert_eq!(imported.warnings, [found.warning.unwrap()]);

@@ -39,7 +39,7 @@ struct Model {
 }
 
 fn granted(store: &Store) -> Vec<Permission> {
-    store.users().roles.get("app").cloned().unwrap_or_default()
+    store.metadata().roles.get("app").cloned().unwrap_or_default()
 }
 
 impl Model {
@@ -59,7 +59,7 @@ impl Model {
             stamp_ms: self.cluster.now_ms,
             revision: store.revision(),
             rows: rows(store),
-            users: format!("{:?}", store.users().roles),
+            users: format!("{:?}", store.metadata().roles),
             hash: store.state_hash(),
         };
         self.states.insert(self.cluster.index(), state);
@@ -71,7 +71,7 @@ impl Model {
         let name = "app".to_owned();
         match self.rng.below(8) {
             0 => self.cluster.write(Op::GrantLease { id: LeaseId(index), ttl_s: 60 }),
-            1 if self.cluster.store.users().roles.is_empty() => {
+            1 if self.cluster.store.metadata().roles.is_empty() => {
                 self.cluster.write(Op::Users(MetadataOp::AddRole { name }));
             }
             2 if !granted(&self.cluster.store).is_empty() => {
@@ -192,7 +192,7 @@ impl Model {
     fn restore(&self, point: RecoveryTarget) -> Option<(u64, String)> {
         let recovered = self.target.recover(point, &RECOVERY).ok()?;
         let (store, state) = (&recovered.store, &self.states[&recovered.meta.index.0]);
-        let users = format!("{:?}", store.users().roles);
+        let users = format!("{:?}", store.metadata().roles);
         assert_eq!(
             (&rows(store), &users, store.state_hash()),
             (&state.rows, &state.users, state.hash)

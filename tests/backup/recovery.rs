@@ -41,7 +41,7 @@ fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
             }
             cluster.put_some(1);
             let store = &cluster.store;
-            let state = (rows(store), store.leases(), store.users().roles.len());
+            let state = (rows(store), store.leases(), store.metadata().roles.len());
             history.push((cluster.now_ms, store.revision(), state));
             if step.is_multiple_of(2) {
                 cluster.archive(&target).unwrap();
@@ -50,12 +50,12 @@ fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
                 cluster.back_up(&target).unwrap();
             }
         }
-        assert_eq!((cluster.store.leases(), cluster.store.users().roles.len()), (6, 6));
+        assert_eq!((cluster.store.leases(), cluster.store.metadata().roles.len()), (6, 6));
         for (time_ms, revision, state) in history.into_iter().step_by(stride) {
             for point in [RecoveryTarget::Revision(revision), Time(time_ms), Time(time_ms + 709)] {
                 let store = target.recover(point, &RECOVERY).unwrap().store;
                 assert_eq!(
-                    (rows(&store), store.leases(), store.users().roles.len()),
+                    (rows(&store), store.leases(), store.metadata().roles.len()),
                     state,
                     "{point}"
                 );
@@ -298,7 +298,7 @@ fn revocations_after_a_backup_are_found_beyond_a_gap() {
     assert_contains(refused.unwrap_err(), "--allow-missing-withdrawals");
     let options = CarryOptions { allows_missing: true, ..CarryOptions::default() };
     target.carry_withdrawals(&mut recovered, &options).unwrap();
-    assert_eq!(recovered.store.users().enrollment.revocations[&owner], revocation);
+    assert_eq!(recovered.store.metadata().enrollment.revocations[&owner], revocation);
     assert_eq!(recovered.warnings.concat().matches("lacks entries").count(), 1);
 }
 
@@ -312,7 +312,7 @@ fn certificates_that_were_issued_after_the_recovery_point_stay_known() {
     cluster.write(Op::Users(MetadataOp::RecordCertificates { records, now_ms: 0 }));
     cluster.put_archived(1, &target);
     target.carry_withdrawals(&mut recovered, &CarryOptions::default()).unwrap();
-    assert_eq!(recovered.store.users().certificates.of("app").len(), 1);
+    assert_eq!(recovered.store.metadata().certificates.of("app").len(), 1);
 }
 
 #[test]
@@ -349,8 +349,8 @@ fn a_read_only_client_is_known_after_its_record_is_dropped_until_it_is_promoted(
         }
         cluster.back_up(&target).unwrap();
         let store = cluster.assert_recoverable(&target).store;
-        assert!(store.users().certificates.is_empty());
-        assert_eq!(store.users().read_only.contains("app"), issued_ms == 1);
+        assert!(store.metadata().certificates.is_empty());
+        assert_eq!(store.metadata().read_only.contains("app"), issued_ms == 1);
     }
 }
 

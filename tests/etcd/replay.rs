@@ -32,7 +32,7 @@ fn keys(store: &Store) -> String {
 
 /// Everything but the password hashes, which etcd 3.4 salts when it applies an entry.
 fn content(store: &Store) -> String {
-    let (reader, all) = (store.reader(), store.users());
+    let (reader, all) = (store.reader(), store.metadata());
     let base = Vec::from_iter(reader.scan(Range::ALL, store.oldest()));
     let changes = reader.changes(store.oldest().next()).unwrap();
     let changes = Vec::from_iter(changes.map(|it| (it.revision(), it.key(), it.value())));

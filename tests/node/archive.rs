@@ -102,7 +102,7 @@ fn every_node_retains_unarchived_entries_across_snapshots_and_restarts() {
     test.cluster.start(follower);
     test.cluster.expect_equal_states();
     assert_eq!(test.have(archived), [true; 3]);
-    assert_eq!(test.node(follower).users().backup_schedule().unwrap().interval_s, 60);
+    assert_eq!(test.node(follower).metadata().backup_schedule().unwrap().interval_s, 60);
 
     test.hold(ArchiveHold::After(Index(test.applied())));
     test.write(8);

@@ -252,7 +252,7 @@ fn a_snapshot_keeps_the_creator_of_a_join_token() {
     cluster.start(leader);
     cluster.elect();
     let tokens = |cluster: &Cluster| {
-        cluster.cells[leader].running.as_ref().unwrap().0.users().enrollment.join_tokens.len()
+        cluster.cells[leader].running.as_ref().unwrap().0.metadata().enrollment.join_tokens.len()
     };
     assert_eq!(tokens(&cluster), 1);
     cluster.change(leader, revoke_ann());

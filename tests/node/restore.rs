@@ -154,14 +154,14 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
 
         let store = node::salvage(&options.disk, &options.dir).unwrap().store;
         assert_eq!((store.oldest(), store.time_ms()), (Revision(1 << 51), 77_000));
-        let users = store.users();
+        let metadata = store.metadata();
         let before_ms = |is_node| {
             let owner = CertificateOwner { is_node, name: "eve".to_owned() };
-            revocation_of(&users.enrollment.revocations, &owner).map(|it| it.before_ms)
+            revocation_of(&metadata.enrollment.revocations, &owner).map(|it| it.before_ms)
         };
         assert_eq!((before_ms(false), before_ms(true)), (keeps_ca.then_some(5), Some(9)));
-        assert_eq!(users.user_of(&[2; 32]).is_some(), keeps_ca);
-        assert!(users.is_enabled && users.enrollment.join_tokens.is_empty());
+        assert_eq!(metadata.user_of(&[2; 32]).is_some(), keeps_ca);
+        assert!(metadata.is_enabled && metadata.enrollment.join_tokens.is_empty());
     }
 }
 

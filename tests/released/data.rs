@@ -164,7 +164,7 @@ impl Expected {
         let current = json!({
             "index": salvaged.last.0.0,
             "state_hash": format!("{:016x}", salvaged.store.state_hash()),
-            "tokens": salvaged.store.users().enrollment.join_tokens.len(),
+            "tokens": salvaged.store.metadata().enrollment.join_tokens.len(),
         });
         assert!(
             is_compatible(&self.0[0], &current),

@@ -76,7 +76,7 @@ impl World {
         let at = self.rng.below(self.hosts.len() as u64) as usize;
         let Some(process) = &self.hosts[at].process else { return };
         // Use the oldest certificate with which the node would still accept a connection.
-        let revocation = process.node.users().enrollment.revocations.get(&owner());
+        let revocation = process.node.metadata().enrollment.revocations.get(&owner());
         let certificate = revocation.map_or(0, |revocation| revocation.before_ms);
         if certificate < newest {
             self.coverage.count("revocation: revoked client at a lagging node");

@@ -168,7 +168,7 @@ impl Call {
             retry_until(self.deadline, || self.service().read(&self.caller, accesses, consistency));
         let view = view.await.map_err(errors::of_read)?;
         // The view may hold newer users and roles than those that authorized this request.
-        self.check_auth(&view.users)?;
+        self.check_auth(&view.metadata)?;
         Ok(view)
     }
 
@@ -304,14 +304,14 @@ impl Call {
     }
 
     /// Returns etcd's users and roles, including every acknowledged change to them.
-    pub(super) async fn users(&self) -> Result<Arc<ClusterMetadata>> {
+    pub(super) async fn metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.catch_up_all().await?;
-        self.local_users()
+        self.local_metadata()
     }
 
     /// Returns this node's copy of etcd's users and roles, which may be stale.
-    pub(super) fn local_users(&self) -> Result<Arc<ClusterMetadata>> {
-        self.service().users().ok_or_else(|| errors::NO_LEADER.into())
+    pub(super) fn local_metadata(&self) -> Result<Arc<ClusterMetadata>> {
+        self.service().metadata().ok_or_else(|| errors::NO_LEADER.into())
     }
 
     /// Whether the node has served nothing since it started, and is still receiving its data.
@@ -386,7 +386,7 @@ impl Call {
     /// # Errors
     /// If the client must log in: its password has changed, or authentication has been enabled.
     pub(super) fn refresh_auth(&mut self) -> Result<()> {
-        let Some(users) = self.service().users() else { return Ok(()) };
+        let Some(users) = self.service().metadata() else { return Ok(()) };
         let is_toggled = users.is_enabled != self.caller.user().is_some();
         let user = match &self.user {
             Ok(Some(user)) if is_toggled || user.auth_revision != users.revision => {
@@ -420,7 +420,7 @@ impl Call {
     /// # Errors
     /// If they have changed. The client then retries.
     pub(super) fn recheck_auth(&self) -> Result<()> {
-        self.service().users().map_or(Ok(()), |users| self.check_auth(&users))
+        self.service().metadata().map_or(Ok(()), |users| self.check_auth(&users))
     }
 
     /// Checks that the given auth state still grants the permissions that the call started with.
@@ -449,7 +449,7 @@ impl Call {
     /// Applies a change to users or roles, and returns them once this node has applied it.
     pub(super) async fn change_users(&self, op: MetadataOp) -> Result<Arc<ClusterMetadata>> {
         self.apply_without_revision(&Op::Users(op)).await?;
-        self.local_users()
+        self.local_metadata()
     }
 
     /// Waits until the local store has reached an acknowledged revision.

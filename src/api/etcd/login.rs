@@ -28,7 +28,7 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap, accesses_
         // The client has just enrolled. If this node cannot catch up, it can access no key.
         Box::pin(call.try_catch_up()).await;
     }
-    let users = match call.service().users().filter(|_| has_started) {
+    let users = match call.service().metadata().filter(|_| has_started) {
         Some(users) if !users.is_enabled => return,
         Some(users) => Ok(users),
         None => Err(errors::NO_LEADER.into()),
@@ -55,7 +55,7 @@ async fn find(
             let claims = jwt.verify(token)?;
             if claims.revision > users.revision {
                 // This node may lag behind the node that has issued the token.
-                users = call.users().await?;
+                users = call.metadata().await?;
             }
             if !claims.is_current(&users, jwt, accesses_keys) {
                 return Err(errors::AUTH_OLD_REVISION.into());
@@ -67,7 +67,7 @@ async fn find(
             let digests = TokenDigests::of(token);
             if users.user_of(&digests.id).is_none() {
                 // This node may not yet have applied a token that another node has issued.
-                users = call.users().await?;
+                users = call.metadata().await?;
             }
             let name = users.user_of(&digests.id);
             let name = name.filter(|_| call.shared.tokens.touch(token, &digests));

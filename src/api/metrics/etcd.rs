@@ -89,7 +89,10 @@ fn add_operations(families: &mut Families, service: &Service) {
     families.set("etcd_debugging_lease_granted_total", counts.granted_leases);
     families.set("etcd_debugging_lease_revoked_total", counts.removed_leases);
     families.set("etcd_debugging_server_lease_expired_total", counts.expired_leases);
-    families.set_known("etcd_debugging_auth_revision", service.users().map(|users| users.revision));
+    families.set_known(
+        "etcd_debugging_auth_revision",
+        service.metadata().map(|metadata| metadata.revision),
+    );
     let metrics = &service.metrics;
     families.set("etcd_debugging_snap_save_total_duration_seconds", &metrics.checkpoints.duration);
     families.set("etcd_disk_defrag_inflight", false);

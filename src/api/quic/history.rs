@@ -52,7 +52,7 @@ async fn respond(
         let Some(left) = limit.checked_sub(page.len() as u64) else { return end(true) };
         limit = left;
         let mut stamps = reader.stamps(page.iter().map(Change::revision));
-        view.users.certificates.resolve_common_names(&mut stamps);
+        view.metadata.certificates.resolve_common_names(&mut stamps);
         permit.end().await;
         let (loaded, _permit) = read_ahead(service, watch::file_reads(&page, false)).await;
         let changes = watch::changes(&page, false, &loaded)?;

@@ -109,8 +109,8 @@ impl TestStream {
 
 fn read_view(store: &Store) -> ReadView {
     let at = store.revision();
-    let users = Arc::clone(store.users());
-    ReadView { reader: store.reader(), at, users }
+    let metadata = Arc::clone(store.metadata());
+    ReadView { reader: store.reader(), at, metadata }
 }
 
 fn get(request_id: u64, key: &[u8], consistency: Consistency) -> Frame {

@@ -367,7 +367,7 @@ pub(crate) fn restored_note(about: &Preview) -> String {
 
 /// Explains that a cluster which starts from this state does not follow its backup schedule.
 pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
-    let target = &about.users.backup_schedule()?.destination.target;
+    let target = &about.metadata.backup_schedule()?.destination.target;
     Some(format!(
         "Backups are suspended in the new cluster. If it replaces the original cluster, run \
          `quicraft backup enable '{target}'`. A node with `backup_target` or \

@@ -271,7 +271,7 @@ impl Replay {
         let [has_corrupt_alarm, has_space_alarm] = [CORRUPT, NOSPACE].map(|it| self.has_alarm(it));
         let (replay, Builder { mut import, large_values, .. }) = self.with_builder(());
         let mut warnings = Vec::from_iter(replay.embedded.warning().map(str::to_owned));
-        import.users(replay.embedded.clone().with_accounts(replay.accounts.clone()));
+        import.set_metadata(replay.embedded.clone().with_accounts(replay.accounts.clone()));
         let store = import.finish_after(Revision(replay.compacted.max(0).cast_unsigned()), index);
         warnings.extend(large_values.first().map(|key| {
             format!(

@@ -26,7 +26,7 @@ pub(super) struct Translator {
     revision: Revision,
     oldest: Revision,
     leases: BTreeSet<LeaseId>,
-    users: Arc<ClusterMetadata>,
+    metadata: Arc<ClusterMetadata>,
 }
 
 impl Translator {
@@ -36,7 +36,7 @@ impl Translator {
             revision: store.revision(),
             oldest: store.oldest(),
             leases: lease_ids(store),
-            users: Arc::clone(store.users()),
+            metadata: Arc::clone(store.metadata()),
         }
     }
 
@@ -47,7 +47,7 @@ impl Translator {
 
     /// Returns the data of the etcd entries for the one entry that `store` has applied since.
     pub(super) fn translate(&mut self, store: &Store) -> Result<Vec<Vec<u8>>, Error> {
-        let (old, new) = (&self.users, store.users());
+        let (old, new) = (&self.metadata, store.metadata());
         // etcd 3.4 has no request that takes a password hash, and would set an empty password.
         if (old.is_enabled, old.revision, &old.users, &old.roles)
             != (new.is_enabled, new.revision, &new.users, &new.roles)
@@ -105,7 +105,7 @@ impl Translator {
 
     /// The request runs as root, because etcd checks permissions again when it applies an entry.
     fn encode(&self, request: Request) -> Vec<u8> {
-        let header = Header { user: ROOT.to_owned(), auth_revision: self.users.revision };
+        let header = Header { user: ROOT.to_owned(), auth_revision: self.metadata.revision };
         RaftRequest { header, request: Some(request), auth: None }.encode_to_vec()
     }
 }

@@ -68,14 +68,14 @@ impl MemberWriter {
             left_ms: lease.ttl_s.saturating_mul(1000),
             keys: 0,
         });
-        let (users, mut rows) = (Arc::clone(store.users()), cluster.rows(index, term));
+        let (metadata, mut rows) = (Arc::clone(store.metadata()), cluster.rows(index, term));
         if has_unconverted && (1..store.revision().0).contains(&store.oldest().0) {
             // etcd's hashes cover the sub-revisions of compacted history, which the store does not
             // keep. etcd compares them only between members with the same compaction revision.
             rows.extend(compaction_rows(store.oldest().next()));
         }
         let database =
-            Snapshot::with_rows(store.reader(), store.revision(), leases.collect(), users, rows);
+            Snapshot::with_rows(store.reader(), store.revision(), leases.collect(), metadata, rows);
         let written = NewFile::create(path.clone(), MODE, true).and_then(|file| {
             database.write_database(PacedWriter::new(file.file().try_clone()?))?;
             file.publish()

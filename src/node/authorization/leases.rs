@@ -71,7 +71,7 @@ impl Node {
         client: &ClientIdentity,
         op: &Op<'_>,
     ) -> Result<(), Refusal> {
-        if !self.store.users().has_restrictions() {
+        if !self.store.metadata().has_restrictions() {
             return Ok(());
         }
         let revoked = match op {

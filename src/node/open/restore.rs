@@ -209,7 +209,7 @@ fn restore_member(
 /// Revokes the old certificates of all nodes but `members`, because the new membership does not
 /// record which nodes were removed. Uses the replicated clock, on which all members agree.
 fn other_nodes(old: &Preview, members: &BTreeMap<NodeId, String>) -> Revocations {
-    let known = &old.users.enrollment.revocations;
+    let known = &old.metadata.enrollment.revocations;
     let node = |name: &str| CertificateOwner { is_node: true, name: name.to_owned() };
     let before = |before_ms| Revocation { before_ms, until_ms: u64::MAX };
     let of_nodes = known.iter().filter(|(owner, _)| owner.is_node);
@@ -231,7 +231,7 @@ pub fn adopt_origin(options: OpenOptions, origin: RestoreOrigin) -> Result<(), E
     let _lock = datadir::lock_wal(&*options.disk, &data)?;
     let from = snapshots_dir(&options.disk, &data);
     let (_, path) = from.list()?.into_iter().next().ok_or_else(|| Error::Empty(data.clone()))?;
-    let recovery = from.preview(&path)?.users.audit.unreported.clone();
+    let recovery = from.preview(&path)?.metadata.audit.unreported.clone();
     // The restore has already dropped whatever belonged to another CA.
     let rebase =
         Rebase { recovery, may_rewind: true, keeps_ca: true, ..Rebase::to(origin.revision()) };

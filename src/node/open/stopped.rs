@@ -42,7 +42,7 @@ struct DataVersion {
 impl DataVersion {
     fn of(store: &Store) -> DataVersion {
         let leases = store.leases_after(LeaseId::NONE).map(|(id, _)| id).collect();
-        DataVersion { revision: store.revision(), leases, auth_revision: store.users().revision }
+        DataVersion { revision: store.revision(), leases, auth_revision: store.metadata().revision }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::tls::External;
 
 /// What a node currently accepts.
 pub(super) struct Acceptance<'a> {
-    users: &'a ClusterMetadata,
+    metadata: &'a ClusterMetadata,
     credentials: Arc<Credentials>,
     /// The trusted CAs, oldest first.
     authorities: Vec<Trusted>,
@@ -23,12 +23,12 @@ pub(super) struct Acceptance<'a> {
 }
 
 impl<'a> Acceptance<'a> {
-    pub(super) fn new(service: &Service, users: &'a ClusterMetadata) -> Acceptance<'a> {
+    pub(super) fn new(service: &Service, metadata: &'a ClusterMetadata) -> Acceptance<'a> {
         let credentials = service.credentials();
         let mut authorities = pki::trusted(&credentials);
         authorities.sort_by_key(|it| it.certificate.issued_at());
         let external = service.enrollment.seen.external.get().map(|files| files.current());
-        Acceptance { users, credentials, authorities, external }
+        Acceptance { metadata, credentials, authorities, external }
     }
 
     /// Whether the certificate is rejected for another reason than its expiry.
@@ -41,7 +41,7 @@ impl<'a> Acceptance<'a> {
             return self.external.as_ref().is_some_and(|it| it.lists_serial(&record.serial));
         }
         let owner = CertificateOwner { is_node: false, name: record.name.clone() };
-        let revocation = revocation_of(&self.users.enrollment.revocations, &owner);
+        let revocation = revocation_of(&self.metadata.enrollment.revocations, &owner);
         revocation.is_some_and(|it| it.covers(record.earliest_issue_ms))
             || self.credentials.lists_serial(&record.serial)
     }
@@ -89,16 +89,16 @@ impl<'a> Acceptance<'a> {
 
     /// The ranges of the etcd user that a certificate identifies, if authentication limits it.
     pub(super) fn etcd_ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
-        let (users, user) = (self.users, record.client());
-        (users.is_enabled && !users.is_root(user))
-            .then(|| users.permissions_of(user).cloned().collect())
+        let (metadata, user) = (self.metadata, record.client());
+        (metadata.is_enabled && !metadata.is_root(user))
+            .then(|| metadata.permissions_of(user).cloned().collect())
     }
 
     /// Whether a certificate was postdated because of a revocation that precedes a CA. It may have
     /// been issued at any time since that revocation.
     fn may_predate(&self, record: &CertificateRecord, authority: &Trusted) -> bool {
         let owner = CertificateOwner { is_node: false, name: record.name.clone() };
-        revocation_of(&self.users.enrollment.revocations, &owner).is_some_and(|it| {
+        revocation_of(&self.metadata.enrollment.revocations, &owner).is_some_and(|it| {
             let revoked_at = UNIX_EPOCH + Duration::from_millis(it.before_ms);
             record.earliest_issue_ms <= it.before_ms
                 && revoked_at < authority.certificate.issued_at()
@@ -107,18 +107,18 @@ impl<'a> Acceptance<'a> {
 
     /// The ranges to which the holder of a certificate is confined.
     pub(super) fn ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
-        let (users, role) = (self.users, role_of(record));
+        let (metadata, role) = (self.metadata, role_of(record));
         let scope = if role == Some(Role::Admin) { Scope::Granted } else { Scope::Any };
         let confined_at = Certificate::second_field_of(&record.serial)
             .filter(|_| record.issuer == CertificateIssuer::Cluster);
-        let of_user = |user| users.permissions_of(user).cloned().collect();
-        let ranges = match RangeSource::of(users, &record.name, scope, confined_at) {
+        let of_user = |user| metadata.permissions_of(user).cloned().collect();
+        let ranges = match RangeSource::of(metadata, &record.name, scope, confined_at) {
             RangeSource::User(user) => of_user(user),
             RangeSource::Unknown => Vec::new(),
             RangeSource::Unconfined => {
                 // With authentication, an external certificate's common name selects an etcd user.
                 let user = record.common_name.as_deref();
-                of_user(user.filter(|user| users.is_enabled && !users.is_root(user))?)
+                of_user(user.filter(|user| metadata.is_enabled && !metadata.is_root(user))?)
             }
         };
         Some(if role == Some(Role::ReadOnly) { Permission::read_only(ranges) } else { ranges })
@@ -126,13 +126,13 @@ impl<'a> Acceptance<'a> {
 }
 
 /// The revocation cutoff for `who`: its certificates issued before this time are invalid.
-pub(super) fn revoked_before(users: &ClusterMetadata, who: &IdentityKind) -> Option<SystemTime> {
+pub(super) fn revoked_before(metadata: &ClusterMetadata, who: &IdentityKind) -> Option<SystemTime> {
     let (is_node, name) = match who {
         IdentityKind::Node { name } => (true, name),
         IdentityKind::Client { name, .. } => (false, name),
     };
     let owner = CertificateOwner { is_node, name: name.clone() };
-    let before_ms = revocation_of(&users.enrollment.revocations, &owner)?.before_ms;
+    let before_ms = revocation_of(&metadata.enrollment.revocations, &owner)?.before_ms;
     Some(UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 

@@ -36,8 +36,9 @@ pub(crate) fn known_owners(service: &Service) -> KnownOwners {
 
 /// The owners of the known certificates, each with the earliest issue time of its newest one.
 fn known_certificates(service: &Service) -> BTreeMap<CertificateOwner, u64> {
-    let users = service.users();
-    let replicated = users.iter().flat_map(|users| users.certificates.by_client()).flatten();
+    let metadata = service.metadata();
+    let replicated =
+        metadata.iter().flat_map(|metadata| metadata.certificates.by_client()).flatten();
     let own = service.enrollment.seen.records(|_| true);
     let mut known = BTreeMap::new();
     for record in replicated.chain(&own).filter(|it| it.issuer != CertificateIssuer::External) {
@@ -78,12 +79,12 @@ pub(crate) async fn renew_certificate(
 
 /// The revocation cutoff for `who`: its certificates issued before this time are invalid.
 fn revocation_cutoff(service: &Service, who: &IdentityKind) -> Option<SystemTime> {
-    revoked_before(&*service.users()?, who)
+    revoked_before(&*service.metadata()?, who)
 }
 
 /// Whether the revocation cutoff for `who` differs from `known`. False during a WAL repair.
 fn has_revoked_since(service: &Service, known: Option<SystemTime>, who: &IdentityKind) -> bool {
-    service.users().is_some_and(|users| revoked_before(&users, who) != known)
+    service.metadata().is_some_and(|metadata| revoked_before(&metadata, who) != known)
 }
 
 /// Authorizes a streaming response until the deadline, or until the caller is revoked.
@@ -122,8 +123,8 @@ pub(crate) async fn revoke_certificates(
     // committed, and the second revocation covers a certificate renewed in that interval.
     for _ in 0..2 {
         // Exceed any earlier cutoff, which a node with a fast clock may have set.
-        let known = service.users().and_then(|users| {
-            users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
+        let known = service.metadata().and_then(|metadata| {
+            metadata.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
         });
         // Also cover a certificate from a machine with a fast clock, if it has been in use.
         let seen = known_certificates(service).get(&owner).map(|issued_ms| issued_ms + 1);
@@ -152,8 +153,8 @@ pub(crate) fn change_authority(
 ) -> Result<Authorities, Refusal> {
     let state =
         service.enrollment.issuer.rotate_ca(&service.credentials(), step).map_err(invalid)?;
-    let users = service.users();
-    let revoked = users.iter().flat_map(|users| users.enrollment.revocations.iter());
+    let metadata = service.metadata();
+    let revoked = metadata.iter().flat_map(|metadata| metadata.enrollment.revocations.iter());
     let revoked =
         revoked.map(|(owner, it)| Revoked { owner: owner.clone(), before_ms: it.before_ms });
     Ok(Authorities { revoked: revoked.collect(), ..state })

@@ -38,11 +38,11 @@ pub(crate) async fn list_clients(
     if level < level::CERTIFICATE_USE {
         return Err(Refusal::LevelTooLow { needed: level::CERTIFICATE_USE, level });
     }
-    let users = service.users().ok_or(Refusal::BUSY)?;
+    let metadata = service.metadata().ok_or(Refusal::BUSY)?;
     let now_ms = wall_clock_ms();
-    let acceptance = Acceptance::new(service, &users);
+    let acceptance = Acceptance::new(service, &metadata);
     let client = |records| describe(records, &acceptance, now_ms);
-    Ok(users.certificates.by_client().map(client).collect())
+    Ok(metadata.certificates.by_client().map(client).collect())
 }
 
 /// The role for a client's next certificate, which does not promote a read-only client. The
@@ -57,8 +57,8 @@ pub(crate) async fn default_role(
 ) -> Result<String, Refusal> {
     service.replicate_certificates().await;
     let tokens = list_tokens(service, caller).await?;
-    let users = service.users().ok_or(Refusal::BUSY)?;
-    let (acceptance, known) = (Acceptance::new(service, &users), users.certificates.of(name));
+    let metadata = service.metadata().ok_or(Refusal::BUSY)?;
+    let (acceptance, known) = (Acceptance::new(service, &metadata), metadata.certificates.of(name));
     let mut relevant = states(known, |it| acceptance.rejects(it), wall_clock_ms());
     if relevant.iter().any(|(state, _)| state.is_accepted()) {
         relevant.retain(|(state, _)| state.is_accepted());
@@ -67,9 +67,9 @@ pub(crate) async fn default_role(
     let tokens = tokens.iter().filter(|it| known.is_empty() && it.name.as_deref() == Some(name));
     let pending = tokens.filter_map(|it| it.role.as_ref()?.parse().ok());
     let mut roles = relevant.iter().filter_map(|(_, it)| role_of(it)).chain(pending);
-    if users.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
+    if metadata.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
         Ok(Role::ReadOnly.to_string())
-    } else if known.is_empty() && users.read_only.is_full() {
+    } else if known.is_empty() && metadata.read_only.is_full() {
         Err(invalid("the cluster cannot record any more readonly clients: specify --role"))
     } else {
         Ok(Role::ReadWrite.to_string())
@@ -80,10 +80,10 @@ pub(crate) async fn default_role(
 pub(crate) fn expiring_clients(service: &Service, now_ms: u64) -> Vec<ExpiringClient> {
     // Below this level, a node does not learn of the renewals on other nodes.
     let is_tracked = service.published().status.level >= level::CERTIFICATE_USE;
-    let Some(users) = service.users().filter(|_| is_tracked) else { return Vec::new() };
+    let Some(metadata) = service.metadata().filter(|_| is_tracked) else { return Vec::new() };
     let seen = &service.enrollment.seen;
     let is_late = |it: &CertificateRecord| it.role.is_some() && is_used_late(it, now_ms);
-    let replicated = users.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
+    let replicated = metadata.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
     let names: BTreeSet<String> =
         replicated.chain(seen.records(is_late)).map(|it| it.name).collect();
     if names.is_empty() {
@@ -91,9 +91,9 @@ pub(crate) fn expiring_clients(service: &Service, now_ms: u64) -> Vec<ExpiringCl
     }
     let mut merged = CertificateTable::default();
     let own = seen.records(|it| it.role.is_some() && names.contains(&it.name));
-    let replicated = names.iter().flat_map(|name| users.certificates.of(name));
+    let replicated = names.iter().flat_map(|name| metadata.certificates.of(name));
     replicated.chain(&own).for_each(|record| merged.merge(record));
-    let acceptance = Acceptance::new(service, &users);
+    let acceptance = Acceptance::new(service, &metadata);
     let mut found: Vec<ExpiringClient> = merged
         .by_client()
         .filter_map(|all| expiring(all, |it| acceptance.rejects(it), now_ms))

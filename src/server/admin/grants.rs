@@ -42,7 +42,7 @@ pub(crate) async fn change_access(
         }
     }
     service.catch_up(caller, until).await?;
-    Ok(service.users().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
+    Ok(service.metadata().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
 }
 
 /// Checks a change against the current permissions, and returns its replicated form.
@@ -57,15 +57,15 @@ pub(super) async fn checked_change(
         let text = format!("{name} cannot confine itself: choose another name for the client");
         return Err(invalid(text));
     }
-    let users = service.users().ok_or(Refusal::BUSY)?;
-    check(&users, name, &change).map_err(invalid)?;
+    let metadata = service.metadata().ok_or(Refusal::BUSY)?;
+    check(&metadata, name, &change).map_err(invalid)?;
     let external = Some(crate::pki::Identity::external_name(name));
     Ok(Box::new(ClientChange { name: name.to_owned(), external, change }))
 }
 
 /// Checks that `change` has its usual effect on the client `name`.
 pub(super) fn check(
-    users: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     name: &str,
     change: &AccessChange,
 ) -> Result<(), String> {
@@ -79,27 +79,35 @@ pub(super) fn check(
     if ranges.len() > PERMISSIONS_MAX {
         return Err(format!("a client is limited to {PERMISSIONS_MAX} prefixes"));
     }
-    if users.is_root(name) {
+    if metadata.is_root(name) {
         return Err(format!(
             "the etcd user {name} has the root role: remove it with `etcdctl user revoke-role \
              {name} root`"
         ));
     }
-    if let Some(other) = users.others_with_role(name).next() {
+    if let Some(other) = metadata.others_with_role(name).next() {
         return Err(format!(
             "the change would also affect the etcd user {other:?}, which has the role {name}: \
              edit the role with etcdctl"
         ));
     }
-    if matches!(change, AccessChange::Deny(_)) { check_denial(users, name, ranges) } else { Ok(()) }
+    if matches!(change, AccessChange::Deny(_)) {
+        check_denial(metadata, name, ranges)
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that each range takes some access away from the client, and leaves none of it in place.
-fn check_denial(users: &ClusterMetadata, name: &str, ranges: &[Permission]) -> Result<(), String> {
-    let mut granted = users.ranges_of_client(name, false);
+fn check_denial(
+    metadata: &ClusterMetadata,
+    name: &str,
+    ranges: &[Permission],
+) -> Result<(), String> {
+    let mut granted = metadata.ranges_of_client(name, false);
     // A client that has not enrolled yet has only the ranges of its join tokens.
-    if granted.is_some() || users.certificates.of(name).is_empty() {
-        for pending in users.enrollment.grants.values().filter(|it| it.name == name) {
+    if granted.is_some() || metadata.certificates.of(name).is_empty() {
+        for pending in metadata.enrollment.grants.values().filter(|it| it.name == name) {
             if let AccessChange::Grant(ranges) = &pending.change {
                 granted.get_or_insert_default().extend_from_slice(ranges);
             }
@@ -116,9 +124,9 @@ fn check_denial(users: &ClusterMetadata, name: &str, ranges: &[Permission]) -> R
         ));
     }
     let is_denied = |it: &Permission| ranges.iter().any(|denied| it.overlaps(denied));
-    let mut roles = users.users.get(name).into_iter().flat_map(|user| &user.roles);
+    let mut roles = metadata.users.get(name).into_iter().flat_map(|user| &user.roles);
     let grants_denied = |role: &&String| {
-        *role != name && users.roles.get(*role).into_iter().flatten().any(is_denied)
+        *role != name && metadata.roles.get(*role).into_iter().flatten().any(is_denied)
     };
     match roles.find(grants_denied) {
         Some(role) => Err(format!(

@@ -148,18 +148,18 @@ pub(crate) async fn list_tokens(
 
 /// The unexpired join tokens that this node has applied, oldest first.
 pub(super) fn join_tokens(service: &Service) -> Vec<TokenInfo> {
-    let Some(users) = service.users() else { return Vec::new() };
+    let Some(metadata) = service.metadata() else { return Vec::new() };
     let now_ms = wall_clock_ms();
-    let unexpired = users.enrollment.join_tokens.iter().filter(|(_, it)| now_ms < it.until_ms);
+    let unexpired = metadata.enrollment.join_tokens.iter().filter(|(_, it)| now_ms < it.until_ms);
     let mut tokens: Vec<TokenInfo> = unexpired
         .map(|(digest, it)| TokenInfo {
             id: token_id(digest),
             name: it.name.clone(),
             role: it.role.clone(),
-            creator: users.enrollment.creators.get(digest).cloned(),
+            creator: metadata.enrollment.creators.get(digest).cloned(),
             until_ms: it.until_ms,
             used_by: it.joiner.as_ref().map(|joiner| joiner.name.clone()),
-            confines: users.enrollment.grants.contains_key(digest),
+            confines: metadata.enrollment.grants.contains_key(digest),
         })
         .collect();
     tokens.sort_by_key(|token| token.until_ms);
@@ -179,8 +179,8 @@ pub(crate) async fn revoke_token(
     loop {
         service.confirm_access(caller).await?;
         service.catch_up(caller, until).await?;
-        let users = service.users().ok_or(Refusal::BUSY)?;
-        let mut all = users.enrollment.join_tokens.iter();
+        let metadata = service.metadata().ok_or(Refusal::BUSY)?;
+        let mut all = metadata.enrollment.join_tokens.iter();
         let (digest, join_token) =
             all.find(|(digest, _)| token_id(digest) == id).ok_or_else(|| invalid(NO_SUCH_ID))?;
         if let Some(Joiner { name, .. }) = &join_token.joiner {
@@ -213,10 +213,10 @@ pub(crate) async fn enroll(service: &Service, request: &Request) -> Result<Enrol
     let (who, revoked) = redeem(service, request, Instant::now() + TIMEOUT, false).await?;
     // Date the certificate after any earlier revocation, regardless of clock skew.
     let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
-    let users = service.users().ok_or(LEADERLESS)?;
+    let metadata = service.metadata().ok_or(LEADERLESS)?;
     let is_confined =
-        matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
-    let confined_at = is_confined.then_some(users.revision);
+        matches!(&who, IdentityKind::Client { name, .. } if metadata.confinements.contains(name));
+    let confined_at = is_confined.then_some(metadata.revision);
     let files = service.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
     service.enrollment.seen.issued(&files.certificate, None, &service.credentials());
     service.replicate_certificates().await;
@@ -239,8 +239,8 @@ pub(super) async fn redeem(
     loop {
         // Catch up with the leader first, because another node may have issued the token.
         service.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
-        let users = service.users().ok_or(LEADERLESS)?;
-        let join_tokens = &users.enrollment.join_tokens;
+        let metadata = service.metadata().ok_or(LEADERLESS)?;
+        let join_tokens = &metadata.enrollment.join_tokens;
         let known = join_tokens.get(&digest).ok_or(UNKNOWN)?;
         if wall_clock_ms() >= known.until_ms {
             return Err(EXPIRED.to_owned());
@@ -248,9 +248,9 @@ pub(super) async fn redeem(
         if service.credentials().signer().map(token_digest) != Some(known.signer) {
             return Err(CA_ROTATED.to_owned());
         }
-        let grant = users.enrollment.grants.get(&digest);
+        let grant = metadata.enrollment.grants.get(&digest);
         if let Some(grant) = grant {
-            grants::check(&users, &grant.name, &grant.change)?;
+            grants::check(&metadata, &grant.name, &grant.change)?;
         }
         let members = service.members();
         let is_taken = |name: &str| {
@@ -288,7 +288,7 @@ pub(super) async fn redeem(
             Some(Ok(role)) => IdentityKind::Client { name, role },
             Some(Err(problem)) => return Err(problem.to_string()),
         };
-        let revoked = revoked_before(&users, &who);
+        let revoked = revoked_before(&metadata, &who);
         return Ok((who, revoked));
     }
 }

@@ -150,7 +150,7 @@ fn is_removed(service: &Service, name: &str) -> bool {
 }
 
 fn join_token(service: &Service, node: &NodeRequest) -> Option<JoinTokenRecord> {
-    service.users()?.enrollment.join_tokens.get(&token_digest(node.request.secret)).cloned()
+    service.metadata()?.enrollment.join_tokens.get(&token_digest(node.request.secret)).cloned()
 }
 
 /// The listeners that joining nodes adopt from a node with these settings.

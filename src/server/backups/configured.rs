@@ -67,7 +67,7 @@ async fn attempt(
 
 async fn current(service: &Service, caller: &Caller) -> Result<Option<Schedule>, Refusal> {
     service.catch_up(caller, Instant::now() + TIMEOUT).await?;
-    Ok(service.users().ok_or(Refusal::BUSY)?.backup.clone())
+    Ok(service.metadata().ok_or(Refusal::BUSY)?.backup.clone())
 }
 
 /// The client name under which nodes write the schedule.

@@ -84,7 +84,7 @@ pub(crate) async fn flush_at_shutdown(service: &Arc<Service>, node: &Node) {
 /// The schedule, once the node knows which cluster it belongs to.
 fn schedule_of(service: &Service) -> Option<Schedule> {
     origin(service)?;
-    service.users()?.backup.clone()
+    service.metadata()?.backup.clone()
 }
 
 /// Merges the other members' progress into this node's, and decides whether it is the uploader.

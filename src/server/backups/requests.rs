@@ -34,7 +34,7 @@ pub(crate) async fn manage_backups(
 ) -> Result<Json, Refusal> {
     service.confirm_access(caller).await?;
     service.catch_up(caller, Instant::now() + TIMEOUT).await?;
-    let current = service.users().and_then(|users| users.backup.clone());
+    let current = service.metadata().and_then(|metadata| metadata.backup.clone());
     Ok(match request {
         BackupRequest::Identity => json!(backup_identity(service, current.as_ref())),
         BackupRequest::Prepare(target) => json!(prepare(service, target, current.as_ref()).await?),

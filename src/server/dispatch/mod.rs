@@ -268,14 +268,14 @@ fn json(name: &'static str, content: &impl Serialize) -> AdminResponse {
 }
 
 fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
-    view.users.migration.as_ref().map(|migration| MigrationStatus {
+    view.metadata.migration.as_ref().map(|migration| MigrationStatus {
         source: migration.source,
         runner: migration.runner.id,
         phase: migration.phase,
         revision: view.at.0,
         oldest: view.reader.oldest().0,
         auth_revision: migration.auth_revision,
-        auth_is_enabled: view.users.is_enabled,
+        auth_is_enabled: view.metadata.is_enabled,
     })
 }
 

@@ -72,7 +72,7 @@ pub(super) async fn send(
 fn relay_frame(service: &Service, caller: &Caller, request: AdminRequest) -> Vec<u8> {
     let client = caller.client();
     let (issued_ms, login) = (client.issued_ms, client.login.clone());
-    let revision = || service.users().map_or(u64::MAX, |users| users.revision);
+    let revision = || service.metadata().map_or(u64::MAX, |metadata| metadata.revision);
     let relayed = RelayedRequest {
         client: ForwardedClient { uri: &client.uri, issued_ms, login },
         confined_at: caller.is_confined().then(revision),
@@ -105,12 +105,13 @@ async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse,
     let how =
         Authentication { issued_ms, login: login.clone(), origin: Origin::Direct, confined_at };
     let mut caller = service.remote_caller(uri, how).ok_or_else(malformed)?;
-    match (service.users().filter(|users| users.is_enabled), &login) {
+    match (service.metadata().filter(|metadata| metadata.is_enabled), &login) {
         (Some(_), Login::Anonymous) => return Err(Denial::Unauthenticated.into()),
-        (Some(users), Login::User { name, auth_revision, .. })
-            if users.revision > *auth_revision =>
+        (Some(metadata), Login::User { name, auth_revision, .. })
+            if metadata.revision > *auth_revision =>
         {
-            caller = caller.on_behalf_of(login.clone(), Some(permissions_of(&users, name).into()));
+            caller =
+                caller.on_behalf_of(login.clone(), Some(permissions_of(&metadata, name).into()));
         }
         _ => {}
     }

@@ -328,9 +328,9 @@ impl Driver {
         self.service.limits.accounts.etcd.set_store_bytes(store_bytes);
         self.service.compressor.use_newest(view.reader.dictionaries());
         let mut newest = Some(view.clone());
-        let mut users = Some(Arc::clone(self.node.users()));
-        self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
-        self.service.access_rules.update(self.node.users());
+        let mut metadata = Some(Arc::clone(self.node.metadata()));
+        self.service.membership.set_revocations(&self.node.metadata().enrollment.revocations);
+        self.service.access_rules.update(self.node.metadata());
         self.service.access_rules.set_leader(self.status.leader == Some(self.status.node_id));
         {
             // Frontends and probes contend for this lock, so new values are built before taking it
@@ -338,16 +338,16 @@ impl Driver {
             let mut published = self.service.published();
             std::mem::swap(&mut published.status, &mut self.status);
             std::mem::swap(&mut published.view, &mut newest);
-            std::mem::swap(&mut published.users, &mut users);
+            std::mem::swap(&mut published.metadata, &mut metadata);
             published.stats = numbers;
             published.lost_followers.clear();
             published.lost_followers.extend(self.node.core().lost_followers());
         }
-        if users.as_ref().is_some_and(|old| old.version() != view.users.version()) {
+        if metadata.as_ref().is_some_and(|old| old.version() != view.metadata.version()) {
             // An idle watch must also notice that it has lost its permission.
             self.service.watches.hub.wake_all();
         }
-        drop((newest, users));
+        drop((newest, metadata));
         self.service.watches.hub.advance(&view.reader, view.at);
         if let Some(last) = self.replay_until {
             let (applied, _) = self.node.applied();

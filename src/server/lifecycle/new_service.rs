@@ -48,9 +48,9 @@ impl Service {
         let metrics = Arc::default();
         let membership = AdmissionState::new(state.admission);
         let access_rules = Arc::<AccessRules>::default();
-        if let Some(users) = &state.published.users {
-            access_rules.update(users);
-            membership.set_revocations(&users.enrollment.revocations);
+        if let Some(metadata) = &state.published.metadata {
+            access_rules.update(metadata);
+            membership.set_revocations(&metadata.enrollment.revocations);
         }
         let limits = limits(settings, gates, state.published.status.store_bytes);
         let monitoring = Monitoring {

@@ -134,7 +134,7 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         store_bytes_needed: numbers.store_bytes_needed,
         waits_for_room: Some(numbers.waits_for_space),
         is_corrupt: service.alarms().corrupt,
-        has_space_alarm: service.users().is_some_and(|it| it.has_alarm(AlarmKind::NoSpace)),
+        has_space_alarm: service.metadata().is_some_and(|it| it.has_alarm(AlarmKind::NoSpace)),
         backup_target_error: service.monitoring.backup_target_error.lock().clone(),
         etcd_ids: Some(service.etcd_ids().clone()),
         accepts_tokens: service.keyring.current().signer().is_some(),

@@ -45,7 +45,7 @@ pub(crate) async fn measure_cluster_load(
     caller.authorize(&[Access::all(Verb::Monitor), Access::all(Verb::Read)])?;
     // During a WAL repair, this node does not know which clients are confined, but the other
     // members would still report their prefixes.
-    if service.users().is_none() && !caller.allows(&[Access::all(Verb::Manage)]) {
+    if service.metadata().is_none() && !caller.allows(&[Access::all(Verb::Manage)]) {
         return Err(Refusal::BUSY);
     }
     check(&request)?;

@@ -98,15 +98,16 @@ impl Service {
             level if level < level::AUDIT => {
                 Err(Refusal::LevelTooLow { needed: level::AUDIT, level })
             }
-            _ => Ok(view.users.audit.page(query)),
+            _ => Ok(view.metadata.audit.page(query)),
         }
     }
 
     /// Starts to audit the use of a join token.
     pub fn enrollment_attempt(&self, remote: Remote, request: &Request) -> Attempt {
         let digest = token_digest(request.secret);
-        let users = self.users();
-        let known = users.as_ref().and_then(|users| users.enrollment.join_tokens.get(&digest));
+        let metadata = self.metadata();
+        let known =
+            metadata.as_ref().and_then(|metadata| metadata.enrollment.join_tokens.get(&digest));
         let mut target = format!("token {}", token_id(&digest));
         if let Some(known) = known {
             target += &format!(" for {}", grantee(known.name.as_deref(), known.role.as_deref()));
@@ -130,7 +131,7 @@ impl Service {
     }
 
     fn unreported_recovery(&self) -> Option<Recovery> {
-        self.users()?.audit.unreported.clone()
+        self.metadata()?.audit.unreported.clone()
     }
 
     /// Has a leader record how its cluster was created, unless the audit log already says so.

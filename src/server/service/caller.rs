@@ -238,7 +238,7 @@ impl Caller {
     /// Whether a read from `view` must be authorized again, because the caller's permissions may
     /// have changed since the request arrived.
     pub fn is_restricted_at(&self, view: &ReadView) -> bool {
-        self.confinement.rules.update(&view.users);
+        self.confinement.rules.update(&view.metadata);
         self.is_confined() || self.login.is_some()
     }
 

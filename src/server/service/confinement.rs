@@ -21,28 +21,28 @@ use crate::store::ClusterMetadata;
 pub(crate) struct AccessRules {
     /// [`ClusterMetadata::version`] of `users`, or 0 before the first update.
     version: AtomicU64,
-    users: Mutex<Arc<ClusterMetadata>>,
+    metadata: Mutex<Arc<ClusterMetadata>>,
     is_leader: AtomicBool,
 }
 
 impl AccessRules {
     /// Adopts these users if their permissions are newer, and returns whether they were.
-    pub(crate) fn update(&self, users: &Arc<ClusterMetadata>) -> bool {
-        let is_newer = || users.version() > self.version.load(Ordering::Acquire);
+    pub(crate) fn update(&self, metadata: &Arc<ClusterMetadata>) -> bool {
+        let is_newer = || metadata.version() > self.version.load(Ordering::Acquire);
         if !is_newer() {
             return false;
         }
-        let mut known = self.users.lock();
+        let mut known = self.metadata.lock();
         if is_newer() {
-            *known = Arc::clone(users);
-            self.version.store(users.version(), Ordering::Release);
+            *known = Arc::clone(metadata);
+            self.version.store(metadata.version(), Ordering::Release);
         }
         true
     }
 
     /// The users, if they have changed since `version`.
     pub(super) fn newer_than(&self, version: u64) -> Option<Arc<ClusterMetadata>> {
-        (self.version.load(Ordering::Acquire) > version).then(|| Arc::clone(&self.users.lock()))
+        (self.version.load(Ordering::Acquire) > version).then(|| Arc::clone(&self.metadata.lock()))
     }
 
     pub(crate) fn set_leader(&self, is_leader: bool) {
@@ -76,16 +76,16 @@ pub(crate) enum RangeSource<'a> {
 impl<'a> RangeSource<'a> {
     /// `confined_at` is the auth revision in the certificate, if it has one.
     pub(crate) fn of(
-        users: &'a ClusterMetadata,
+        metadata: &'a ClusterMetadata,
         client: &'a str,
         scope: Scope,
         confined_at: Option<u64>,
     ) -> RangeSource<'a> {
-        let is_lifted = |revision| users.confinements.was_reset_since(client, revision);
-        match users.confining_user(client, scope) {
+        let is_lifted = |revision| metadata.confinements.was_reset_since(client, revision);
+        match metadata.confining_user(client, scope) {
             Some(user) => RangeSource::User(user),
             // The client's user has the root role.
-            None if users.confinements.contains(client) => RangeSource::Unconfined,
+            None if metadata.confinements.contains(client) => RangeSource::Unconfined,
             None if confined_at.is_none_or(is_lifted) => RangeSource::Unconfined,
             None => RangeSource::Unknown,
         }
@@ -144,10 +144,10 @@ impl Confinement {
         if let Some((_, ranges)) = cached.as_ref().filter(|(known, _)| *known >= version) {
             return ranges.clone();
         }
-        let users = Arc::clone(&self.rules.users.lock());
-        let ranges = match RangeSource::of(&users, &self.client, self.scope, self.confined_at) {
+        let metadata = Arc::clone(&self.rules.metadata.lock());
+        let ranges = match RangeSource::of(&metadata, &self.client, self.scope, self.confined_at) {
             RangeSource::Unconfined => Ranges::All,
-            RangeSource::User(user) => Ranges::Only(Arc::new(permissions_of(&users, user))),
+            RangeSource::User(user) => Ranges::Only(Arc::new(permissions_of(&metadata, user))),
             RangeSource::Unknown => Ranges::Unknown,
         };
         if matches!(ranges, Ranges::All) {

@@ -45,7 +45,7 @@ impl Service {
     pub(in crate::server) fn replicated_ids(&self) -> Option<&EtcdIds> {
         let replicated = &self.id_sources.replicated;
         if self.mode == Mode::EtcdFlags && replicated.get().is_none() {
-            let ids = self.published().users.as_ref()?.etcd_ids.clone()?;
+            let ids = self.published().metadata.as_ref()?.etcd_ids.clone()?;
             replicated.get_or_init(|| ids);
         }
         replicated.get().map(|ids| &**ids)

@@ -360,7 +360,7 @@ impl Service {
     pub fn read_now(&self) -> Result<ReadView, Refusal> {
         self.was_read.store(true, Ordering::Relaxed);
         let view = self.published().view.clone();
-        let ReadView { reader, users, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
+        let ReadView { reader, metadata, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
         // Use the store's latest revision: the published one may lack an acknowledged write.
         let at = reader.latest();
         // Before the bootstrap, the store may be empty because the node has lost its data.
@@ -370,7 +370,7 @@ impl Service {
         if !self.has_caught_up() && self.may_lower_revision(at) {
             return Err(Refusal::NotLeader { leader: None });
         }
-        Ok(ReadView { at, reader, users })
+        Ok(ReadView { at, reader, metadata })
     }
 
     /// Whether this restored member may abandon the revision `at` for a lower one. That requires
@@ -432,8 +432,8 @@ impl Service {
     }
 
     /// The etcd API's users; `None` during a WAL repair.
-    pub fn users(&self) -> Option<Arc<ClusterMetadata>> {
-        self.published().users.clone()
+    pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.published().metadata.clone()
     }
 
     pub fn members(&self) -> Vec<MemberInfo> {
@@ -744,7 +744,7 @@ pub(crate) struct Published {
     /// The read view for local reads; `None` during a WAL repair.
     pub(crate) view: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
-    pub(crate) users: Option<Arc<ClusterMetadata>>,
+    pub(crate) metadata: Option<Arc<ClusterMetadata>>,
     pub(crate) stats: Stats,
     /// The followers that this leader has found to have lost acknowledged entries.
     pub(crate) lost_followers: Vec<NodeId>,
@@ -758,7 +758,7 @@ impl Published {
                 status: opened.node.status(),
                 members: opened.node.member_infos(),
                 view: Some(opened.node.read_view()),
-                users: Some(Arc::clone(opened.node.users())),
+                metadata: Some(Arc::clone(opened.node.metadata())),
                 stats: opened.node.stats(),
                 ..Published::default()
             },

@@ -15,7 +15,7 @@ impl Service {
     pub fn alarms(&self) -> Alarms {
         let is_full = self.full_member().is_some();
         let certificates = self.status().certificates;
-        let has = |kind| self.users().is_some_and(|users| users.has_alarm(kind));
+        let has = |kind| self.metadata().is_some_and(|metadata| metadata.has_alarm(kind));
         Alarms {
             no_space: is_full || has(AlarmKind::NoSpace),
             corrupt: has(AlarmKind::Corrupt),

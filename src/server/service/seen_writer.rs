@@ -24,7 +24,9 @@ pub(crate) async fn run(service: Arc<Service>) {
 impl Service {
     /// Writes the records that are due. After a failure they stay due.
     pub(crate) async fn replicate_certificates(&self) {
-        let Some(table) = self.users().map(|users| Arc::clone(&users.certificates)) else { return };
+        let Some(table) = self.metadata().map(|metadata| Arc::clone(&metadata.certificates)) else {
+            return;
+        };
         let (seen, now_ms) = (&self.enrollment.seen, wall_clock_ms());
         seen.refresh(&table, now_ms);
         let (leader, level) = {
@@ -47,9 +49,9 @@ impl Service {
     /// Has the leader record a change to its CAs, whether by `quicraft ca` or to its files.
     pub(crate) async fn replicate_authorities(&self) {
         let can_write = self.leads_at(level::AUTHORITIES);
-        let Some(users) = self.users().filter(|_| can_write) else { return };
+        let Some(metadata) = self.metadata().filter(|_| can_write) else { return };
         let trusted = self.credentials().authority_ids();
-        if users.authorities.is_outdated(&trusted) {
+        if metadata.authorities.is_outdated(&trusted) {
             let op = MetadataOp::SetAuthorities(trusted.into_iter().collect());
             self.write_own(&Op::Users(op)).await;
         }

@@ -84,8 +84,8 @@ impl Service {
         if member == self.node_id() {
             return self.etcd_urls.clone();
         }
-        let users = self.users();
-        let list = users.as_ref().and_then(|users| users.urls.get(&self.url_key(member)));
+        let metadata = self.metadata();
+        let list = metadata.as_ref().and_then(|metadata| metadata.urls.get(&self.url_key(member)));
         // Validate the URLs: an administrator could have written any value to the log.
         let is_url = |url: &&str| EtcdUrl::parse(url).is_some_and(|url| url.is_tls.is_some());
         list.into_iter()
@@ -97,16 +97,16 @@ impl Service {
 
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
     fn outdated_url(&self) -> Option<MetadataOp> {
-        let users = self.users()?;
+        let metadata = self.metadata()?;
         let ClusterView { members, leader, .. } = self.cluster_view();
         let members: Vec<u64> = members.iter().map(|member| self.url_key(member.id)).collect();
         let id = self.node_id();
         let own = self.url_key(id);
         let url = join(&self.etcd_urls);
-        if members.contains(&own) && users.urls.get(&own) != url.as_ref() {
+        if members.contains(&own) && metadata.urls.get(&own) != url.as_ref() {
             return Some(MetadataOp::SetUrl { member: own, url });
         }
-        let mut former = users.urls.keys().filter(|number| !members.contains(number));
+        let mut former = metadata.urls.keys().filter(|number| !members.contains(number));
         let former = former.next().filter(|_| leader == Some(id))?;
         Some(MetadataOp::SetUrl { member: *former, url: None })
     }

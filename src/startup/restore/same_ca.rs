@@ -29,14 +29,14 @@ pub(super) async fn check(settings: &Settings, backup: &Preview, file: &Path) ->
         )));
     }
     let owner = credentials.identity().owner();
-    let revocation = revocation_of(&backup.users.enrollment.revocations, &owner);
+    let revocation = revocation_of(&backup.metadata.enrollment.revocations, &owner);
     if revocation.is_some_and(|it| it.covers(credentials.certificate().earliest_issue_ms())) {
         return Err(Error::Refused(format!(
             "the backup's cluster has revoked this certificate of {name}: run `quicraft cert renew \
              {name}` on the machine that has ca.key, and copy the new certificate to this node"
         )));
     }
-    server::distrust_dropped_cas(std::slice::from_ref(settings), &backup.users)?;
+    server::distrust_dropped_cas(std::slice::from_ref(settings), &backup.metadata)?;
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(super) fn create(
 ) -> Result<Offer> {
     let (dir, state, store) = (&takeover.dir, takeover.state(), &data.imported.store);
     let checksum = checksum(store, data.checksum)?;
-    let metadata = migration::encode_metadata(store.users()).map_err(failed)?;
+    let metadata = migration::encode_metadata(store.metadata()).map_err(failed)?;
     if dir.vote()?.is_none() {
         let term = others.iter().map(|it| it.term).fold(own.term, u64::max) + 1;
         let [data, nonce] = [server::generate_data_id()?.0, server::generate_data_id()?.0];

@@ -28,7 +28,7 @@ use crate::store::{ClusterMetadata, Error, Options, Scratch, Store};
 pub struct Import {
     space: Keyspace,
     leases: Leases,
-    users: ClusterMetadata,
+    metadata: ClusterMetadata,
     /// The revision of the last imported change.
     newest: Revision,
     level: Level,
@@ -46,8 +46,8 @@ impl Import {
         let leases = Leases::default();
         let newest = Revision::default();
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
-        let users = ClusterMetadata::default();
-        Ok(Import { space, leases, users, newest, level: Level::FIRST, value_bytes: 0, options })
+        let metadata = ClusterMetadata::default();
+        Ok(Import { space, leases, metadata, newest, level: Level::FIRST, value_bytes: 0, options })
     }
 
     /// Continues the import that has produced `store`, with its keys and leases.
@@ -57,7 +57,7 @@ impl Import {
         Import {
             space,
             leases,
-            users: ClusterMetadata::default(),
+            metadata: ClusterMetadata::default(),
             newest,
             level,
             value_bytes,
@@ -86,8 +86,8 @@ impl Import {
     }
 
     /// Sets the users and roles.
-    pub fn users(&mut self, users: ClusterMetadata) {
-        self.users = users;
+    pub fn set_metadata(&mut self, metadata: ClusterMetadata) {
+        self.metadata = metadata;
     }
 
     /// Adds a lease, clamping its TTL and remaining time to the allowed range.
@@ -273,7 +273,7 @@ impl Import {
 
     /// Like [`Import::finish`], with an applied index of at least `index`.
     pub fn finish_after(self, oldest: Revision, index: Index) -> Store {
-        let Import { mut space, leases, users, newest, level, options, .. } = self;
+        let Import { mut space, leases, metadata, newest, level, options, .. } = self;
         let revision = newest.max(oldest);
         assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
@@ -282,7 +282,7 @@ impl Import {
         space.set_oldest(history.oldest());
         space.publish(revision);
         Store {
-            users: Arc::new(users),
+            metadata: Arc::new(metadata),
             space,
             sessions: Sessions::default(),
             once: DedupTable::default(),

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use super::authors;
+use super::metadata::ClusterMetadata;
 use super::migration::Migration;
-use super::users::ClusterMetadata;
 use super::write::WriteContext;
 use crate::proto::author::Author;
 use crate::proto::command::{Outcome, Revision};
@@ -44,15 +44,15 @@ impl WriteContext<'_> {
     }
 
     fn begin(&mut self, runner: Runner, source: u64) -> Result {
-        let Some(current) = &self.users.migration else {
+        let Some(current) = &self.metadata.migration else {
             let is_empty = *self.revision == Revision::default()
                 && self.leases.len() == 0
-                && self.users.users.is_empty()
-                && self.users.roles.is_empty();
+                && self.metadata.users.is_empty()
+                && self.metadata.roles.is_empty();
             require(is_empty, MigrationRefusal::NotEmpty)?;
             let (phase, staged) = (Phase::Loading, Vec::new());
             let migration = Migration { source, phase, auth_revision: 0, runner, staged };
-            Arc::make_mut(self.users).migration = Some(migration);
+            Arc::make_mut(self.metadata).migration = Some(migration);
             return Ok(());
         };
         require(current.source == source, MigrationRefusal::OtherSource)?;
@@ -85,7 +85,7 @@ impl WriteContext<'_> {
 
     /// The migration, if it is in progress and driven by `runner`.
     fn migration_of(&self, runner: Runner) -> Result<&Migration> {
-        let migration = self.users.migration.as_ref().ok_or(MigrationRefusal::OutOfOrder)?;
+        let migration = self.metadata.migration.as_ref().ok_or(MigrationRefusal::OutOfOrder)?;
         require(migration.is_in_progress(), MigrationRefusal::Finished)?;
         require(migration.runner == runner, MigrationRefusal::Superseded)?;
         Ok(migration)
@@ -97,12 +97,12 @@ impl WriteContext<'_> {
     }
 
     fn update(&mut self, change: impl FnOnce(&mut Migration)) {
-        change(Arc::make_mut(self.users).migration.as_mut().expect("a migration has begun"));
+        change(Arc::make_mut(self.metadata).migration.as_mut().expect("a migration has begun"));
     }
 
     /// Applies the batch that consists of `offset` staged bytes and `last`.
     fn apply_parts(&mut self, offset: u64, last: &[u8], records: u32) -> Result {
-        let staged_bytes = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
+        let staged_bytes = self.metadata.migration.as_ref().map_or(0, Migration::staged_bytes);
         require(staged_bytes == offset, MigrationRefusal::OutOfOrder)?;
         if offset == 0 {
             return self.apply_batch(last, records);
@@ -180,7 +180,7 @@ impl WriteContext<'_> {
             Record::Users(encoded) => {
                 let source = decode_users(encoded).expect("the batch has been validated");
                 self.update(|migration| migration.auth_revision = source.revision);
-                Arc::make_mut(self.users).replace_accounts(source);
+                Arc::make_mut(self.metadata).replace_accounts(source);
             }
             Record::Loading(is_loading) => {
                 let phase = if is_loading { Phase::Loading } else { Phase::Following };
@@ -232,13 +232,13 @@ impl WriteContext<'_> {
 
 /// Decodes users and roles, and checks that they satisfy the invariants of [`ClusterMetadata`].
 fn decode_users(encoded: &[u8]) -> Option<ClusterMetadata> {
-    let users: ClusterMetadata = crate::proto::decode(encoded, "users").ok()?;
-    let is_valid = users.users.len() <= USERS_MAX
-        && users.roles.len() <= ROLES_MAX
-        && users.revision < INDEX_MAX
-        && users.roles.values().all(|all| all.is_sorted_by(|a, b| a.keys < b.keys))
-        && (!users.is_enabled || users.is_root(crate::proto::users::ROOT));
-    is_valid.then_some(users)
+    let metadata: ClusterMetadata = crate::proto::decode(encoded, "users").ok()?;
+    let is_valid = metadata.users.len() <= USERS_MAX
+        && metadata.roles.len() <= ROLES_MAX
+        && metadata.revision < INDEX_MAX
+        && metadata.roles.values().all(|all| all.is_sorted_by(|a, b| a.keys < b.keys))
+        && (!metadata.is_enabled || metadata.is_root(crate::proto::users::ROOT));
+    is_valid.then_some(metadata)
 }
 
 fn require(condition: bool, otherwise: MigrationRefusal) -> Result {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use super::authors;
 use super::history::History;
 use super::leases::Leases;
+use super::metadata::ClusterMetadata;
 use super::prepare::{PreparedValue, PreparedWrite};
 use super::txn::TxnPath;
-use super::users::ClusterMetadata;
 use crate::proto::author::Author;
 use crate::proto::command::{Level, Op, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
@@ -44,7 +44,7 @@ pub struct OperationCounts {
 pub(crate) struct WriteContext<'s> {
     pub(crate) space: &'s mut Keyspace,
     pub(crate) leases: &'s mut Leases,
-    pub(crate) users: &'s mut Arc<ClusterMetadata>,
+    pub(crate) metadata: &'s mut Arc<ClusterMetadata>,
     pub(crate) history: &'s mut History,
     pub(crate) revision: &'s mut Revision,
     pub(crate) counts: &'s mut OperationCounts,
@@ -59,7 +59,7 @@ pub(crate) struct WriteContext<'s> {
 impl WriteContext<'_> {
     /// Applies `op` and publishes the resulting revision.
     pub(crate) fn apply(&mut self, op: &Op<'_>) -> Outcome {
-        if self.users.is_migrating() && op.conflicts_with_migration() {
+        if self.metadata.is_migrating() && op.conflicts_with_migration() {
             return Outcome::MigrationRefused(MigrationRefusal::ReadOnly);
         }
         match *op {
@@ -104,7 +104,7 @@ impl WriteContext<'_> {
             },
             Op::Compact { revision } => self.compact(Revision(revision)),
             Op::Migrate { runner, ref op } => self.migrate(runner, op),
-            Op::Users(ref op) => Arc::make_mut(self.users).apply_at(self.level, op),
+            Op::Users(ref op) => Arc::make_mut(self.metadata).apply_at(self.level, op),
         }
     }
 
@@ -132,7 +132,7 @@ impl WriteContext<'_> {
         let mut expiry = WriteContext {
             space: self.space,
             leases: self.leases,
-            users: self.users,
+            metadata: self.metadata,
             history: self.history,
             revision: self.revision,
             counts: self.counts,

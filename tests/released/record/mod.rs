@@ -44,7 +44,7 @@ async fn freeze_node(release: &Path) {
     let store = replay(&node.data()).store;
     assert!(store.shards() > 1, "the snapshot has only one shard");
     // No command reports the number of tokens.
-    expected[0]["tokens"] = store.users().enrollment.join_tokens.len().into();
+    expected[0]["tokens"] = store.metadata().enrollment.join_tokens.len().into();
     write_lines(&release.join("expected.jsonl"), &[expected, etcd].concat());
 
     node.start().await;

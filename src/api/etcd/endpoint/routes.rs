@@ -115,7 +115,7 @@ fn check_user(call: &Call, method: &Method) -> Result<()> {
         }
         Err(status) => Err(status.clone()),
         // The name in a client certificate need not belong to an existing user.
-        Ok(Some(user)) if requires_root(method) => match call.service().users() {
+        Ok(Some(user)) if requires_root(method) => match call.service().metadata() {
             Some(users) if !users.users.contains_key(&user.name) => {
                 Err(errors::USER_UNKNOWN.into())
             }

@@ -90,7 +90,7 @@ async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
     let until = Instant::now() + CATCH_UP_TIMEOUT;
     let is_current = service.position().leader.is_some()
         && service.catch_up(&call.shared.frontend, until).await.is_ok();
-    let users = service.users().filter(|_| service.activity.phase().is_started());
+    let users = service.metadata().filter(|_| service.activity.phase().is_started());
     let users = users.ok_or_else(|| unavailable(&format!("the node {}", service.activity)))?;
     let basic = basic_credentials(headers);
     let proof = match (&basic, &connected.certificate_user) {

@@ -31,7 +31,7 @@ pub(crate) async fn disable(
 
 /// Reports whether authentication is enabled. Requires no user.
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
-    let users = call.users().await?;
+    let users = call.metadata().await?;
     let header = Some(call.shared.current_header());
     Ok(pb::AuthStatusResponse { header, enabled: users.is_enabled, auth_revision: users.revision })
 }
@@ -41,7 +41,7 @@ pub(crate) async fn authenticate(
     mut call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
-    let users = call.users().await?;
+    let users = call.metadata().await?;
     if !users.is_enabled {
         return Err(errors::AUTH_DISABLED.into());
     }
@@ -64,10 +64,10 @@ pub(crate) async fn authenticate(
         call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
     }
     let (token, users) = if let Some(jwt) = &call.shared.jwt {
-        let users = call.local_users()?;
+        let users = call.local_metadata()?;
         (jwt.issue(&users, name.clone())?, users)
     } else {
-        (issue_token(&call.as_frontend(), &name).await?, call.local_users()?)
+        (issue_token(&call.as_frontend(), &name).await?, call.local_metadata()?)
     };
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
@@ -83,7 +83,7 @@ async fn issue_token(call: &Call, user: &str) -> Result<String> {
         let token = tokens::issue_unsigned()?;
         return register(token_digest(&token)).await.map(|_| token);
     }
-    let cell = call.shared.tokens.signer(&*call.local_users()?, user);
+    let cell = call.shared.tokens.signer(&*call.local_metadata()?, user);
     let new_signer = || async {
         let signer = Signer::generate()?;
         register(signer.digest()).await.map(|_| signer)
@@ -119,7 +119,7 @@ pub(crate) async fn user_get(
     if !is_own {
         call.authorize(Verb::Manage)?;
     }
-    let users = call.users().await?;
+    let users = call.metadata().await?;
     let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
     let header = Some(call.shared.current_header());
     let roles = user.roles.iter().cloned().collect();
@@ -132,7 +132,7 @@ pub(crate) async fn user_list(
 ) -> Result<pb::AuthUserListResponse> {
     call.confirm_auth().await?;
     call.authorize(Verb::Manage)?;
-    let users = call.users().await?.users.keys().cloned().collect();
+    let users = call.metadata().await?.users.keys().cloned().collect();
     Ok(pb::AuthUserListResponse { header: Some(call.shared.current_header()), users })
 }
 
@@ -200,7 +200,7 @@ pub(crate) async fn role_get(
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse> {
     call.confirm_auth().await?;
-    let users = call.users().await?;
+    let users = call.metadata().await?;
     let own = call.user.as_ref().ok().and_then(Option::as_ref);
     let own = own.and_then(|user| users.users.get(&user.name));
     if !own.is_some_and(|user| user.roles.contains(&request.role)) {
@@ -222,7 +222,7 @@ pub(crate) async fn role_list(
 ) -> Result<pb::AuthRoleListResponse> {
     call.confirm_auth().await?;
     call.authorize(Verb::Manage)?;
-    let roles = call.users().await?.roles.keys().cloned().collect();
+    let roles = call.metadata().await?.roles.keys().cloned().collect();
     Ok(pb::AuthRoleListResponse { header: Some(call.shared.current_header()), roles })
 }
 

@@ -98,8 +98,8 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 
 /// Returns the alarms raised by clients, plus `NOSPACE` for the member that is out of space.
 pub(crate) fn alarms(call: &Call) -> Vec<pb::AlarmMember> {
-    let raised = call.service().users();
-    let raised = raised.iter().flat_map(|users| &users.alarms).map(describe);
+    let raised = call.service().metadata();
+    let raised = raised.iter().flat_map(|metadata| &metadata.alarms).map(describe);
     let full = call.shared.space_alarm.member(call.service()).map(|id| call.shared.member_id(id));
     let full = full.map(|member| describe(&Alarm { member, kind: AlarmKind::NoSpace }));
     raised.chain(full).collect()
@@ -264,13 +264,14 @@ async fn send_snapshot(
     // A backup is never rejected for its size.
     let bytes = bytes.min(call.service().limits.working.bytes_max());
     large_responses::reserve(&call, &mut reservation, bytes).await?;
-    let (view, leases, users) = state_to_save(&call).await?;
+    let (view, leases, metadata) = state_to_save(&call).await?;
     let label = Some(call.service().backup_label());
     let version = match call.service().mode {
         Mode::EtcdFlags => CLUSTER_VERSION,
         Mode::Native => PORTABLE_VERSION,
     };
-    let read = move || Snapshot::backup(view.reader, view.at, leases, users, label, Some(version));
+    let read =
+        move || Snapshot::backup(view.reader, view.at, leases, metadata, label, Some(version));
     let snapshot = pool.run(WorkClass::FullScan, read).await.ok_or(errors::STOPPED)?;
     let snapshot = snapshot.map_err(|error| Status::unavailable(error.to_string()))?;
     errors::audit(attempt, None);
@@ -305,8 +306,8 @@ async fn state_to_save(call: &Call) -> Result<(ReadView, Vec<LeaseInfo>, Arc<Clu
     let (service, accesses) = (call.service(), [Access::all(Verb::Snapshot)]);
     if has_quorum(call).await? {
         let view = call.read_view(&accesses, false).await?;
-        let users = Arc::clone(&view.users);
-        return Ok((view, lease::all(call).await?, users));
+        let metadata = Arc::clone(&view.metadata);
+        return Ok((view, lease::all(call).await?, metadata));
     }
     // A member that is still joining may have no data at all.
     let is_own_vote = |it: &MemberInfo| it.id == service.node_id() && it.kind == MemberKind::Voter;
@@ -320,8 +321,8 @@ async fn state_to_save(call: &Call) -> Result<(ReadView, Vec<LeaseInfo>, Arc<Clu
          that other members have acknowledged",
         view.at
     );
-    let users = Arc::clone(&view.users);
-    Ok((view, leases, users))
+    let metadata = Arc::clone(&view.metadata);
+    Ok((view, leases, metadata))
 }
 
 /// Waits until this member has either caught up or lost its leader.

@@ -183,7 +183,7 @@ fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     request.caller.authorize(&[Access::key(Verb::Read, &key)])?;
     let view = request.service.read_now()?;
     let at = view.at(number(request.query, "revision")?)?;
-    Ok(as_json(&keys::show(&view.reader, &view.users.certificates, view.at, at, &key)?))
+    Ok(as_json(&keys::show(&view.reader, &view.metadata.certificates, view.at, at, &key)?))
 }
 
 /// The time in Unix milliseconds and the author of a revision, if they are known.
@@ -196,7 +196,7 @@ struct Authorship {
 impl Authorship {
     fn of(view: &ReadView, revision: Revision) -> Authorship {
         let mut stamps = view.reader.stamps([revision]);
-        view.users.certificates.resolve_common_names(&mut stamps);
+        view.metadata.certificates.resolve_common_names(&mut stamps);
         stamps.pop().map_or_else(Authorship::default, |(_, stamp)| Authorship {
             time_ms: stamp.time_ms,
             author: Some(stamp.author.to_string()),

@@ -118,7 +118,7 @@ fn convert(
     let file = MemberFile::read(&dir.node_dir()).map_err(|error| error.to_string())?;
     let read = || StoppedNode::read(&disk, &dir.node_dir()).map_err(with_advice);
     let mut node = read()?;
-    let ids = node.store.users().etcd_ids.as_deref().or(file.etcd_ids.as_ref()).cloned();
+    let ids = node.store.metadata().etcd_ids.as_deref().or(file.etcd_ids.as_ref()).cloned();
     let ids = ids.unwrap_or_else(|| EtcdIds::derived(pki::cluster_id(&file.cluster)));
     let is_takeover = node.memberships.iter().all(|it| {
         TakeoverOrigin::from_bytes(it.bootstrap.origin).cluster_name(ids.cluster) == file.cluster
@@ -151,7 +151,7 @@ fn convert(
         keys: node.store.keys(),
         members: cluster.voters.len() + cluster.learners.len(),
         bytes: writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?,
-        metadata: Arc::clone(node.store.users()),
+        metadata: Arc::clone(node.store.metadata()),
     }))
 }
 

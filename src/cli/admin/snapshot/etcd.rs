@@ -38,10 +38,11 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool, shortens: bool) -
         left_ms: lease.left_ms(),
         keys: lease.keys.len() as u64,
     });
-    let users = Arc::clone(store.users());
+    let metadata = Arc::clone(store.metadata());
     let (reader, label) = (store.reader(), backup.about.label);
-    let snapshot = Snapshot::backup(reader, store.revision(), leases.collect(), users, label, None)
-        .map_err(Failure::refused)?;
+    let snapshot =
+        Snapshot::backup(reader, store.revision(), leases.collect(), metadata, label, None)
+            .map_err(Failure::refused)?;
     let snapshot = if shortens { snapshot.with_short_revisions() } else { snapshot };
     let staged = target.staging_file()?;
     let written = snapshot.write(PacedWriter::new(staged.try_clone()?));

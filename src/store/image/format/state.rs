@@ -23,7 +23,7 @@ pub(crate) struct FrozenState {
     sessions: Sessions,
     once: DedupTable,
     leases: Leases,
-    users: Arc<ClusterMetadata>,
+    metadata: Arc<ClusterMetadata>,
     history: History,
     stamps: FrozenStamps,
     dictionaries: Dictionaries,
@@ -36,7 +36,7 @@ impl FrozenState {
             sessions: store.sessions.clone(),
             once: store.once.clone(),
             leases: store.leases.clone(),
-            users: Arc::clone(&store.users),
+            metadata: Arc::clone(&store.metadata),
             history: store.history.clone(),
             stamps: store.freeze_stamps(),
             dictionaries: store.space.dictionaries().clone(),
@@ -62,8 +62,8 @@ impl FrozenState {
     /// Encodes the sections that [`Store::digest`] covers. The feature level comes first, so that
     /// an older release can report it even if a later section is unknown.
     pub(crate) fn encode_tables(&self) -> Sections {
-        let FrozenState { level, leases, users, .. } = self;
-        let enrollment = &users.enrollment;
+        let FrozenState { level, leases, metadata, .. } = self;
+        let enrollment = &metadata.enrollment;
         let mut all = Sections::default();
         all.add_if(*level > Level::FIRST, Tag::LEVEL, level);
         all.add_encoded(Tag::SESSIONS, Some(self.sessions.encode()));
@@ -71,18 +71,18 @@ impl FrozenState {
         all.add_encoded(Tag::LEASES, (leases.len() > 0).then(|| leases.encode()));
         all.add_encoded(Tag::IMPLICIT_LEASES, leases.encode_implicit());
         all.add_encoded(Tag::LEASE_OWNERS, leases.encode_owners());
-        all.add_if(**users != ClusterMetadata::default(), Tag::USERS, users);
-        all.add_encoded(Tag::MIGRATION, users.migration.as_ref().map(encode));
-        all.add_if(users.confinements.bytes() > 0, Tag::CONFINEMENTS, &users.confinements);
+        all.add_if(**metadata != ClusterMetadata::default(), Tag::USERS, metadata);
+        all.add_encoded(Tag::MIGRATION, metadata.migration.as_ref().map(encode));
+        all.add_if(metadata.confinements.bytes() > 0, Tag::CONFINEMENTS, &metadata.confinements);
         all.add_if(*enrollment != Enrollment::default(), Tag::ENROLLMENT, enrollment);
-        all.add_if(!users.certificates.is_empty(), Tag::CERTIFICATES, &users.certificates);
+        all.add_if(!metadata.certificates.is_empty(), Tag::CERTIFICATES, &metadata.certificates);
         all.add_if(!enrollment.creators.is_empty(), Tag::TOKEN_CREATORS, &enrollment.creators);
         all.add_if(!enrollment.grants.is_empty(), Tag::TOKEN_GRANTS, &enrollment.grants);
-        all.add_if(!users.read_only.is_empty(), Tag::READ_ONLY, &users.read_only);
-        all.add_encoded(Tag::AUTHORITIES, users.encode_authorities());
-        all.add_encoded(Tag::BACKUP_SCHEDULE, users.backup.as_ref().map(encode));
-        all.add_encoded(Tag::ETCD_IDS, users.etcd_ids.as_ref().map(encode));
-        all.add_if(*users.audit != AuditLog::default(), Tag::AUDIT, &users.audit);
+        all.add_if(!metadata.read_only.is_empty(), Tag::READ_ONLY, &metadata.read_only);
+        all.add_encoded(Tag::AUTHORITIES, metadata.encode_authorities());
+        all.add_encoded(Tag::BACKUP_SCHEDULE, metadata.backup.as_ref().map(encode));
+        all.add_encoded(Tag::ETCD_IDS, metadata.etcd_ids.as_ref().map(encode));
+        all.add_if(*metadata.audit != AuditLog::default(), Tag::AUDIT, &metadata.audit);
         all.add(Tag::HISTORY, &self.history);
         all
     }
@@ -106,7 +106,7 @@ impl Sections {
         if let Some(owners) = self.get(Tag::LEASE_OWNERS) {
             leases.decode_owners(owners)?;
         }
-        let users = self.decode_metadata()?;
+        let metadata = self.decode_metadata()?;
         let level = self.get(Tag::LEVEL).map_or(Some(Level::FIRST), super::decode_level)?;
         let history = self.get(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;
@@ -124,7 +124,7 @@ impl Sections {
             sessions,
             once,
             leases,
-            users: Arc::new(users),
+            metadata: Arc::new(metadata),
             history,
             last_stamp,
             level,
@@ -141,21 +141,21 @@ impl Sections {
     }
 
     fn decode_metadata(&self) -> Option<ClusterMetadata> {
-        let mut users: ClusterMetadata = self.optional(Tag::USERS)?.unwrap_or_default();
-        users.migration = self.optional(Tag::MIGRATION)?;
-        users.confinements = self.optional(Tag::CONFINEMENTS)?.unwrap_or_default();
-        users.enrollment = self.optional(Tag::ENROLLMENT)?.unwrap_or_default();
-        users.certificates = self.optional(Tag::CERTIFICATES)?.unwrap_or_default();
-        users.enrollment.creators = self.optional(Tag::TOKEN_CREATORS)?.unwrap_or_default();
-        users.enrollment.grants = self.optional(Tag::TOKEN_GRANTS)?.unwrap_or_default();
-        users.read_only = self.optional(Tag::READ_ONLY)?.unwrap_or_default();
+        let mut metadata: ClusterMetadata = self.optional(Tag::USERS)?.unwrap_or_default();
+        metadata.migration = self.optional(Tag::MIGRATION)?;
+        metadata.confinements = self.optional(Tag::CONFINEMENTS)?.unwrap_or_default();
+        metadata.enrollment = self.optional(Tag::ENROLLMENT)?.unwrap_or_default();
+        metadata.certificates = self.optional(Tag::CERTIFICATES)?.unwrap_or_default();
+        metadata.enrollment.creators = self.optional(Tag::TOKEN_CREATORS)?.unwrap_or_default();
+        metadata.enrollment.grants = self.optional(Tag::TOKEN_GRANTS)?.unwrap_or_default();
+        metadata.read_only = self.optional(Tag::READ_ONLY)?.unwrap_or_default();
         if let Some(authorities) = self.get(Tag::AUTHORITIES) {
-            users.decode_authorities(authorities)?;
+            metadata.decode_authorities(authorities)?;
         }
-        users.backup = self.optional(Tag::BACKUP_SCHEDULE)?;
-        users.etcd_ids = self.optional(Tag::ETCD_IDS)?;
-        users.audit = self.optional(Tag::AUDIT)?.unwrap_or_default();
-        Some(users)
+        metadata.backup = self.optional(Tag::BACKUP_SCHEDULE)?;
+        metadata.etcd_ids = self.optional(Tag::ETCD_IDS)?;
+        metadata.audit = self.optional(Tag::AUDIT)?.unwrap_or_default();
+        Some(metadata)
     }
 
     /// Decodes a section that may be omitted. The outer `None` means that it is invalid.

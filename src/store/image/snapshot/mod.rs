@@ -103,7 +103,7 @@ pub struct Preview {
     /// The highest member ID that the cluster had assigned; 0 if it is unknown.
     pub last_member_id: u64,
     pub label: Option<Label>,
-    pub users: Arc<ClusterMetadata>,
+    pub metadata: Arc<ClusterMetadata>,
 }
 
 impl Preview {

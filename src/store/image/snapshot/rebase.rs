@@ -69,25 +69,25 @@ impl Rebase {
         revision_clock::time_us(self.revision).map(Index)
     }
 
-    fn change_users(&self, users: &mut ClusterMetadata) {
-        let mut revocations = Revocations::clone(&users.enrollment.revocations);
+    fn change_metadata(&self, metadata: &mut ClusterMetadata) {
+        let mut revocations = Revocations::clone(&metadata.enrollment.revocations);
         if !self.keeps_ca {
             revocations.clear();
-            users.revoke_all_tokens();
-            users.certificates = Arc::default();
+            metadata.revoke_all_tokens();
+            metadata.certificates = Arc::default();
         }
         if self.revocations.keys().any(|owner| owner.name == ALL_NODES) {
             revocations.retain(|owner, _| !owner.is_node);
         }
         revocations.extend(self.revocations.clone());
-        users.enrollment.revocations = Arc::new(revocations);
-        users.enrollment.join_tokens.clear();
-        users.enrollment.creators.clear();
-        users.enrollment.grants.clear();
-        users.etcd_ids = self.etcd_ids.clone().map(Arc::new);
+        metadata.enrollment.revocations = Arc::new(revocations);
+        metadata.enrollment.join_tokens.clear();
+        metadata.enrollment.creators.clear();
+        metadata.enrollment.grants.clear();
+        metadata.etcd_ids = self.etcd_ids.clone().map(Arc::new);
         // A CA that is missing from the restored files was not dropped.
-        Arc::make_mut(&mut users.authorities).trusted.clear();
-        Arc::make_mut(&mut users.audit).unreported.clone_from(&self.recovery);
+        Arc::make_mut(&mut metadata.authorities).trusted.clear();
+        Arc::make_mut(&mut metadata.audit).unreported.clone_from(&self.recovery);
     }
 }
 
@@ -106,12 +106,12 @@ impl Store {
             self.once.clock(self.sessions.time_ms());
             self.history.clock(self.revision, self.sessions.time_ms());
         }
-        rebase.change_users(Arc::make_mut(&mut self.users));
+        rebase.change_metadata(Arc::make_mut(&mut self.metadata));
     }
 
     /// Replaces the metadata of a store from which a new cluster is about to be restored.
     pub(crate) fn replace_metadata(&mut self, metadata: ClusterMetadata) {
-        self.users = Arc::new(metadata);
+        self.metadata = Arc::new(metadata);
     }
 
     /// Identifies this state of the cluster with the ID `cluster`. Unlike the digest of a snapshot,
@@ -157,7 +157,7 @@ impl Store {
             time_ms: self.time_ms(),
             last_member_id: 0,
             label: None,
-            users: Arc::clone(&self.users),
+            metadata: Arc::clone(&self.metadata),
         }
     }
 }

@@ -89,7 +89,7 @@ fn a_key_comes_with_its_versions_and_its_deletions() {
     world.write(Op::Delete { key: b"k" });
     world.put(b"k", &vec![b'x'; VALUE_BYTES + 1]);
     let newest = world.store.revision();
-    let certificates = &world.store.users().certificates;
+    let certificates = &world.store.metadata().certificates;
     let show = |at| show(&world.store.reader(), certificates, newest, at, b"k").unwrap();
     let shown = show(newest);
     let row = shown.row.unwrap();
@@ -121,7 +121,7 @@ fn a_key_with_many_versions_shows_the_newest() {
     let mut world = World::new();
     (0..VERSIONS_STEPS_MAX + 5).for_each(|_| world.put(b"k", b"v"));
     let newest = world.store.revision();
-    let certificates = &world.store.users().certificates;
+    let certificates = &world.store.metadata().certificates;
     let shown = show(&world.store.reader(), certificates, newest, newest, b"k").unwrap();
     assert!(shown.more && shown.versions.len() == VERSIONS_MAX);
     assert_eq!(shown.versions[0].revision, newest.0);

@@ -1,4 +1,4 @@
-//! Replicated etcd authentication state: users, roles, permissions and auth tokens.
+//! Replicated cluster metadata: users, roles, auth tokens and other small tables.
 //!
 //! [`ClusterMetadata::apply`] changes a copy-on-write [`ClusterMetadata`], which readers share
 //! without a lock. Passwords and token expiry are checked by the frontends.
