@@ -91,6 +91,15 @@ impl Machine {
         log.lines().last().unwrap_or_default().to_owned()
     }
 
+    /// The number of open descriptors of the server process, and its anonymous memory in MiB.
+    pub(crate) fn resource_usage(&self) -> Option<(usize, u64)> {
+        let pid = self.process.as_ref()?.pid();
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let kib: u64 = status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?;
+        Some((descriptors, kib / 1024))
+    }
+
     pub(crate) fn terminate(&mut self) {
         if self.is_running() {
             self.process.as_ref().unwrap().signal(Signal::TERM);

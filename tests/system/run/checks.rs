@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::{Replicated, Run};
 use crate::clients::grpc::Connection;
 use crate::clients::leases::{abandon_lease, check_expiry, check_lasting_lease};
+use crate::clients::stalled::STALLED_WATCHERS;
 use crate::clients::workload::{HOT, QUIET_KEY};
 use crate::lab::slow_fsync::FSYNC_DELAY;
 use crate::plan::machine_set::{MachineId, MachineSet};
@@ -18,6 +19,11 @@ use crate::{Result, ensure, eventually};
 /// that a bootstrap takes.
 const OBSERVATION: Duration = Duration::from_secs(6);
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
+/// A member needs about 100 descriptors at most, and exceeds this if it leaks the connections of
+/// the stalled watchers.
+const DESCRIPTORS_MAX: usize = STALLED_WATCHERS;
+/// More than twice the size of a member's disk.
+const MEMORY_MIB_MAX: u64 = 1024;
 
 impl Run {
     /// Fails if a member has exited without a reason. Restarts the members that had one, as a
@@ -160,6 +166,7 @@ impl Run {
         let members = self.state.members;
         self.check(members).await?;
         try_join_all(members.iter().map(|id| self.verify_data(id))).await?;
+        try_join_all(members.iter().map(|id| self.verify_resource_usage(id))).await?;
         self.deployment.retry(members, "status --check").await.map(drop)
     }
 
@@ -171,6 +178,17 @@ impl Run {
         }
         self.at(id, "has the first lease", check_lasting_lease).await?;
         self.at(id, "deletes the keys of expired leases", check_expiry).await
+    }
+
+    async fn verify_resource_usage(&self, id: MachineId) -> Result {
+        eventually(&format!("{id} releases its descriptors and memory"), async || {
+            let usage = self.deployment.lab[id].resource_usage();
+            let (descriptors, mib) = usage.ok_or("its process has exited")?;
+            ensure!(descriptors <= DESCRIPTORS_MAX, "it has {descriptors} open descriptors");
+            ensure!(mib <= MEMORY_MIB_MAX, "it uses {mib} MiB of anonymous memory");
+            Ok(())
+        })
+        .await
     }
 
     /// Sends requests to machines that lack a member's data, until they exit.
