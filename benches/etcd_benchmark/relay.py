@@ -6,16 +6,18 @@ usage: relay.py ROUND_TRIP_MS FROM_PORT:TO_PORT ...
 import asyncio
 import socket
 import sys
+from collections.abc import Callable
 
+Address = tuple[str, int]
 HOST = "127.0.0.1"
 DELAY = float(sys.argv[1]) / 2000
 
 
-def later(function, *arguments):
+def later(function: Callable[..., object], *arguments: object) -> None:
     asyncio.get_running_loop().call_later(DELAY, function, *arguments)
 
 
-async def copy(reader, writer):
+async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
         while data := await reader.read(1 << 16):
             later(writer.write, data)
@@ -23,7 +25,7 @@ async def copy(reader, writer):
         later(writer.close)
 
 
-def udp_socket(port, on_datagram):
+def udp_socket(port: int, on_datagram: Callable[[bytes, Address], None]) -> socket.socket:
     udp = socket.socket(type=socket.SOCK_DGRAM)
     udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 << 20)
     udp.bind((HOST, port))
@@ -31,8 +33,8 @@ def udp_socket(port, on_datagram):
     return udp
 
 
-async def forward(port, target):
-    async def on_connection(reader, writer):
+async def forward(port: int, target: int) -> None:
+    async def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             far_reader, far_writer = await asyncio.open_connection(HOST, target)
         except OSError:
@@ -40,16 +42,17 @@ async def forward(port, target):
         copies = copy(reader, far_writer), copy(far_reader, writer)
         await asyncio.gather(*copies, return_exceptions=True)
 
-    def on_datagram(data, sender):
+    def on_datagram(data: bytes, sender: Address) -> None:
         if sender not in senders:
             senders[sender] = udp_socket(0, lambda reply, _: later(front.sendto, reply, sender))
         later(senders[sender].sendto, data, (HOST, target))
 
-    senders, front = {}, udp_socket(port, on_datagram)
+    senders: dict[Address, socket.socket] = {}
+    front = udp_socket(port, on_datagram)
     await (await asyncio.start_server(on_connection, HOST, port)).serve_forever()
 
 
-async def main():
+async def main() -> None:
     await asyncio.gather(*(forward(*map(int, pair.split(":"))) for pair in sys.argv[2:]))
 
 
