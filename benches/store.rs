@@ -1,7 +1,5 @@
-//! Benchmarks the store and compares it with alternatives: `cargo bench --bench store`.
+//! Benchmarks the store: `cargo bench --bench store`.
 //!
-//! - `others`: one million keys (16 B + 64 B) in the store, `crossbeam-skiplist` and `BTreeMap`.
-//!   Measures sorted load, random insert, scan, get, overwrite, and bytes per key.
 //! - `restart`: time to load a snapshot, and from a node's start to its first read. If
 //!   `redis-server` is installed, also the time for Redis to load the same keys from an RDB file.
 //! - `checkpoint`: put latency, reads and memory during a 1 GB checkpoint, with values of 100 B to
@@ -17,22 +15,16 @@
 
 mod store {
     pub(crate) mod checkpoint;
-    pub(crate) mod compare;
     pub(crate) mod load;
     pub(crate) mod restart;
 }
 
-use store::{checkpoint, compare, restart};
+use store::{checkpoint, restart};
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.iter().any(|argument| argument == "--test") {
         return;
-    }
-    if let [first, name, keys] = &arguments[..]
-        && first == compare::CHILD
-    {
-        return compare::child(name, keys.parse().unwrap());
     }
     let setting = |name: &str, default: usize| {
         std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -41,9 +33,6 @@ fn main() {
         arguments.iter().map(String::as_str).filter(|name| !name.starts_with("--")).collect();
     let is_chosen = |name: &str| chosen.is_empty() || chosen.contains(&name);
     let keys = setting("STORE_BENCH_KEYS", 1_000_000);
-    if is_chosen("others") {
-        compare::run(keys);
-    }
     if is_chosen("restart") {
         restart::run(keys);
         restart::run(setting("STORE_BENCH_MANY_KEYS", 10 * keys));

@@ -53,7 +53,7 @@ fn best(mut round: impl FnMut() -> Duration) -> f64 {
 }
 
 /// Writes a snapshot without history.
-pub(crate) fn write(dir: &Dir, loaded: &mut BenchStore) -> std::path::PathBuf {
+fn write(dir: &Dir, loaded: &mut BenchStore) -> std::path::PathBuf {
     loaded.compact();
     let mut membership = Vec::new();
     proto::encode(&Membership::of([NodeId(1)]), &mut membership);
