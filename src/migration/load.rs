@@ -79,7 +79,7 @@ pub fn load(
         leases: leases(&database, &mut import)?,
         users: users.users.len() as u64,
         roles: users.roles.len() as u64,
-        has_auth: users.is_enabled,
+        has_auth: users.has_auth,
         cluster: label.as_ref().map(|label| label.cluster.clone()),
         label: label.filter(|_| is_unchanged),
         warning,

@@ -185,7 +185,7 @@ impl Snapshot {
     }
 
     fn auth<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        file.put(b"authEnabled", &[u8::from(self.metadata.is_enabled)])?;
+        file.put(b"authEnabled", &[u8::from(self.metadata.has_auth)])?;
         file.put(b"authRevision", &self.metadata.revision.to_be_bytes())
     }
 

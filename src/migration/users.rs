@@ -13,7 +13,7 @@ use crate::store::{ClusterMetadata, User};
 /// etcd's users with their password hashes, its roles, and whether authentication is enabled.
 #[derive(Clone, Default)]
 pub(super) struct Accounts {
-    pub(super) is_enabled: bool,
+    pub(super) has_auth: bool,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, User>,
     pub(super) roles: BTreeMap<String, Vec<RolePermission>>,
@@ -38,8 +38,8 @@ impl Accounts {
         })?;
         database.rows(AUTH.as_bytes(), |row| {
             if row.key == b"authEnabled" {
-                all.is_enabled = row.value == [1];
-                if all.is_enabled && !all.is_root(ROOT) {
+                all.has_auth = row.value == [1];
+                if all.has_auth && !all.is_root(ROOT) {
                     return Err(Error::corrupt(
                         row,
                         "authentication is enabled without a root user",
@@ -63,7 +63,7 @@ impl Accounts {
 
     pub(super) fn into_metadata(self) -> ClusterMetadata {
         let mut all = ClusterMetadata::default();
-        (all.is_enabled, all.revision, all.users) = (self.is_enabled, self.revision, self.users);
+        (all.has_auth, all.revision, all.users) = (self.has_auth, self.revision, self.users);
         all.roles = self.roles.into_iter().map(|(name, it)| (name, permissions(&it))).collect();
         all
     }

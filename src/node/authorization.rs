@@ -171,7 +171,7 @@ impl Restriction {
             Restriction::Authentication => client.login != Login::Exempt || has_user(),
             Restriction::Permissions => {
                 matches!(client.login, Login::User { .. })
-                    || (metadata.is_enabled && has_user())
+                    || (metadata.has_auth && has_user())
                     || (client.scope() != Scope::Exempt && metadata.confinements.contains(name))
             }
             Restriction::Confinement(names) => {
@@ -357,7 +357,7 @@ impl Node {
             auth::authorize(&privileges, &accesses())?;
         }
         if let Origin::Legacy(follower) = client.origin
-            && (revocation.is_some() || metadata.is_enabled)
+            && (revocation.is_some() || metadata.has_auth)
         {
             // Only the follower can decide, so it must at least have received all restrictions.
             let followers = self.raft.followers();
@@ -365,11 +365,7 @@ impl Node {
                 followers.iter().any(|it| it.id == follower && it.match_index >= last_restriction);
             return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
         }
-        if metadata.is_enabled {
-            authorize_login(metadata, &client.login, accesses)
-        } else {
-            Ok(())
-        }
+        if metadata.has_auth { authorize_login(metadata, &client.login, accesses) } else { Ok(()) }
     }
 
     /// Authorizes an action outside the log: the client must not be revoked, and an administrator
@@ -392,7 +388,7 @@ impl Node {
         let cache = &mut self.restrictions.cache;
         let confinement = cache.confinement(metadata, client);
         let user = match &client.login {
-            Login::User { name, .. } if metadata.is_enabled => Some(cache.of_user(metadata, name)),
+            Login::User { name, .. } if metadata.has_auth => Some(cache.of_user(metadata, name)),
             Login::User { .. } | Login::Anonymous | Login::Exempt => None,
         };
         let user = user.filter(|permissions| !permissions.is_root());

@@ -39,7 +39,7 @@ fn content(store: &Store) -> String {
     let leases =
         Vec::from_iter(store.leases_after(LeaseId::NONE).map(|(id, it)| (id, it.ttl_s, &it.keys)));
     let users = Vec::from_iter(all.users.iter().map(|(name, user)| (name, &user.roles)));
-    format!("{:?}", (base, changes, leases, users, &all.roles, all.revision, all.is_enabled))
+    format!("{:?}", (base, changes, leases, users, &all.roles, all.revision, all.has_auth))
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         };
         assert_eq!((before_ms(false), before_ms(true)), (keeps_ca.then_some(5), Some(9)));
         assert_eq!(metadata.user_of(&[2; 32]).is_some(), keeps_ca);
-        assert!(metadata.is_enabled && metadata.enrollment.join_tokens.is_empty());
+        assert!(metadata.has_auth && metadata.enrollment.join_tokens.is_empty());
     }
 }
 

@@ -373,8 +373,8 @@ impl Call {
     /// Gives the call the permissions that `user` has in `users`.
     pub(super) fn act_as(&mut self, mut user: User, users: &ClusterMetadata) {
         user.auth_revision = users.revision;
-        let permissions = users.is_enabled.then(|| Arc::new(permissions_of(users, &user.name)));
-        let login = if users.is_enabled { user.login() } else { Login::Anonymous };
+        let permissions = users.has_auth.then(|| Arc::new(permissions_of(users, &user.name)));
+        let login = if users.has_auth { user.login() } else { Login::Anonymous };
         let mut caller = self.caller.on_behalf_of(login, permissions);
         caller.load = self.budget.load_of_user(&user.name);
         (self.caller, self.user) = (Arc::new(caller), Ok(Some(user)));
@@ -387,10 +387,10 @@ impl Call {
     /// If the client must log in: its password has changed, or authentication has been enabled.
     pub(super) fn refresh_auth(&mut self) -> Result<()> {
         let Some(users) = self.service().metadata() else { return Ok(()) };
-        let is_toggled = users.is_enabled != self.caller.user().is_some();
+        let is_toggled = users.has_auth != self.caller.user().is_some();
         let user = match &self.user {
             Ok(Some(user)) if is_toggled || user.auth_revision != users.revision => {
-                (!users.is_enabled || user.is_logged_in(&users)).then(|| user.clone())
+                (!users.has_auth || user.is_logged_in(&users)).then(|| user.clone())
             }
             Ok(None) if is_toggled => {
                 let name = self.caller.certificate_user.as_deref();
@@ -426,7 +426,7 @@ impl Call {
     /// Checks that the given auth state still grants the permissions that the call started with.
     fn check_auth(&self, users: &ClusterMetadata) -> Result<()> {
         let is_same = match &self.user {
-            _ if !users.is_enabled => true,
+            _ if !users.has_auth => true,
             Ok(Some(user)) => self.caller.user().is_some_and(|permissions| {
                 users.revision == user.auth_revision
                     || user.is_logged_in(users) && *permissions == permissions_of(users, &user.name)

@@ -29,7 +29,7 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap, accesses_
         Box::pin(call.try_catch_up()).await;
     }
     let users = match call.service().metadata().filter(|_| has_started) {
-        Some(users) if !users.is_enabled => return,
+        Some(users) if !users.has_auth => return,
         Some(users) => Ok(users),
         None => Err(errors::NO_LEADER.into()),
     };

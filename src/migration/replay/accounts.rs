@@ -29,10 +29,10 @@ impl Accounts {
         };
         match request {
             AuthRequest::Enable(()) => {
-                self.is_enabled |= self.is_root(ROOT);
+                self.has_auth |= self.is_root(ROOT);
                 return None;
             }
-            AuthRequest::Disable(()) => require(std::mem::take(&mut self.is_enabled))?,
+            AuthRequest::Disable(()) => require(std::mem::take(&mut self.has_auth))?,
             AuthRequest::AddUser(AddUser { name, password, options, hash_base64 }) => {
                 require(!name.is_empty() && !self.users.contains_key(&name))?;
                 let password = if options.no_password {
@@ -43,7 +43,7 @@ impl Accounts {
                 self.users.insert(name, User { password, ..User::default() });
             }
             AuthRequest::DeleteUser(name) => {
-                require(!(self.is_enabled && name == ROOT))?;
+                require(!(self.has_auth && name == ROOT))?;
                 self.users.remove(&name)?;
             }
             AuthRequest::ChangePassword(ChangePassword { name, password, hash_base64 }) => {
@@ -56,7 +56,7 @@ impl Accounts {
                 require(self.users.get_mut(&user)?.roles.insert(role))?;
             }
             AuthRequest::RevokeRole(AuthUserRevokeRoleRequest { name: user, role }) => {
-                require(!(self.is_enabled && user == ROOT && role == ROOT))?;
+                require(!(self.has_auth && user == ROOT && role == ROOT))?;
                 require(self.users.get_mut(&user)?.roles.remove(&role))?;
             }
             AuthRequest::AddRole(name) => {
@@ -64,7 +64,7 @@ impl Accounts {
                 self.roles.insert(name, Vec::new());
             }
             AuthRequest::DeleteRole(name) => {
-                require(!(self.is_enabled && name == ROOT))?;
+                require(!(self.has_auth && name == ROOT))?;
                 self.roles.remove(&name)?;
                 self.users.values_mut().for_each(|user| _ = user.roles.remove(&name));
             }

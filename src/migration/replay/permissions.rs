@@ -14,7 +14,7 @@ enum Bound {
 
 impl Replay {
     pub(super) fn is_admin(&self, header: &Header) -> bool {
-        !self.accounts.is_enabled || self.accounts.is_root(&header.user)
+        !self.accounts.has_auth || self.accounts.is_root(&header.user)
     }
 
     /// A transaction needs the permissions for both of its branches.
@@ -55,7 +55,7 @@ impl Replay {
 
     fn permits_range(&self, header: &Header, kind: i32, key: &[u8], end: &[u8]) -> bool {
         let accounts = &self.accounts;
-        if accounts.is_enabled && header.auth_revision < accounts.revision {
+        if accounts.has_auth && header.auth_revision < accounts.revision {
             return false;
         }
         if self.is_admin(header) {

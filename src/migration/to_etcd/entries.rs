@@ -49,8 +49,8 @@ impl Translator {
     pub(super) fn translate(&mut self, store: &Store) -> Result<Vec<Vec<u8>>, Error> {
         let (old, new) = (&self.metadata, store.metadata());
         // etcd 3.4 has no request that takes a password hash, and would set an empty password.
-        if (old.is_enabled, old.revision, &old.users, &old.roles)
-            != (new.is_enabled, new.revision, &new.users, &new.roles)
+        if (old.has_auth, old.revision, &old.users, &old.roles)
+            != (new.has_auth, new.revision, &new.users, &new.roles)
         {
             return Err(Error::Uncommitted("a change to users or roles"));
         }

@@ -90,7 +90,7 @@ impl<'a> Acceptance<'a> {
     /// The ranges of the etcd user that a certificate identifies, if authentication limits it.
     pub(super) fn etcd_ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
         let (metadata, user) = (self.metadata, record.client());
-        (metadata.is_enabled && !metadata.is_root(user))
+        (metadata.has_auth && !metadata.is_root(user))
             .then(|| metadata.permissions_of(user).cloned().collect())
     }
 
@@ -118,7 +118,7 @@ impl<'a> Acceptance<'a> {
             RangeSource::Unconfined => {
                 // With authentication, an external certificate's common name selects an etcd user.
                 let user = record.common_name.as_deref();
-                of_user(user.filter(|user| metadata.is_enabled && !metadata.is_root(user))?)
+                of_user(user.filter(|user| metadata.has_auth && !metadata.is_root(user))?)
             }
         };
         Some(if role == Some(Role::ReadOnly) { Permission::read_only(ranges) } else { ranges })

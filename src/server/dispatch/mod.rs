@@ -275,7 +275,7 @@ fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
         revision: view.at.0,
         oldest: view.reader.oldest().0,
         auth_revision: migration.auth_revision,
-        auth_is_enabled: view.metadata.is_enabled,
+        auth_is_enabled: view.metadata.has_auth,
     })
 }
 

@@ -105,7 +105,7 @@ async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse,
     let how =
         Authentication { issued_ms, login: login.clone(), origin: Origin::Direct, confined_at };
     let mut caller = service.remote_caller(uri, how).ok_or_else(malformed)?;
-    match (service.metadata().filter(|metadata| metadata.is_enabled), &login) {
+    match (service.metadata().filter(|metadata| metadata.has_auth), &login) {
         (Some(_), Login::Anonymous) => return Err(Denial::Unauthenticated.into()),
         (Some(metadata), Login::User { name, auth_revision, .. })
             if metadata.revision > *auth_revision =>

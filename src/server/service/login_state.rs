@@ -46,7 +46,7 @@ impl ConnectionLogin {
         let Some(users) = rules.newer_than(self.valid_version.load(Ordering::Acquire)) else {
             return true;
         };
-        let is_valid = users.is_enabled == self.user.is_some()
+        let is_valid = users.has_auth == self.user.is_some()
             && self.user.as_ref().is_none_or(|user| *user == User::of(&users, &user.name));
         if is_valid {
             self.valid_version.fetch_max(users.version(), Ordering::AcqRel);

@@ -78,7 +78,7 @@ impl Survey {
             member_id: state.member_id,
             members: state.members_at(state.last_index).to_vec(),
             store_bytes: imported.store.counted_bytes(),
-            has_auth: imported.store.metadata().is_enabled,
+            has_auth: imported.store.metadata().has_auth,
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) fn content(imported: &Imported, commit_index: u64) -> Content {
     // Lease TTLs depend on a member's flags, and etcd 3.4 salts passwords on each member.
     store.leases_after(LeaseId::NONE).for_each(|(id, _)| tables.extend(id.0.to_le_bytes()));
     let users = Vec::from_iter(store.metadata().users.iter().map(|(name, it)| (name, &it.roles)));
-    proto::encode(&(store.metadata().is_enabled, users, &store.metadata().roles), &mut tables);
+    proto::encode(&(store.metadata().has_auth, users, &store.metadata().roles), &mut tables);
     Content {
         commit_index,
         revision: imported.committed_revision,

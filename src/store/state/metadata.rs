@@ -39,7 +39,7 @@ use crate::proto::users::{Alarm, AlarmKind, MetadataOp, Permission, ROOT, Secret
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMetadata {
     /// Whether authentication is enabled.
-    pub is_enabled: bool,
+    pub has_auth: bool,
     /// The auth revision. It starts at 1 and is incremented by each permission change.
     pub revision: u64,
     pub users: BTreeMap<String, User>,
@@ -105,7 +105,7 @@ impl User {
 impl Default for ClusterMetadata {
     fn default() -> ClusterMetadata {
         ClusterMetadata {
-            is_enabled: false,
+            has_auth: false,
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
@@ -190,7 +190,7 @@ impl ClusterMetadata {
 
     /// Replaces the users and roles with those of another cluster, and revokes all auth tokens.
     pub(super) fn replace_accounts(&mut self, other: ClusterMetadata) {
-        (self.is_enabled, self.users, self.roles) = (other.is_enabled, other.users, other.roles);
+        (self.has_auth, self.users, self.roles) = (other.has_auth, other.users, other.roles);
         self.revision = other.revision.max(self.revision + 1);
         self.tokens.clear();
     }
@@ -226,7 +226,7 @@ impl ClusterMetadata {
             MetadataOp::Enable => return self.enable().map(|()| false),
             MetadataOp::Disable => {
                 self.tokens.clear();
-                return Ok(std::mem::take(&mut self.is_enabled));
+                return Ok(std::mem::take(&mut self.has_auth));
             }
             MetadataOp::AddUser { name, password } => {
                 let capacity = check_capacity(self.users.len(), USERS_MAX);
@@ -322,7 +322,7 @@ impl ClusterMetadata {
         if !root.roles.contains(ROOT) {
             return Err(UsersRefusal::RootRoleMissing);
         }
-        self.is_enabled = true;
+        self.has_auth = true;
         Ok(())
     }
 
@@ -376,12 +376,12 @@ impl ClusterMetadata {
 
     /// Rejects removing the root user or root role while authentication is enabled.
     fn check_lockout(&self, is_root: bool) -> Result<(), UsersRefusal> {
-        if self.is_enabled && is_root { Err(UsersRefusal::Invalid) } else { Ok(()) }
+        if self.has_auth && is_root { Err(UsersRefusal::Invalid) } else { Ok(()) }
     }
 
     /// Adds an auth token. A full bucket evicts its oldest token, whose user must log in again.
     fn add_token(&mut self, user: &str, digest: [u8; 32]) -> Result<(), UsersRefusal> {
-        if !self.is_enabled {
+        if !self.has_auth {
             return Err(UsersRefusal::Disabled);
         }
         self.user(user)?;
@@ -466,7 +466,7 @@ mod tests {
         ] {
             assert_eq!(users.apply(&op), refused(UsersRefusal::Invalid), "{op:?}");
         }
-        assert!(users.is_root(ROOT) && users.is_enabled);
+        assert!(users.is_root(ROOT) && users.has_auth);
     }
 
     #[test]

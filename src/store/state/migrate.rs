@@ -237,7 +237,7 @@ fn decode_users(encoded: &[u8]) -> Option<ClusterMetadata> {
         && metadata.roles.len() <= ROLES_MAX
         && metadata.revision < INDEX_MAX
         && metadata.roles.values().all(|all| all.is_sorted_by(|a, b| a.keys < b.keys))
-        && (!metadata.is_enabled || metadata.is_root(crate::proto::users::ROOT));
+        && (!metadata.has_auth || metadata.is_root(crate::proto::users::ROOT));
     is_valid.then_some(metadata)
 }
 

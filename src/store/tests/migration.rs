@@ -99,7 +99,7 @@ fn only_the_latest_runner_can_continue() {
 #[test]
 fn an_invalid_batch_changes_nothing() {
     let mut without_root = ClusterMetadata::default();
-    without_root.is_enabled = true;
+    without_root.has_auth = true;
     let mut users = Vec::new();
     encode(&without_root, &mut users);
     let invalid: [&[Record<'_>]; 8] = [

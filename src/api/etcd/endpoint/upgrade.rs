@@ -94,8 +94,8 @@ async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
     let users = users.ok_or_else(|| unavailable(&format!("the node {}", service.activity)))?;
     let basic = basic_credentials(headers);
     let proof = match (&basic, &connected.certificate_user) {
-        _ if !users.is_enabled && connected.has_certificate() => Proof::Certificate,
-        _ if !users.is_enabled => Proof::Anonymous,
+        _ if !users.has_auth && connected.has_certificate() => Proof::Certificate,
+        _ if !users.has_auth => Proof::Anonymous,
         (Some((user, password)), _) => {
             verify(call, &users, user, password).await?;
             Proof::Password { user, is_current }

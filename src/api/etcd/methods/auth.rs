@@ -33,7 +33,7 @@ pub(crate) async fn disable(
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
     let users = call.metadata().await?;
     let header = Some(call.shared.current_header());
-    Ok(pb::AuthStatusResponse { header, enabled: users.is_enabled, auth_revision: users.revision })
+    Ok(pb::AuthStatusResponse { header, enabled: users.has_auth, auth_revision: users.revision })
 }
 
 /// Verifies a user's password and issues an auth token.
@@ -42,7 +42,7 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
     let users = call.metadata().await?;
-    if !users.is_enabled {
+    if !users.has_auth {
         return Err(errors::AUTH_DISABLED.into());
     }
     let pb::AuthenticateRequest { name, password } = request;

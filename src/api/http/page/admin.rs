@@ -43,7 +43,7 @@ pub(super) async fn clients(request: &ApiRequest<'_>) -> Result<Response<Body>, 
         };
     tokens.retain(|token| token.used_by.is_none());
     let metadata = request.service.metadata().ok_or(Refusal::BUSY)?;
-    let users = metadata.users.iter().filter(|_| metadata.is_enabled).map(|(name, user)| {
+    let users = metadata.users.iter().filter(|_| metadata.has_auth).map(|(name, user)| {
         let ranges = (!metadata.is_root(name)).then(|| permissions(metadata.permissions_of(name)));
         json!({"name": name, "roles": user.roles, "permissions": ranges})
     });

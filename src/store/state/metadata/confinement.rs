@@ -64,18 +64,18 @@ impl ClusterMetadata {
     /// [`ClusterMetadata::revision`], which follows etcd, it also increases when authentication is
     /// enabled.
     pub fn version(&self) -> u64 {
-        2 * self.revision + u64::from(self.is_enabled)
+        2 * self.revision + u64::from(self.has_auth)
     }
 
     /// Whether any client may be restricted to key ranges.
     pub fn has_restrictions(&self) -> bool {
-        self.is_enabled || self.confinements.has_clients()
+        self.has_auth || self.confinements.has_clients()
     }
 
     /// The user to whose ranges the certificates of `client` are confined. The user need not exist.
     pub fn confining_user<'a>(&'a self, client: &'a str, scope: Scope) -> Option<&'a str> {
         let Confinements { confined, emptied, .. } = &*self.confinements;
-        let is_bound = || self.is_enabled && (self.has_ranges(client) || emptied.contains(client));
+        let is_bound = || self.has_auth && (self.has_ranges(client) || emptied.contains(client));
         let user = match scope {
             Scope::Exempt => None,
             Scope::Granted => confined.get(client).map(String::as_str),
@@ -105,7 +105,7 @@ impl ClusterMetadata {
     /// Like [`ClusterMetadata::apply`], but also records the users that lose their last range.
     pub(super) fn apply_and_record(&mut self, op: &MetadataOp) -> Outcome {
         let mut affected: Vec<String> = match op {
-            _ if !self.is_enabled => Vec::new(),
+            _ if !self.has_auth => Vec::new(),
             MetadataOp::DeleteUser { name: user } | MetadataOp::RevokeRole { user, .. } => {
                 vec![user.clone()]
             }
@@ -124,9 +124,9 @@ impl ClusterMetadata {
     /// Adopts the users and roles that etcd has, with the same records as if this cluster had
     /// changed them.
     pub(crate) fn adopt_accounts(&mut self, etcd: ClusterMetadata) {
-        let bound = self.users.keys().filter(|user| self.is_enabled && self.has_ranges(user));
+        let bound = self.users.keys().filter(|user| self.has_auth && self.has_ranges(user));
         let bound = bound.cloned().collect();
-        (self.is_enabled, self.revision) = (etcd.is_enabled, etcd.revision);
+        (self.has_auth, self.revision) = (etcd.has_auth, etcd.revision);
         (self.users, self.roles) = (etcd.users, etcd.roles);
         self.record_emptied(bound);
     }

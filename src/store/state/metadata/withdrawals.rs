@@ -53,7 +53,7 @@ impl ClusterMetadata {
         Arc::make_mut(&mut self.authorities).dropped.extend(later.dropped_authorities());
         let before = self.clone();
         self.narrow_accounts(later);
-        if later.is_enabled && !self.is_enabled {
+        if later.has_auth && !self.has_auth {
             self.adopt_authentication(later);
         }
         self.adopt_confinements(&before, later);
@@ -75,7 +75,7 @@ impl ClusterMetadata {
         // A reset deletes the client's role and user, but withdraws nothing.
         let was_reset = |name: &str| {
             later.confinements.was_reset_since(name, self.revision)
-                && !later.is_enabled
+                && !later.has_auth
                 && self.others_with_role(name).next().is_none()
         };
         let reset: BTreeSet<String> = self.names().filter(|it| was_reset(it)).cloned().collect();
@@ -84,7 +84,7 @@ impl ClusterMetadata {
             *ranges = normalize(Permission::subtract(ranges, &lost), true);
         }
         self.users.retain(|name, user| {
-            let is_required = name == ROOT && self.is_enabled;
+            let is_required = name == ROOT && self.has_auth;
             let Some(newer) = later.users.get(name) else {
                 return is_required || reset.contains(name);
             };
@@ -97,7 +97,7 @@ impl ClusterMetadata {
 
     /// Enables authentication with the later accounts. Only confined clients had less before.
     fn adopt_authentication(&mut self, later: &ClusterMetadata) {
-        self.is_enabled = true;
+        self.has_auth = true;
         let confined = &self.confinements;
         self.users.extend(later.users.clone().into_iter().filter(|it| !confined.contains(&it.0)));
         self.roles.extend(later.roles.clone().into_iter().filter(|it| !confined.contains(&it.0)));
@@ -141,7 +141,7 @@ impl ClusterMetadata {
             revoked.map(|(owner, _)| Withdrawal::Certificates(owner.name.clone())).collect();
         let dropped = &self.dropped_authorities() - &before.dropped_authorities();
         all.extend(dropped.into_iter().map(Withdrawal::Authority));
-        all.extend((self.is_enabled && !before.is_enabled).then_some(Withdrawal::Authentication));
+        all.extend((self.has_auth && !before.has_auth).then_some(Withdrawal::Authentication));
         for (name, old) in &before.users {
             match self.users.get(name) {
                 None => all.push(Withdrawal::User(name.clone())),
@@ -214,7 +214,7 @@ mod tests {
     fn allowed(state: &ClusterMetadata) -> BTreeSet<(&'static str, usize, &'static str, bool)> {
         let mut all = BTreeSet::new();
         for name in NAMES {
-            let login = (state.is_enabled && !state.is_root(name))
+            let login = (state.has_auth && !state.is_root(name))
                 .then(|| state.permissions_of(name).cloned().collect());
             let ways =
                 [state.ranges_of_client(name, false), state.ranges_of_client(name, true), login];
