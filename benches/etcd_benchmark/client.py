@@ -11,7 +11,7 @@ import urllib.parse
 from collections.abc import Iterable
 from typing import cast
 
-from .protobuf import Message, decode, encode
+from .protobuf import Message, decode, encode, varint
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
@@ -24,6 +24,12 @@ asyncio.sslproto.SSLProtocol.max_size = FRAME_BYTES
 
 def frame_header(kind: int, flags: int, id: int, length: int) -> bytes:
     return struct.pack(">IBI", length << 8 | kind, flags, id)
+
+
+def literal(text: str) -> bytes:
+    """Encodes ASCII text as an HPACK string, whose length has a 7-bit prefix."""
+    length = bytes([len(text)]) if len(text) < 127 else b"\x7f" + varint(len(text) - 127)
+    return length + text.encode()
 
 
 class Stream:
@@ -93,9 +99,9 @@ class Connection(asyncio.Protocol):
         headers = {":method": "POST", ":scheme": self.url.scheme, ":authority": self.url.netloc}
         headers |= {":path": f"/{package}.{method}", "content-type": "application/grpc"}
         headers |= {"te": "trailers"} | ({"token": self.token} if self.token else {})
-        block = "".join(f"\0{len(name):c}{name}{len(it):c}{it}" for name, it in headers.items())
+        block = b"".join(b"\0" + literal(name) + literal(it) for name, it in headers.items())
         self.last_id += 2
-        self.write(HEADERS, END_HEADERS, self.last_id, block.encode())
+        self.write(HEADERS, END_HEADERS, self.last_id, block)
         return self.streams.setdefault(self.last_id, Stream(self, self.last_id, method))
 
     async def call(self, method: str, request: Message | bytes) -> Message:
