@@ -77,7 +77,7 @@ pub(crate) async fn handle_admin(
     caller: &Caller,
     request: AdminRequest,
 ) -> Result<AdminResponse, Refusal> {
-    let mut attempt = authorize_admin(service, caller, &request)?;
+    let mut attempt = authorize_admin(caller, &request)?;
     let result = Box::pin(perform(service, caller, request)).await;
     if let Ok(AdminResponse::Reply(Reply::Pass(pass))) = &result
         && let Ok(token) = pass.token.parse::<JoinToken>()
@@ -89,11 +89,7 @@ pub(crate) async fn handle_admin(
 }
 
 /// Authorizes a request, and starts its audit record.
-fn authorize_admin(
-    service: &Service,
-    caller: &Caller,
-    request: &AdminRequest,
-) -> Result<Attempt, Refusal> {
+fn authorize_admin(caller: &Caller, request: &AdminRequest) -> Result<Attempt, Refusal> {
     let mut attempt = caller.attempt(Action::of_admin(request));
     // `quicraft status` succeeds if `Facts` is denied, and a relayed request has its own
     // record.

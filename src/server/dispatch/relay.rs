@@ -37,7 +37,7 @@ pub(super) async fn send(
     let failure = |reason: &str| RelayFailure { is_closed: false, reason: reason.to_owned() };
     let request = proto::decode(request, "request").ok().filter(AdminRequest::is_relayable);
     let request = request.ok_or_else(|| failure("this request needs a direct connection"))?;
-    match authorize_admin(service, caller, &request) {
+    match authorize_admin(caller, &request) {
         Ok(mut attempt) => attempt.discard(),
         Err(refusal) => return Ok(encoded(refusal)),
     }

@@ -82,15 +82,7 @@ pub(crate) async fn run(
         }
         service.activity.turn(clock_ms());
         service.pulse.beat(clock_ms());
-        match service.membership.take_shutdown_reason() {
-            Some(Stop::Failure(Error::Superseded { by })) => repair.abandon(format!(
-                "the data directory ID is unreadable: {by} has a different one on record"
-            )),
-            Some(Stop::Restart(Restart::AdoptOrigin(it)))
-                if !restored::accept(service, &repair.admission(), it) => {}
-            Some(reason) => return Err(reason),
-            None => {}
-        }
+        check_shutdown_reason(&mut repair, service)?;
         serve_fetches(&mut repair, &service.inbox);
         let outcome = repair.outcome();
         if Instant::now() >= next_log {
@@ -124,6 +116,19 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+fn check_shutdown_reason(repair: &mut Repair, service: &Service) -> Result<(), Stop> {
+    match service.membership.take_shutdown_reason() {
+        Some(Stop::Failure(Error::Superseded { by })) => repair.abandon(format!(
+            "the data directory ID is unreadable: {by} has a different one on record"
+        )),
+        Some(Stop::Restart(Restart::AdoptOrigin(it)))
+            if !restored::accept(service, &repair.admission(), it) => {}
+        Some(reason) => return Err(reason),
+        None => {}
+    }
+    Ok(())
 }
 
 /// Whether fetching from peers may start. A snapshot repair first gives all peers time to connect,
