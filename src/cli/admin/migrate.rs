@@ -50,7 +50,7 @@ pub(crate) enum MigrateCommand {
     ///
     /// Run it on the member's machine, with etcd's flags, ETCD_* variables and memory limit. It
     /// checks the flags, certificates, version, alarms, key and value sizes, memory and disk space.
-    /// It changes nothing, and does not connect to a cluster.
+    /// It changes nothing, and connects only to the etcd members.
     Check {
         /// The flags of etcd, after `--`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -3,9 +3,13 @@
 //! A directory is *fenced* if its database is a placeholder and it has the file `member/standby`.
 //! etcd's files are then in `member/etcd.outdated`, and are still the member's only data. The file
 //! is empty, or contains the ID of the member for which the standby has voted. After an offer, it
-//! contains the standby's own ID, followed by the numbers that reproduce the offer.
+//! contains the standby's own ID, followed by the numbers that reproduce the offer. A voter adds
+//! a space and the offer that it has received, in Base64.
 
 use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{DATABASE, EtcdDir, SEGMENT, duplicate, is_placeholder};
 use crate::datadir::Error;
@@ -85,12 +89,27 @@ impl EtcdDir {
         let path = self.standby_file();
         let bytes = files::read(&ReadDisk::default(), &path, TEXT_BYTES_MAX)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
-        let fields = text.split_terminator('\n').map(|it| u64::from_str_radix(it, 16));
+        let numbers = text.split(' ').next().unwrap_or_default();
+        let fields = numbers.split_terminator('\n').map(|it| u64::from_str_radix(it, 16));
         Result::from_iter(fields).map_err(|it| Error::Malformed { path, reason: it.to_string() })
     }
 
     pub fn record_vote(&self, member: u64) -> disk::Result<()> {
         self.record_vote_fields(&[member])
+    }
+
+    pub fn record_vote_with_offer(&self, member: u64, offer: &[u8]) -> disk::Result<()> {
+        files::write(
+            &OsDisk,
+            &self.standby_file(),
+            &format!("{member:x}\n {}", BASE64.encode(offer)),
+        )
+    }
+
+    /// The offer that was recorded with the vote, unless it is unreadable.
+    pub fn voted_offer(&self) -> Option<Vec<u8>> {
+        let text = std::fs::read_to_string(self.standby_file()).ok()?;
+        BASE64.decode(text.split_once(' ')?.1).ok()
     }
 
     pub fn record_vote_fields(&self, fields: &[u64]) -> disk::Result<()> {

@@ -17,6 +17,7 @@
 //! state, and rules out a vote. A standby that sees an offer, and the votes of step 3 for it, can
 //! start that cluster without the source (`successor`). If all voters are fenced, the highest has
 //! nobody to vote for, so it makes its offer before step 2, and the voters wait for that offer.
+//! They record it with their votes.
 //!
 //! Each step is durable before another member can see it. Only `migrate to-etcd` undoes the steps,
 //! until the new cluster has committed an entry. A source that remains from such an attempt admits

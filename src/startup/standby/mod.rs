@@ -11,8 +11,8 @@
 //!
 //! - A standby writes only unnamed temporary files until it has seen a majority in standby, or the
 //!   new cluster.
-//! - A standby that fails its check is never ready, and never counts towards a majority. The check
-//!   is not repeated after a vote, which the source may need.
+//! - A standby that fails its check is never ready, and never counts towards a majority. A vote
+//!   is reported regardless of the check, because the source may need it.
 //! - A standby fences its directory only after it has checked its disk and keys again (`checks`),
 //!   and only with standbys that have connected to it and have the same data (`comparison`).
 
@@ -142,13 +142,12 @@ impl Standby {
     ) -> Result<Outcome> {
         let mut own = self.report()?;
         peers.discover(own.peer_urls.clone());
-        let (state, mut checks) = (self.takeover.state(), None);
-        if !agreement::has_voted(&own) {
-            match self.check(settings, peers).await? {
-                ControlFlow::Continue(data) => checks = Some(Checks::start(state, settings, data)),
-                ControlFlow::Break(successor) => return Ok(Outcome::Join(successor)),
-            }
-        }
+        let state = self.takeover.state();
+        let mut checks = match self.check_if_needed(&own, settings, peers).await? {
+            Some(ControlFlow::Continue(data)) => Some(Checks::start(state, settings, data)),
+            Some(ControlFlow::Break(successor)) => return Ok(Outcome::Join(successor)),
+            None => None,
+        };
         let others = state.members_at(state.last_index).iter().filter(|it| it.id != own.member);
         proxy.forward_to(state.cluster_id, others.flat_map(survey::client_urls));
         let (mut logged, mut entered) = (String::new(), Instant::now());
@@ -166,7 +165,7 @@ impl Standby {
                 && !peers.offers().contains_key(&own.member)
             {
                 let all = Vec::from_iter(others.iter().map(|it| it.0));
-                peers.publish_offer(offer::create(&self.takeover, &checks.data, &own, &all)?);
+                peers.add_offer(offer::create(&self.takeover, &checks.data, &own, &all)?);
                 info!("offering this member's log to the other members");
             }
             if let Some(outcome) =
@@ -178,7 +177,7 @@ impl Standby {
                 && !has_offer
                 && entered.elapsed() >= self.delay(stage, &own, &trusted, peers, &responses)
             {
-                self.record(stage).await?;
+                self.record(stage, peers).await?;
                 (own.stage, entered) = (stage, Instant::now());
                 continue;
             }
@@ -252,13 +251,17 @@ impl Standby {
             && let Some(Checks { data, .. }) = checks.take_if(|it| it.fault.is_none())
         {
             let is_own = offer.source.member == own.member;
+            if agreement::has_voted(own) && self.takeover.dir.voted_offer().is_none() {
+                // The offer has arrived after the vote.
+                self.record(own.stage, peers).await?;
+            }
             let (takeover, settings) = (Arc::clone(&self.takeover), settings.clone());
             let applied = run_step(move || {
                 let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
                 Ok(Outcome::Create(offer, id, Box::new(store)))
             });
             match applied.await {
-                Err(why) if !is_own => warn!("this member needs a snapshot from the leader: {why}"),
+                Err(why) if !is_own => warn!("{NEEDS_SNAPSHOT}: {why}"),
                 applied => return applied.map(Some),
             }
         }
@@ -291,6 +294,23 @@ impl Standby {
         let compared = hashes::compare(files, settings, &data.imported, &running).await;
         compared.map_err(|why| refusal(dir.root(), &why))?.iter().for_each(|it| warn!("{it}"));
         Ok(data)
+    }
+
+    /// A member that has voted needs its data only to apply the offer that it has recorded.
+    async fn check_if_needed(
+        &self,
+        own: &StandbyReport,
+        settings: &Settings,
+        peers: &mut Peers,
+    ) -> Result<Option<ControlFlow<Successor, MemberData>>> {
+        if !agreement::has_voted(own) {
+            return self.check(settings, peers).await.map(Some);
+        }
+        let Some(offer) = offer::recorded(&self.takeover.dir) else { return Ok(None) };
+        peers.publish(StartResponse::Standby(own.clone()));
+        peers.add_offer(offer);
+        let checked = self.check(settings, peers).await;
+        Ok(checked.inspect_err(|why| warn!("{NEEDS_SNAPSHOT}: {why}")).ok())
     }
 
     /// Loads and checks etcd's data, unless a member reports a cluster that no longer needs it.
@@ -341,10 +361,11 @@ impl Standby {
         })
     }
 
-    async fn record(&self, stage: StandbyStage) -> Result {
+    async fn record(&self, stage: StandbyStage, peers: &Peers) -> Result {
         let dir = self.takeover.dir.clone();
         if let StandbyStage::Voted(member) = stage {
-            return run_step(move || Ok(dir.record_vote(member)?)).await;
+            let offer = peers.offers().remove(&member);
+            return run_step(move || offer::record_vote(&dir, member, offer.as_deref())).await;
         }
         info!("a majority of the voters is in standby; fencing the data directory against etcd");
         run_step(move || Ok(dir.fence()?)).await
@@ -413,6 +434,7 @@ async fn run_step<T: Send + 'static>(
     task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
 
+const NEEDS_SNAPSHOT: &str = "this member needs a snapshot from the leader";
 /// How often the checks are repeated, and how long a changed state must last before it is logged.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a standby waits for the members whose supervisors have stopped etcd at the same time.

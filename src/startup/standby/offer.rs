@@ -11,11 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use crate::datadir::EtcdDir;
 use crate::migration::{self, EtcdMember, MemberState};
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::lease::LeaseId;
-use crate::proto::level;
 use crate::proto::standby::{LogEnd, Offer, StandbyReport, TakeoverOrigin};
+use crate::proto::{self, level};
 use crate::raft::{Bootstrap, Contact, DataId, INDEX_MAX, Learner, Membership, NodeId};
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
@@ -68,6 +69,23 @@ pub(super) fn create(
         entries,
         checksum,
     })
+}
+
+/// Durably records a vote, with the candidate's offer if it is known, so that a restarted voter
+/// does not need the source.
+pub(super) fn record_vote(dir: &EtcdDir, member: u64, offer: Option<&Offer>) -> Result {
+    let Some(offer) = offer else { return Ok(dir.record_vote(member)?) };
+    let mut bytes = Vec::new();
+    proto::encode(offer, &mut bytes);
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    Ok(dir.record_vote_with_offer(member, &bytes)?)
+}
+
+/// The offer that [`record_vote`] has recorded, if it is intact.
+pub(super) fn recorded(dir: &EtcdDir) -> Option<Offer> {
+    let bytes = dir.voted_offer()?;
+    let (offer, crc) = bytes.split_last_chunk()?;
+    proto::decode(offer, "offer").ok().filter(|_| crc32fast::hash(offer).to_le_bytes() == *crc)
 }
 
 /// Returns this member's node ID and the offered state, or why its data cannot produce that state.

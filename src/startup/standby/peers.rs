@@ -87,8 +87,8 @@ impl Peers {
         }
     }
 
-    /// Makes this member's offer visible. It must be durable.
-    pub(super) fn publish_offer(&self, offer: Offer) {
+    /// Adds an offer that is durable. Only this member's own offer is visible to other members.
+    pub(super) fn add_offer(&self, offer: Offer) {
         self.shared.offers.lock().insert(offer.source.member, Arc::new(offer));
         self.shared.queries.lock().clear();
     }
@@ -240,7 +240,8 @@ impl Shared {
                 changed = Instant::now();
             }
             let stage = self.report.lock().as_ref().and_then(report_in).map(|it| it.stage);
-            let is_active = stage > Some(StandbyStage::Unfenced) || changed.elapsed() < ACTIVE;
+            let is_active = changed.elapsed()
+                < if stage > Some(StandbyStage::Unfenced) { RECENT } else { ACTIVE };
             if responded.is_some_and(|at| at.elapsed() < RECENT) {
                 sleep(if is_active { ACTIVE_INTERVAL } else { STANDBY_INTERVAL }).await;
             } else {

@@ -107,7 +107,7 @@ fn advice(state: &MemberState, own: &StandbyReport, standbys: &[u64]) -> [String
             ),
         ],
         StandbyStage::Fenced => [
-            "The takeover has started, and is waiting for a majority".to_owned(),
+            "The takeover has started, and is waiting for a majority of votes".to_owned(),
             "Start the other members with Quicraft".to_owned(),
         ],
         StandbyStage::Voted(id) => [

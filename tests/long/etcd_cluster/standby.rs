@@ -317,6 +317,31 @@ async fn a_voter_continues_the_offered_log_without_its_source() {
 }
 
 #[tokio::test]
+async fn a_voter_that_fails_with_its_source_continues_after_a_restart() {
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    write_etcd_data(&all);
+    let [voter, source, late] = &mut all;
+    // Both members fail when they create their nodes.
+    let obstacle = "data/member/quicraft.removed";
+    for member in [&mut *voter, &mut *source] {
+        quicraft::datadir::EtcdDir::new(&member.data()).fence().unwrap();
+        member.launch(&[]);
+        member.logs("members in standby").await;
+        member.signal(Signal::STOP);
+        fs::write(member.path(obstacle), "").unwrap();
+    }
+    voter.signal(Signal::CONT);
+    source.signal(Signal::CONT);
+    assert!(!source.exit().await.success() && !voter.exit().await.success());
+
+    fs::remove_file(voter.path(obstacle)).unwrap();
+    voter.launch(&[]);
+    voter.logs("took over etcd's data").await;
+    late.launch(&[]);
+    late.put("next", "").await;
+}
+
+#[tokio::test]
 async fn a_standby_votes_for_a_member_that_etcd_added_after_it_stopped() {
     let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
     let (before, after) = (listed(&all[..2]), listed(&all));
