@@ -41,6 +41,8 @@ pub struct Stats {
     pub dictionaries: DictionarySet,
     /// Whether the disk is full, so that writes that add data are rejected.
     pub is_disk_full: bool,
+    /// Whether such writes are rejected, or wait for disk space.
+    pub lacks_headroom: bool,
     /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: bool,
     /// The member whose `store_max` limits the store, if it is smaller than this node's.
@@ -85,6 +87,7 @@ impl Node {
             restorable_bytes: self.maintenance.restorable_bytes(usage),
             dictionaries: self.store.used_dictionaries(),
             is_disk_full: self.maintenance.disk.space() != DiskSpace::Available,
+            lacks_headroom: !self.maintenance.disk.has_headroom(),
             is_store_full: self.maintenance.is_known_full(usage),
             store_limited_by: self.store_limited_by().map(|NodeId(id)| id),
             disks_limited_by: self.disks_limited_by().map(|NodeId(id)| id),

@@ -10,7 +10,7 @@ use tokio::time::interval;
 use super::streams::Stream;
 use crate::metrics::Op;
 use crate::proto::client::{Refusal, Reply};
-use crate::server::{Action, Attempt, SnapshotReader, SourceError};
+use crate::server::{Action, Attempt, SnapshotReader, SourceError, invalid};
 
 /// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
 /// With `is_partial`, the snapshot may have lost values.
@@ -56,19 +56,25 @@ async fn send(
             _ = keep_alives.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
         }
     };
-    let report_corruption = |error: &SourceError| {
-        if error.is_corruption() {
-            stream.service.inbox.update(|input| input.snapshot_is_corrupt = true);
-        }
-    };
-    let mut file = opened.map_err(|error| {
+    let file = opened.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
-        report_corruption(&error);
+        report_corruption(stream, &error);
         // Reply `Busy`, so that the client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     attempt.finish_with(None);
-    let mut throttle = snapshots.throttle();
+    tokio::select! {
+        () = file.blocks_writes(&stream.service) => {
+            tracing::warn!("{TOO_SLOW}");
+            Err(invalid(TOO_SLOW))
+        }
+        () = send_file(request_id, file, stream) => Ok(()),
+    }
+}
+
+async fn send_file(request_id: u64, mut file: SnapshotReader, stream: &Stream) {
+    let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
+    let mut throttle = stream.service.snapshots.throttle();
     let mut is_open = push(&Reply::SnapshotStart { index: file.index().0, bytes: file.bytes() });
     while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let chunk = match file.chunk().await {
@@ -76,16 +82,23 @@ async fn send(
             Ok(chunk) => chunk,
             Err(error) => {
                 tracing::warn!("a snapshot transfer to a client failed: {error}");
-                report_corruption(&error);
+                report_corruption(stream, &error);
                 break;
             }
         };
         throttle.spend(chunk.len()).await;
         is_open = push(&Reply::SnapshotChunk(serde_bytes::Bytes::new(&chunk)));
     }
-    Ok(())
 }
 
+fn report_corruption(stream: &Stream, error: &SourceError) {
+    if error.is_corruption() {
+        stream.service.inbox.update(|input| input.snapshot_is_corrupt = true);
+    }
+}
+
+const TOO_SLOW: &str = "a backup was interrupted, because writes need the disk space of its \
+    outdated files: use a faster connection, or enlarge the node's disk";
 /// The limit on bytes queued for a slow client. At the limit, reading the file pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// The interval between keep-alives to a client that is waiting for the snapshot.

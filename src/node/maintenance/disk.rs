@@ -201,7 +201,8 @@ impl Maintenance {
     /// Whether writes wait for the headroom that has run out, because it is likely to return soon.
     fn may_throttle(&self, usage: &Usage) -> bool {
         let retains_log = !self.disk.is_wal_full() && usage.newest_frees_wal;
-        self.disk.throttled_ticks < THROTTLE_TICKS && (retains_log || self.is_reclaiming(usage))
+        self.disk.throttled_ticks < THROTTLE_TICKS
+            && (retains_log || self.disk.has_pinned_files || self.is_reclaiming(usage))
     }
 
     /// The response to a write for which the disks have no space at present.

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinError;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Service;
 use crate::proto::peer::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::Index;
 use crate::store::{self, Outgoing, Pace, snapshot};
@@ -110,6 +111,21 @@ impl SnapshotReader {
         self.file.bytes()
     }
 
+    /// Completes when the disk needs the space of files that only this reader uses. A few such
+    /// files are tolerated, so that a node with a full disk can still be backed up.
+    pub(crate) fn blocks_writes<'a>(
+        &self,
+        service: &'a Service,
+    ) -> impl Future<Output = ()> + use<'a> {
+        let file = Arc::clone(&self.file);
+        async move {
+            let tolerated_bytes = (file.bytes() / 8).max(AHEAD_BYTES as u64);
+            while !service.stats().lacks_headroom || file.obsolete_bytes() <= tolerated_bytes {
+                sleep(SPACE_CHECK_INTERVAL).await;
+            }
+        }
+    }
+
     pub(crate) fn digest(&self) -> [u8; 16] {
         self.file.digest()
     }
@@ -162,6 +178,7 @@ impl Throttle {
     }
 }
 
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of the snapshot file read ahead in each call to a blocking thread.
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
 /// Maximum delay (from timers or file reads) that a transfer may make up by sending faster.

@@ -1,6 +1,6 @@
 //! Pins the shared files of snapshots that are being written or sent, so they are not removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 
 use crate::lock::Mutex;
@@ -52,6 +52,13 @@ impl PinnedFiles {
         let removal = self.0.removal.lock();
         let names = self.0.counts.lock().clone();
         (removal, names)
+    }
+}
+
+impl PinGuard {
+    /// The files of the directory that remain only because of a pin.
+    pub(crate) fn deferred(&self) -> BTreeSet<String> {
+        self.pins.0.deferred.lock().iter().cloned().collect()
     }
 }
 

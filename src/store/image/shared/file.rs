@@ -54,6 +54,11 @@ impl FileId {
         format!("{hash}{}", if set == FileSet::A { SUFFIXES[0] } else { SUFFIXES[1] })
     }
 
+    /// The names of the file in both sets.
+    pub(crate) fn names(&self) -> [String; 2] {
+        [self.name(FileSet::A), self.name(FileSet::B)]
+    }
+
     pub(super) fn path(&self, dir: &Dir, set: FileSet) -> PathBuf {
         dir.path.join(self.name(set))
     }

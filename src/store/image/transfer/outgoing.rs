@@ -32,7 +32,7 @@ struct OutgoingFiles {
     /// The index and contents of the last file read. Each file is verified whole before it is sent.
     last: Mutex<Option<(usize, Vec<u8>)>>,
     marks_lost_values: bool,
-    _pin: PinGuard,
+    pin: PinGuard,
 }
 
 impl Outgoing {
@@ -68,7 +68,7 @@ impl Outgoing {
             ends,
             last: Mutex::default(),
             marks_lost_values: false,
-            _pin: pins,
+            pin: pins,
         });
         Ok(Some(Outgoing { file, index, bytes, digest, shared, redaction }))
     }
@@ -101,6 +101,15 @@ impl Outgoing {
     /// The length of the stream, including all shared files.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The size of the files that would have been removed without this transfer.
+    pub fn obsolete_bytes(&self) -> u64 {
+        let Some(OutgoingFiles { files, pin, .. }) = &self.shared else { return 0 };
+        let deferred = pin.deferred();
+        let ids = files.iter().map(|file| file.file_id);
+        let obsolete = ids.filter(|id| id.names().iter().any(|name| deferred.contains(name)));
+        obsolete.map(|id| u64::from(id.bytes)).sum()
     }
 
     /// The digest that identifies the snapshot.
