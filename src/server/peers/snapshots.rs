@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quinn::{Connection, SendStream};
 use tokio::task::JoinError;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::streams::{self, Frames, framed};
 use crate::lock::Mutex;
@@ -103,7 +103,10 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
                     // All clients are waiting for this snapshot.
                     source.rate = 0;
                 }
-                send_to(&connection, index, request, &source).await
+                tokio::select! {
+                    () = end_of_term(&service, request.term) => Err(Error::NotFromLeader),
+                    sent = send_to(&connection, index, request, &source) => sent,
+                }
             }
             (None, _) => Err(Error::NotConnected),
             (_, None) => Err(snapshot_source::Error::None.into()),
@@ -136,6 +139,14 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
         };
         service.inbox.update(|input| input.snapshots_sent.push((to, sent)));
     });
+}
+
+/// The receiver would reject the snapshot then, but only after the whole transfer, during which it
+/// accepts none from the new leader.
+async fn end_of_term(service: &Service, term: Term) {
+    while service.position().term <= term.0 {
+        sleep(TERM_CHECK_INTERVAL).await;
+    }
 }
 
 async fn send_to(
@@ -248,5 +259,6 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
 
 /// Minimum average transfer rate in bytes per second. Slower transfers are aborted.
 pub(crate) const RATE_MIN: u64 = 16 << 10;
+const TERM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for the receiver's stop code, which is sent together with its rejection.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
