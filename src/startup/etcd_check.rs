@@ -243,7 +243,7 @@ const CLUSTER: &str = "etcd-00000000-00000000";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A machine that is down delays the takeover by this time.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
-const DISK_ADVICE: &str =
-    "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd";
+const DISK_ADVICE: &str = "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on \
+    etcd. For a backup, `quicraft snapshot restore` needs half as much space as etcdutl";
 const QUOTA_ADVICE: &str = "Raise --quota-backend-bytes, or run `etcdctl compaction` on etcd";
 const MEMORY_ADVICE: &str = "Raise the memory limit, or run `etcdctl compaction` on etcd";

@@ -62,7 +62,10 @@ pub(crate) enum Error {
     NotFromLeader,
     #[error("{bytes} bytes exceed this node's limit of {max}")]
     TooLarge { bytes: u64, max: u64 },
-    #[error("its {bytes} bytes do not fit on the receiver's disk: free some space there")]
+    #[error(
+        "its {bytes} bytes do not fit on the receiver's disk: free some space there, for example \
+         that of a lost-N directory"
+    )]
     NoSpace { bytes: u64 },
     #[error("the snapshot at index {index} fits on the disk only without this node's snapshot")]
     NeedsOwnSpace { index: Index },
