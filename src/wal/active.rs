@@ -1,14 +1,8 @@
 //! The active WAL segment, and its buffer of records that are not yet written.
 //!
 //! The first write to an allocated block changes file system metadata, which costs a second device
-//! flush. Zeroing the block beforehand avoids that, but writes it twice. The size of the appends
-//! decides which is cheaper:
-//!
-//! | append | zeros |
-//! |---|---|
-//! | small, below 4 KiB | 256 KiB at a time, just ahead of the records |
-//! | medium | the whole next segment, in the background, because steps would delay many appends |
-//! | large, from 128 KiB | none |
+//! flush. Zeroing the block beforehand avoids that, but writes it twice. Blocks are therefore
+//! zeroed only ahead of appends that are smaller than the journal write that they would cause.
 //!
 //! Old segments are not recycled instead: recovery tells a torn write from corruption by the
 //! sectors that are still zero (see `scan.rs`).
@@ -36,8 +30,6 @@ pub(super) struct ActiveSegment {
     pub(super) blocks: AlignedBuffer,
     /// The offset up to which zeros have been written.
     zeroed: u64,
-    /// The total size of the appends that were neither small nor large.
-    medium_bytes: u64,
 }
 
 impl ActiveSegment {
@@ -51,7 +43,7 @@ impl ActiveSegment {
     ) -> ActiveSegment {
         let BlankSegment { file, map, bytes, zeroed, .. } = blank;
         let buffer = Vec::new();
-        ActiveSegment { seq, bytes, codec, file, map, end, buffer, blocks, zeroed, medium_bytes: 0 }
+        ActiveSegment { seq, bytes, codec, file, map, end, buffer, blocks, zeroed }
     }
 
     /// Whether `bytes` more bytes fit in the segment.
@@ -82,18 +74,10 @@ impl ActiveSegment {
                 self.file.sync()?;
             }
         }
-        if (BLOCK_BYTES..LARGE_APPEND_BYTES).contains(&self.buffer.len()) {
-            self.medium_bytes += self.buffer.len() as u64;
-        }
         self.end += self.buffer.len();
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
         Ok(())
-    }
-
-    /// Whether medium-sized appends have filled 25% of the segment, so that more are likely.
-    pub(super) fn should_zero_next(&self) -> bool {
-        self.medium_bytes >= self.bytes / 4
     }
 
     /// Writes zeros ahead of the records in a segment that was not zeroed completely, so that only
@@ -135,4 +119,4 @@ pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;
 /// The number of bytes that are zeroed at a time ahead of the records.
 const ZERO_AHEAD_BYTES: u64 = 256 << 10;
 /// The size from which an append is written to blocks that have not been zeroed.
-const LARGE_APPEND_BYTES: usize = 128 << 10;
+const LARGE_APPEND_BYTES: usize = 12 << 10;

@@ -1,8 +1,4 @@
-//! Prepares the next WAL segment while the active one fills, because zeroing 16 MiB takes far too
-//! long for the write path.
-//!
-//! The disk space is allocated immediately, so that a full disk is detected early. The zeros are
-//! written only if the appends to the active segment would benefit from them (see `active.rs`).
+//! Allocates the next WAL segment while the active one fills, to detect a full disk early.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -97,34 +93,14 @@ impl NextSegment {
         on_thread: bool,
         is_retry: bool,
     ) -> NextSegment {
-        NextSegment::run(on_thread, is_retry, move |stop| {
+        let work = move |stop: &AtomicBool| -> Outcome {
             if !reserve.refill(spec.bytes) {
                 return Ok(None);
             }
             let blank = spec.preallocate()?;
             // Some file systems report that they are still full only when the zeros are written.
             if is_retry { spec.zero(blank, stop).map(Some) } else { Ok(Some(blank)) }
-        })
-    }
-
-    /// Whether the segment is allocated, and [`NextSegment::start_zeroing`] has work to do.
-    pub(super) fn needs_zeroing(&self) -> bool {
-        matches!(self, NextSegment::Ready(blank) if blank.zeroed < blank.bytes)
-    }
-
-    /// Starts writing zeros to an allocated segment, in the background if `on_thread`.
-    pub(super) fn start_zeroing(&mut self, spec: SegmentSpec, on_thread: bool) {
-        let NextSegment::Ready(blank) = self else { return };
-        let blank = blank.clone();
-        let zero = move |stop: &AtomicBool| spec.zero(blank.clone(), stop).map(Some);
-        *self = NextSegment::run(on_thread, false, zero);
-    }
-
-    fn run(
-        on_thread: bool,
-        is_retry: bool,
-        work: impl Fn(&AtomicBool) -> Outcome + Clone + Send + 'static,
-    ) -> NextSegment {
+        };
         let stop = Arc::new(AtomicBool::new(false));
         if on_thread {
             let thread = std::thread::Builder::new().name("wal-ahead".into());

@@ -300,7 +300,7 @@ impl Writer {
             self.persisted = self.unsynced.encoded;
         }
         self.purge()?;
-        self.maybe_zero_next();
+        self.next_segment.poll();
         Ok(self.report())
     }
 
@@ -744,15 +744,6 @@ impl Writer {
         let reserve = Arc::clone(&self.reserve);
         self.next_segment =
             NextSegment::start(spec, reserve, self.options.prepare_on_thread, is_retry);
-    }
-
-    fn maybe_zero_next(&mut self) {
-        self.next_segment.poll();
-        let should_zero = self.active.as_ref().is_some_and(ActiveSegment::should_zero_next);
-        if should_zero && self.next_segment.needs_zeroing() {
-            let spec = self.spec(self.options.segment_bytes);
-            self.next_segment.start_zeroing(spec, self.options.prepare_on_thread);
-        }
     }
 
     fn spec(&self, bytes: u64) -> SegmentSpec {

@@ -34,15 +34,18 @@ fn traffic(rig: &mut Rig, count: u64, bytes: usize) -> u64 {
 }
 
 #[test]
-fn only_medium_appends_cause_the_next_segment_to_be_zeroed() {
+fn only_small_appends_are_preceded_by_zeros() {
     for_each_io(|io| {
         let Some((_dir, mut rig)) = open_counted(io) else { return };
         let large = traffic(&mut rig, 12, 256 << 10);
         assert!(large < 4 << 20, "{io:?}: {large} bytes for 3 MiB of large appends");
         let small = traffic(&mut rig, 50, 500);
-        assert!(small < 1 << 20, "{io:?}: {small} bytes for 50 small appends");
-        let medium = traffic(&mut rig, 25, 100 << 10);
-        assert!(medium > SEGMENT, "{io:?}: only {medium} bytes after 2.4 MiB of medium appends");
+        assert!(
+            (384 << 10..1 << 20).contains(&small),
+            "{io:?}: {small} bytes for 50 small appends"
+        );
+        let medium = traffic(&mut rig, 100, 24 << 10);
+        assert!(medium < 4 << 20, "{io:?}: {medium} bytes for 2.4 MiB of medium appends");
         let before = rig.contents();
         assert!(rig.reopen().contents() == before);
     });
@@ -58,6 +61,8 @@ fn a_mapped_append_writes_only_its_own_pages_after_they_were_evicted() {
     let active = dir.path().join(rig.files(".wal").pop().unwrap());
     OsDisk.open(&active).unwrap().drop_cache().unwrap();
     traffic(&mut rig, 15, 120 << 10);
+    // The first small append also writes zeros.
+    traffic(&mut rig, 1, 5000);
     let small = traffic(&mut rig, 50, 500);
     assert!(small < 50 * 8192, "{small} bytes for 50 small appends");
     let before = rig.contents();
