@@ -147,7 +147,7 @@ impl Maintenance {
             garbage >= bytes / 16
         } else {
             let is_rested = self.reclaim.age_ticks >= GARBAGE_TICKS;
-            garbage >= (bytes / 4).max(if is_rested { GARBAGE_BYTES_MIN } else { STEP_BYTES_MAX })
+            garbage >= (bytes / 5).max(if is_rested { GARBAGE_BYTES_MIN } else { STEP_BYTES_MAX })
         };
         self.compaction_pause_ticks == 0
             && (self.is_fragmented(usage) || is_much && self.may_free(usage, oldest))

@@ -215,6 +215,6 @@ const FULL_PERMILLE: u64 = 875;
 const AGGRESSIVE_PERMILLE: u64 = 999;
 /// The utilization, in per mille, up to which a file is rewritten in order to free disk space.
 const RECLAIM_PERMILLE: u64 = 980;
-/// The same if space is plentiful. A store with 25% garbage always has such a file.
-const GARBAGE_PERMILLE: u64 = 750;
+/// The same if space is plentiful. A store with 20% garbage always has such a file.
+const GARBAGE_PERMILLE: u64 = 800;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;
