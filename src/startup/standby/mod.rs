@@ -251,12 +251,14 @@ impl Standby {
             && let Some(Checks { data, .. }) = checks.take_if(|it| it.fault.is_none())
         {
             let is_own = offer.source.member == own.member;
-            if agreement::has_voted(own) && self.takeover.dir.voted_offer().is_none() {
-                // The offer has arrived after the vote.
-                self.record(own.stage, peers).await?;
-            }
+            let stage = own.stage;
             let (takeover, settings) = (Arc::clone(&self.takeover), settings.clone());
             let applied = run_step(move || {
+                if let StandbyStage::Voted(member) = stage
+                    && offer::recorded(&takeover.dir).as_ref() != Some(&*offer)
+                {
+                    offer::record_vote(&takeover.dir, member, Some(&offer))?;
+                }
                 let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
                 Ok(Outcome::Create(offer, id, Box::new(store)))
             });
@@ -310,6 +312,10 @@ impl Standby {
         peers.publish(StartResponse::Standby(own.clone()));
         peers.add_offer(offer);
         let checked = self.check(settings, peers).await;
+        if let Ok(ControlFlow::Continue(_)) = checked {
+            // The other members may have cancelled this takeover, and completed another.
+            peers.first_round().await;
+        }
         Ok(checked.inspect_err(|why| warn!("{NEEDS_SNAPSHOT}: {why}")).ok())
     }
 
