@@ -194,14 +194,19 @@ impl Node {
         }
         if let Some(at) = self.maintenance.on_checkpoint(&self.usage(), done) {
             self.log.snapshot_saved(at.index, at.term);
-            self.maybe_purge(output);
+            self.purge_unclaimed(self.maintenance.older_index(), output);
         }
     }
 
     /// Purges the log that neither this node, nor a member, nor the archive needs.
     pub(super) fn maybe_purge(&mut self, output: &mut Output) {
+        if let Some(unneeded) = self.maintenance.poll_purge(&self.usage()) {
+            self.purge_unclaimed(unneeded, output);
+        }
+    }
+
+    fn purge_unclaimed(&mut self, unneeded: Index, output: &mut Output) {
         let usage = self.usage();
-        let Some(unneeded) = self.maintenance.poll_purge(&usage) else { return };
         let granted = self.log_claims().filter(|&(after, claimant)| {
             let (entries, bytes) = self.maintenance.retention_bound(&usage, claimant);
             after >= usage.log_base

@@ -319,7 +319,7 @@ impl Maintenance {
             self.failures += 1;
             return None;
         };
-        (self.failures, self.purge_ticks) = (0, 0);
+        self.failures = 0;
         let CheckpointState::Writing(layout) = state else { return None };
         let newest = self.newest_index();
         // A checkpoint at the same index overwrites the corrupt file.
@@ -373,6 +373,10 @@ impl Maintenance {
 
     pub(super) fn newest(&self) -> Option<&SnapshotAt> {
         self.newest.as_ref()
+    }
+
+    pub(super) fn older_index(&self) -> Index {
+        self.older
     }
 
     /// The index of the newest snapshot, or 0 if there is none.
