@@ -22,7 +22,12 @@ use crate::store::StepView;
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
 pub(crate) async fn txn(call: Call, mut request: pb::TxnRequest) -> Result<UnaryResponse> {
     fit_level(&mut request, &|| call.service().level());
-    large_responses::run(request.encoded_len(), move |output| async move {
+    let request_bytes = request.encoded_len();
+    // The ranges repeat their keys, and the log entry must still fit in a peer's frame.
+    if request_bytes > call.shared.request_bytes_max() {
+        return Err(errors::TOO_LARGE.into());
+    }
+    large_responses::run(request_bytes, move |output| async move {
         let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
         call.count_request(txn.first_key().unwrap_or_default(), !txn.is_read_only(), &request);
         let mut reservation = Reservation::default();
