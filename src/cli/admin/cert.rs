@@ -42,6 +42,7 @@ pub(crate) enum CertCommand {
     /// which is also used whenever it is present and NAME is given without --watch.
     ///
     /// A revoked certificate stays revoked, unless NAME is a node or is renewed with --new-key.
+    /// With --all or --watch, it always stays revoked.
     ///
     /// With --watch, the command runs as a sidecar for a program that reads the files, such as an
     /// etcd client. It retries during outages, and exits if the certificate is revoked or expires.

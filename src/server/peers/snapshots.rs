@@ -144,8 +144,8 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
     });
 }
 
-/// The receiver would reject the snapshot then, but only after the whole transfer, during which it
-/// accepts none from the new leader.
+/// Completes when `term` has ended. The receiver would reject the snapshot only after the whole
+/// transfer, during which it accepts none from the new leader.
 async fn end_of_term(service: &Service, term: Term) {
     while service.position().term <= term.0 {
         sleep(TERM_CHECK_INTERVAL).await;

@@ -215,7 +215,10 @@ fn zeroing_ahead_of_small_and_large_appends_overwrites_no_record() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { segment_bytes: 2 << 20, prepare_on_thread: true, ..options(io) };
         let mut rig = Rig::open(Arc::new(OsDisk), dir.path(), options).unwrap();
-        for bytes in [100, 300_000, 100, 5000, 120_000, 131_072, 120_000, 100].repeat(9) {
+        for bytes in
+            [100, 300_000, 100, 5000, 12_000, 12_288, 12_000, 120_000, 131_072, 120_000, 100]
+                .repeat(9)
+        {
             rig.append(1, 1, bytes);
             rig.sync();
         }
