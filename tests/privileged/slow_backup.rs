@@ -16,8 +16,8 @@ pub(crate) async fn writes_take_precedence() {
     let write = async |round: usize| {
         for key in 0..KEYS {
             let value = seeded(round * KEYS + key, VALUE_BYTES);
-            let written = writer.put(format!("key{key}"), value).await.unwrap();
-            writer.compact(written.revision).await.unwrap();
+            let revision = writer.put(format!("key{key}"), value).await.unwrap();
+            writer.compact(revision).await.unwrap();
         }
     };
     write(0).await;
