@@ -128,12 +128,15 @@ async fn a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_it
     // A snapshot ends the current file, so n3 divides the values differently.
     cluster.kill9(2);
     cluster.spawn_with_settings(2, "snapshot_after = '64KiB'");
+    let mut indexes = Vec::new();
     for number in 0..KEYS {
-        let before = cluster.converge().await.applied_index;
+        indexes.push(cluster.converge().await.applied_index);
+        // Count writes, because the number of clock entries between them depends on the time.
+        let least = number.checked_sub(40).map_or(0, |earlier| indexes[earlier]);
         client.put(key(number), value(number)).await.unwrap();
         until("snapshots that keep up with the writes", async || {
             let all = cluster.statuses().await;
-            all.iter().all(|it| it.snapshot_index + 40 >= before).then_some(())
+            all.iter().all(|it| it.snapshot_index >= least).then_some(())
         })
         .await;
     }
