@@ -429,6 +429,19 @@ async fn an_expired_client_certificate_is_replaced_without_the_ca_key() {
 }
 
 #[tokio::test]
+async fn a_revoked_client_is_admitted_again_only_with_a_new_key() {
+    let deployment = with_a_key(Bootstrap::Configuration, 1).await;
+    let get = "quicraft get key --name app";
+    deployment.run_on(0, "quicraft cert client app --role readonly");
+    deployment.run_on(0, get);
+    deployment.run_with_retries("quicraft cert revoke app").await;
+    deployment.run_on(0, "quicraft cert renew app");
+    let renew = suggested(&deployment.error_of(0, get), "cert renew --new-key");
+    deployment.run_on(0, &renew.replace("NAME", "app"));
+    deployment.run_on(0, get);
+}
+
+#[tokio::test]
 async fn the_holder_of_a_used_token_is_revoked() {
     let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).prepare_deployment(1).await;
     deployment.start_node(0);
