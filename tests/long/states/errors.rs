@@ -430,7 +430,7 @@ async fn an_expired_client_certificate_is_replaced_without_the_ca_key() {
 
 #[tokio::test]
 async fn a_revoked_client_is_admitted_again_only_with_a_new_key() {
-    let deployment = with_a_key(Bootstrap::Configuration, 1).await;
+    let mut deployment = with_a_key(Bootstrap::Configuration, 1).await;
     let get = "quicraft get key --name app";
     deployment.run_on(0, "quicraft cert client app --role readonly");
     deployment.run_on(0, get);
