@@ -46,8 +46,8 @@ pub const CLIENT_STREAMS_MAX: u32 = 32;
 /// The maximum bidirectional streams per peer, which carry snapshots and forwarded writes.
 const PEER_BIDI_STREAMS_MAX: u32 = 32;
 const PEER_UNI_STREAMS_MAX: u32 = 16;
-/// The packets that a peer may leave unacknowledged for up to 25 ms. Most peer traffic flows in one
-/// direction of a connection, so each acknowledgment is a datagram that wakes the sender.
+/// The packets that a peer may leave unacknowledged for up to 25 ms. An acknowledgment that no
+/// response carries is a datagram that wakes the sender.
 const PEER_UNACKED_PACKETS: u32 = 8;
 /// Longer than the interval of the nodes' resource reports, which therefore replace the pings.
 const PEER_KEEP_ALIVE: Duration = Duration::from_millis(900);

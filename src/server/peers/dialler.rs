@@ -93,11 +93,18 @@ impl LinkContext {
     }
 }
 
-/// The connections on which a link can send. `reverse` takes precedence.
+/// The connections on which a link can send.
 #[derive(Default)]
 pub(crate) struct LinkState {
     pub(crate) dialed: Option<Established>,
     pub(crate) reverse: Option<Established>,
+}
+
+impl LinkState {
+    /// The connection in use.
+    pub(crate) fn current(&self) -> Option<&Established> {
+        self.reverse.as_ref().or(self.dialed.as_ref())
+    }
 }
 
 /// An established peer connection and its two outgoing streams.
@@ -288,6 +295,11 @@ impl Dialler {
         if self.up.lock().reverse.is_none() {
             self.context.service.inbox.update(|input| input.unreachable.push(self.to));
         }
+    }
+
+    /// Whether the peer is this node's leader.
+    fn is_leader(&self) -> bool {
+        self.context.service.membership.leader().is_some_and(|(id, _)| id == self.to)
     }
 
     fn set_unreachable(&self, silence: Option<Unreachable>) {

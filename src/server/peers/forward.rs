@@ -76,7 +76,12 @@ impl Forwarder {
 
     /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        self.stream.take_if(|stream| stream.writer.is_closed());
+        let is_idle = self.pending() == 0;
+        self.stream.take_if(|stream| {
+            let is_other = |link: Connection| link.stable_id() != stream.connection_id;
+            stream.writer.is_closed()
+                || is_idle && links.connection(stream.to).is_some_and(is_other)
+        });
         for forward in forwards.drain(..) {
             if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
                 let connection = links.connection(forward.to);
@@ -96,6 +101,8 @@ impl Forwarder {
 /// The forwarding stream to one leader.
 struct ForwardStream {
     to: NodeId,
+    /// When the link changes its connection, the stream follows once no request is pending.
+    connection_id: usize,
     writer: FrameWriter,
     /// The most recently assigned request ID.
     next: u64,
@@ -117,8 +124,9 @@ impl ForwardStream {
     ) -> ForwardStream {
         let (writer, driver) = FrameWriter::new(queue_bytes_max);
         let open = Arc::<Pending>::default();
+        let connection_id = connection.stable_id();
         task::spawn(run(connection, driver, Arc::clone(&open), responses));
-        ForwardStream { to, writer, next: 0, head: Vec::new(), open }
+        ForwardStream { to, connection_id, writer, next: 0, head: Vec::new(), open }
     }
 
     fn send(&mut self, forward: Forward) {

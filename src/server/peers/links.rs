@@ -1,8 +1,10 @@
 //! Outgoing connections (links) to other nodes.
 //!
 //! Each node dials every peer and sends on the connection that it dialed, so simultaneous dials
-//! need no tie-break. It sends on an accepted connection only if it cannot dial the peer. A link
-//! has two streams: `control` has priority and carries the hello, votes, heartbeats and read
+//! need no tie-break. It sends on an accepted connection only to its leader, and to a peer that it
+//! cannot dial.
+//!
+//! A link has two streams: `control` has priority and carries the hello, votes, heartbeats and read
 //! confirmations, while `append` carries entries, their acknowledgements and commit notices.
 //!
 //! A message to a disconnected peer is dropped, as a network would drop it. Raft retransmits.
@@ -14,8 +16,9 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::accept::REMOVAL_GRACE;
 use super::dialler::{Dialler, Established, LinkContext, LinkState};
 use crate::lock::Mutex;
 use crate::node::Peer;
@@ -57,9 +60,10 @@ impl Links {
         }
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
         self.context.service.monitoring.traffic.follow(&ids);
-        self.links.retain(|id, link| {
-            peers.get(id).is_some_and(|peer| peer.name == link.name && link.targets(peer.data))
+        let outdated = self.links.extract_if(.., |id, link| {
+            peers.get(id).is_none_or(|peer| peer.name != link.name || !link.targets(peer.data))
         });
+        outdated.for_each(|(_, link)| link.close());
         for (id, Peer { name, data, addresses }) in peers {
             if let Some(link) = self.links.get_mut(&id) {
                 // Keep an open connection. The new addresses are used for the next reconnect.
@@ -176,9 +180,13 @@ impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
         if let Some(up) = &self.up.lock().dialed {
-            up.connection.close(Closing::Done.into(), b"not needed any more");
+            close(&up.connection);
         }
     }
+}
+
+fn close(connection: &Connection) {
+    connection.close(Closing::Done.into(), b"not needed any more");
 }
 
 impl Link {
@@ -188,8 +196,18 @@ impl Link {
     }
 
     fn up(&self) -> Option<Established> {
-        let up = self.up.lock();
-        up.reverse.as_ref().or(up.dialed.as_ref()).cloned()
+        self.up.lock().current().cloned()
+    }
+
+    /// Closes the link late enough that a member that has forwarded its own removal on this
+    /// connection gets the response.
+    fn close(self) {
+        if let Some(up) = self.up.lock().dialed.take() {
+            task::spawn(async move {
+                let _ = timeout(REMOVAL_GRACE, up.connection.closed()).await;
+                close(&up.connection);
+            });
+        }
     }
 }
 

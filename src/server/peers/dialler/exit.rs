@@ -74,13 +74,12 @@ impl Dialler {
 
     /// Probes the UDP port whenever the peer is the leader and is silent, until the port is closed.
     async fn monitor_udp(&self, connection: &Connection) {
-        let service = &self.context.service;
+        let received = || self.up.lock().current().map(|up| up.connection.stats().udp_rx.datagrams);
         loop {
-            let received = connection.stats().udp_rx.datagrams;
-            service.pulse.next().await;
-            let is_leader = service.membership.leader().is_some_and(|(id, _)| id == self.to);
-            let is_silent = connection.stats().udp_rx.datagrams == received;
-            if !is_leader || !is_silent || fallback::uses_tcp(&self.context.endpoint, connection) {
+            let before = received();
+            self.context.service.pulse.next().await;
+            let is_silent_leader = self.is_leader() && received() == before;
+            if !is_silent_leader || fallback::uses_tcp(&self.context.endpoint, connection) {
                 continue;
             }
             let probe = quic::unreachable(connection.remote_address());

@@ -1,8 +1,13 @@
-//! Sends to a peer that cannot be dialed, on the connection that the peer has dialed.
+//! Sends to a peer on the connection that the peer has dialed.
 //!
-//! Such a *reverse link* has the same streams and the same hello as any link. The dialler keeps
-//! dialing, and the reverse link is given up once a dialed connection is stable. The listener owns
-//! the connection, so this module never closes it.
+//! Such a *reverse link* has the same streams and the same hello as any link. It has two uses:
+//!
+//! - A follower responds to its leader on the leader's connection. Responses then carry the ACKs,
+//!   and a commit notice shares its packet with the response to a forwarded write.
+//! - A peer that cannot be dialed stays reachable. The dialler keeps dialing, and the reverse link
+//!   is given up once a dialed connection is stable.
+//!
+//! The listener owns the connection, so this module never closes it.
 
 use std::time::Duration;
 
@@ -13,15 +18,19 @@ use super::{BACKOFF_MAX, Dialler, Established, OPEN_TIMEOUT, STABLE_AFTER, wait_
 use crate::quic::fallback::PathMonitor;
 
 impl Dialler {
-    /// Maintains a reverse link whenever the dialed connection is unusable.
+    /// Maintains a reverse link whenever it has a use.
     pub(super) async fn run_reverse(&self) {
         loop {
-            self.wait_until_dialed(false).await;
+            tokio::select! {
+                () = self.wait_until_dialed(false) => self.set_reverse(None),
+                () = self.follow_leader() => {}
+            }
             tokio::select! {
                 () = self.wait_until_stable() => {}
-                () = self.maintain_reverse() => {}
+                () = self.replace_dialed() => {}
             }
             self.set_reverse(None);
+            self.set_reachable_by(None);
         }
     }
 
@@ -41,7 +50,8 @@ impl Dialler {
         }
     }
 
-    async fn maintain_reverse(&self) {
+    /// Maintains a reverse link whenever the dialed connection is unusable.
+    async fn replace_dialed(&self) {
         // A peer that has just started, or was partitioned, can usually be dialed a moment later.
         self.responsive_incoming().await;
         sleep(DIAL_GRACE).await;
@@ -53,20 +63,52 @@ impl Dialler {
                 let name = &self.name;
                 let text = format!("{name} cannot be dialed: using the connection that it opened");
                 self.report(&mut reported, text);
-                let is_bound = up.is_bound;
-                self.set_reverse(Some(up));
-                let mut monitor = PathMonitor::new(None, &connection);
-                tokio::select! {
-                    _ = connection.closed() => {}
-                    () = wait_silent(&mut monitor, &self.context.service.pulse) => {}
-                }
-                self.set_reverse(None);
-                if let Some(ConnectionError::ApplicationClosed(closed)) = connection.close_reason()
-                {
-                    self.maybe_shut_down(&closed, is_bound);
-                }
+                self.set_reachable_by(Some(connection));
+                self.send_on(up).await;
+                self.set_reachable_by(None);
             }
             sleep(BACKOFF_MAX).await;
+        }
+    }
+
+    /// Maintains a reverse link whenever the peer is the leader.
+    async fn follow_leader(&self) {
+        loop {
+            self.wait_until_leader(true).await;
+            let respond = async {
+                // A hello restarts the replication, which must not delay a failover.
+                sleep(DIAL_GRACE).await;
+                if let Ok(up) = self.open_streams(self.responsive_incoming().await).await {
+                    // The leader discards a forwarding stream that overtakes the hello.
+                    sleep(BACKOFF_MAX + 2 * up.connection.rtt()).await;
+                    self.send_on(up).await;
+                }
+            };
+            tokio::select! {
+                () = respond => {}
+                () = self.wait_until_leader(false) => self.set_reverse(None),
+            }
+        }
+    }
+
+    async fn wait_until_leader(&self, is_leader: bool) {
+        while self.is_leader() != is_leader {
+            self.context.service.pulse.next().await;
+        }
+    }
+
+    /// Uses a reverse link until its connection is closed or unresponsive.
+    async fn send_on(&self, up: Established) {
+        let (connection, is_bound) = (up.connection.clone(), up.is_bound);
+        self.set_reverse(Some(up));
+        let mut monitor = PathMonitor::new(None, &connection);
+        tokio::select! {
+            _ = connection.closed() => {}
+            () = wait_silent(&mut monitor, &self.context.service.pulse) => {}
+        }
+        self.set_reverse(None);
+        if let Some(ConnectionError::ApplicationClosed(closed)) = connection.close_reason() {
+            self.maybe_shut_down(&closed, is_bound);
         }
     }
 
@@ -89,17 +131,19 @@ impl Dialler {
     }
 
     fn set_reverse(&self, up: Option<Established>) {
-        let service = &self.context.service;
-        let connection = up.as_ref().map(|up| up.connection.clone());
+        let is_up = up.is_some();
         let previous = std::mem::replace(&mut self.up.lock().reverse, up);
-        if connection.is_some() {
-            service.inbox.update(|input| input.has_connected = true);
-        }
-        if connection.is_some() || previous.is_some() {
+        if is_up || previous.is_some() {
             // Messages on the previous connection may be lost or overtaken.
-            service.inbox.update(|input| input.unreachable.push(self.to));
+            self.context.service.inbox.update(|input| {
+                input.has_connected = true;
+                input.unreachable.push(self.to);
+            });
         }
-        service.monitoring.traffic.set_reverse(self.to, connection);
+    }
+
+    fn set_reachable_by(&self, incoming: Option<Connection>) {
+        self.context.service.monitoring.traffic.set_reverse(self.to, incoming);
     }
 }
 
