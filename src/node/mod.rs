@@ -468,4 +468,5 @@ fn fetch(log: &Log, want: &FetchEntries) -> Option<Batch> {
 }
 
 /// The longest time without a turn, which bounds the delay of all work that has no exact deadline.
-const SLEEP_TICKS_MAX: u32 = 15;
+/// Tokio wakes up to 64 ms early for a timer, which must still be after the next heartbeat.
+const SLEEP_TICKS_MAX: u32 = 18;

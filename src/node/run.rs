@@ -282,10 +282,12 @@ fn run_sync(
         }
         match result {
             Ok(Some(persisted)) => {
+                let was_disk_full = is_disk_full;
                 is_disk_full = persisted.space != DiskSpace::Available;
+                let is_measurement = !has_work && !was_disk_full && !is_disk_full;
                 let mut reports = reports.lock();
                 reports.persisted.push(persisted);
-                if is_commit_only {
+                if is_commit_only || is_measurement {
                     continue;
                 }
                 reports.persisted_ns = ended_ns;
@@ -336,7 +338,8 @@ impl CheckpointThread {
                 self.report(|reports| reports.snapshot_is_corrupt = true);
             }
             if let Some(remainder) = checkpointer.remainder() {
-                self.report(|reports| reports.remainder = Some(remainder));
+                // A measurement can wait for the next turn.
+                self.reports.lock().remainder = Some(remainder);
             }
         }
     }

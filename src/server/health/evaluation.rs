@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::stall::StallDetector;
 use crate::health::{Finding, Severity, evaluate};
@@ -20,12 +20,11 @@ use crate::text;
 
 /// Evaluates health periodically until dropped. The [`FindingLog`] survives repairs of the node.
 pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
-    let mut ticker = interval(INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut due = Instant::now();
     let mut lines = lines.lock().await;
     let mut stall = StallDetector::default();
     loop {
-        ticker.tick().await;
+        service.pulse.tick(&mut due, INTERVAL).await;
         // The node's own report can block on a disk that is not yet known to be hung.
         let reports = timeout(2 * INTERVAL, collect_reports(&service, Duration::ZERO));
         let Ok(facts) = reports.await else { continue };

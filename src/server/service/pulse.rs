@@ -3,10 +3,12 @@
 //! With a timer of its own, each such task would wake an idle node's thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-/// A signal that fires about every 100 ms, and at least every 250 ms, while the event loop runs.
+/// A signal that fires about every 100 ms, and at least every 270 ms, while the event loop runs.
 #[derive(Default)]
 pub(crate) struct Pulse {
     last_ms: AtomicU64,
@@ -25,7 +27,21 @@ impl Pulse {
     pub(crate) async fn next(&self) {
         self.waiters.notified().await;
     }
+
+    /// Waits for the first pulse after `due`, or a little longer if the event loop is not running.
+    /// Then advances `due` by `period`, without making up for a pause.
+    pub(crate) async fn tick(&self, due: &mut Instant, period: Duration) {
+        let pulses = async {
+            while Instant::now() < *due {
+                self.next().await;
+            }
+        };
+        let _ = timeout_at(*due + LATENESS_MAX, pulses).await;
+        let now = Instant::now();
+        *due = if now < *due + LATENESS_MAX { *due } else { now } + period;
+    }
 }
 
 /// Slightly less than two default heartbeat intervals.
 const INTERVAL_MS_MIN: u64 = 90;
+const LATENESS_MAX: Duration = Duration::from_millis(300);
