@@ -1,7 +1,7 @@
 //! Fixed scenarios for the maintenance of snapshot files. The random runs have other ways to
 //! recover from these faults, so they would not notice that one of these mechanisms is broken.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quicraft::disk::Disk;
 use quicraft::node::{Node, Request, RequestBody, Responder};
@@ -18,7 +18,7 @@ type Result<T = ()> = std::result::Result<T, Violation>;
 
 pub(crate) fn check() -> Result<Coverage> {
     let mut coverage = Coverage::default();
-    for scenario in [cached_store, sole_voter_with_one_copy, full_follower] {
+    for scenario in [full_sole_voter, cached_store, sole_voter_with_one_copy, full_follower] {
         coverage.add(&scenario()?.world.coverage);
     }
     Ok(coverage)
@@ -28,26 +28,36 @@ fn cached_store() -> Result<Scenario> {
     let mut run = Scenario::start(1, u64::MAX)?;
     run.put_and_save(8)?;
     run.world.hosts[0].disk.remove(&run.largest_file(".a.values")).unwrap();
-    run.expect("files: missing file found", 15)?;
-    run.expect_recovery(0)?;
+    run.expect_repair("files: missing file found", 15)?;
 
     run.world.hosts[0].disk.tamper(&run.largest_file(".a.values"), |bytes| bytes.fill(0));
-    run.expect("files: corrupt file found by the scrubber", 130)?;
-    run.expect_recovery(0)?;
+    run.expect_repair("files: corrupt file found by the scrubber", 130)?;
 
-    run.world.hosts[0].disk.remove(&run.largest_file(".b.values")).unwrap();
-    run.expect("files: key file copied between snapshots", 15)?;
+    let copy = run.largest_file(".b.values");
+    run.world.hosts[0].disk.remove(&copy).unwrap();
+    run.until("a lost key copy to be replaced", 15, |world| exists(world, &copy))?;
 
     run.put(1)?;
-    let unused = run.largest_file(".a.values").with_file_name("unused.a.values");
-    run.world.hosts[0].disk.create(&unused).unwrap();
+    run.add_unused_file();
     run.request_snapshots();
     run.expect("snapshot: unused files removed first", 5)?;
+    run.expect_recovery(0).map(|()| run)
+}
 
+/// A snapshot that cannot fit is not attempted, but it still frees the space of unused files.
+fn full_sole_voter() -> Result<Scenario> {
+    let mut run = Scenario::start(1, u64::MAX)?;
+    run.put_and_save(8)?;
     run.put(48)?;
+    let unused = run.add_unused_file();
     run.leave_free(0, 0);
     run.request_snapshots();
+    // A node that has already measured its full disk attempts the snapshot in order to free space.
+    run.world.wake(0, 0);
     run.expect("snapshot: refused for lack of space", 15)?;
+    if exists(&run.world, &unused) {
+        return Err("a snapshot was refused for lack of space, but an unused file remains".into());
+    }
     run.world.hosts[0].disk.set_capacity(None);
     run.expect("snapshot: written", 70)?;
     run.expect_recovery(0).map(|()| run)
@@ -61,8 +71,7 @@ fn sole_voter_with_one_copy() -> Result<Scenario> {
     run.world.hosts[0].disk.tamper(&run.largest_file(".a.values"), |bytes| bytes.fill(0));
     run.world.hosts[0].has_bad_snapshot = true;
     run.world.leader_node().unwrap().reader().verify_files();
-    run.expect("snapshot: reverted to an intact one", 15)?;
-    run.expect_recovery(0).map(|()| run)
+    run.expect_repair("snapshot: reverted to an intact one", 15).map(|()| run)
 }
 
 /// The leader's snapshot fits only in the place of the follower's.
@@ -135,14 +144,24 @@ impl Scenario {
         self.until(event, seconds, |world| world.coverage.get(event) > before)
     }
 
+    /// Checks that the first node recovers within `seconds`, and by means of `event`.
+    fn expect_repair(&mut self, event: &str, seconds: u64) -> Result {
+        let before = self.world.coverage.get(event);
+        // Verifying the snapshot after every event would be slow.
+        for _ in 0..seconds {
+            self.pause(1)?;
+            if is_intact(&self.world, 0, self.keys) {
+                self.until(event, seconds, |world| world.coverage.get(event) > before)?;
+                return self.expect_recovery(0);
+            }
+        }
+        Err(format!("the newest snapshot is still corrupt after {seconds} s: expected {event:?}"))
+    }
+
     /// Waits until a node has all values and an intact snapshot.
     fn expect_recovery(&mut self, at: usize) -> Result {
-        let keys = u64::from(self.keys);
-        self.until("a recovery", 30, |world| {
-            let dir = world.hosts[at].snapshots();
-            world.hosts[at].process.as_ref().is_some_and(|it| it.node.status().keys == keys)
-                && dir.verify(&dir.list().unwrap()[0].1).is_ok()
-        })?;
+        let keys = self.keys;
+        self.until("a recovery", 30, |world| is_intact(world, at, keys))?;
         let node = &self.world.hosts[at].process.as_ref().unwrap().node;
         self.world.oracle.check_content(at, node)
     }
@@ -178,11 +197,27 @@ impl Scenario {
         disk.set_capacity(Some(disk.used_bytes() + bytes));
     }
 
+    fn add_unused_file(&self) -> PathBuf {
+        let path = self.largest_file(".a.values").with_file_name("unused.a.values");
+        self.world.hosts[0].disk.create(&path).unwrap();
+        path
+    }
+
     fn largest_file(&self, suffix: &str) -> PathBuf {
         let disk = &self.world.hosts[0].disk;
         let files = disk.files().into_iter().filter(|it| it.to_string_lossy().ends_with(suffix));
         files.max_by_key(|path| disk.dump(path).unwrap().len()).unwrap()
     }
+}
+
+fn is_intact(world: &World, at: usize, keys: u8) -> bool {
+    let dir = world.hosts[at].snapshots();
+    world.hosts[at].process.as_ref().is_some_and(|it| it.node.status().keys == u64::from(keys))
+        && dir.verify(&dir.list().unwrap()[0].1).is_ok()
+}
+
+fn exists(world: &World, path: &Path) -> bool {
+    world.hosts[0].disk.dump(path).is_some()
 }
 
 fn all(world: &World, holds: impl Fn(&Node) -> bool) -> bool {
