@@ -11,21 +11,32 @@ use quicraft::store::snapshot::Copies;
 use crate::coverage::Coverage;
 use crate::liveness;
 use crate::machines::Machine;
+use crate::options::Options;
 use crate::oracle::Violation;
 use crate::world::World;
 
 type Result<T = ()> = std::result::Result<T, Violation>;
 
-pub(crate) fn check() -> Result<Coverage> {
+/// Runs each sole voter's scenario with the options and timing of `variants` different seeds.
+pub(crate) fn check(variants: usize) -> Result<Coverage> {
     let mut coverage = Coverage::default();
-    for scenario in [full_sole_voter, cached_store, sole_voter_with_one_copy, full_follower] {
-        coverage.add(&scenario()?.world.coverage);
+    for options in candidates(1).take(variants) {
+        for scenario in [full_sole_voter, cached_store, sole_voter_with_one_copy] {
+            let run = scenario(options.clone())
+                .map_err(|it| format!("maintenance scenario with seed {}: {it}", options.seed))?;
+            coverage.add(&run.world.coverage);
+        }
     }
+    coverage.add(&full_follower()?.world.coverage);
     Ok(coverage)
 }
 
-fn cached_store() -> Result<Scenario> {
-    let mut run = Scenario::start(1, u64::MAX)?;
+fn candidates(nodes: usize) -> impl Iterator<Item = Options> {
+    (1..).map(liveness::options).filter(move |it| it.nodes == nodes && !it.compresses)
+}
+
+fn cached_store(options: Options) -> Result<Scenario> {
+    let mut run = Scenario::start(options, u64::MAX)?;
     run.put_and_save(8)?;
     run.world.hosts[0].disk.remove(&run.largest_file(".a.values")).unwrap();
     run.expect_repair("files: missing file found", 15)?;
@@ -45,8 +56,8 @@ fn cached_store() -> Result<Scenario> {
 }
 
 /// A snapshot that cannot fit is not attempted, but it still frees the space of unused files.
-fn full_sole_voter() -> Result<Scenario> {
-    let mut run = Scenario::start(1, u64::MAX)?;
+fn full_sole_voter(options: Options) -> Result<Scenario> {
+    let mut run = Scenario::start(options, u64::MAX)?;
     run.put_and_save(8)?;
     run.put(48)?;
     let unused = run.add_unused_file();
@@ -64,8 +75,8 @@ fn full_sole_voter() -> Result<Scenario> {
 }
 
 /// Only the WAL still has the values.
-fn sole_voter_with_one_copy() -> Result<Scenario> {
-    let mut run = Scenario::start(1, 0)?;
+fn sole_voter_with_one_copy(options: Options) -> Result<Scenario> {
+    let mut run = Scenario::start(options, 0)?;
     run.put_and_save(1)?;
     run.put_and_save(8)?;
     run.world.hosts[0].disk.tamper(&run.largest_file(".a.values"), |bytes| bytes.fill(0));
@@ -76,7 +87,7 @@ fn sole_voter_with_one_copy() -> Result<Scenario> {
 
 /// The leader's snapshot fits only in the place of the follower's.
 fn full_follower() -> Result<Scenario> {
-    let mut run = Scenario::start(3, 0)?;
+    let mut run = Scenario::start(candidates(3).next().unwrap(), 0)?;
     run.put_and_save(48)?;
     // Purging its WAL must not make enough space on the follower.
     run.put_and_save(1)?;
@@ -98,9 +109,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn start(nodes: usize, cache_bytes: u64) -> Result<Scenario> {
-        let mut all = (1..).map(liveness::options);
-        let mut options = all.find(|it| it.nodes == nodes && !it.compresses).unwrap();
+    fn start(mut options: Options, cache_bytes: u64) -> Result<Scenario> {
         options.machines.fill(Machine {
             store_bytes_max: 16 << 20,
             disk_bytes: None,
@@ -111,7 +120,7 @@ impl Scenario {
         options.protocol.snapshot_log_bytes = 8 << 20;
         let mut world = World::new(options)?;
         world.is_healed = true;
-        for at in 0..nodes {
+        for at in 0..world.hosts.len() {
             world.crash(at, false);
             world.hosts[at].snapshot_copies = Some(Copies::One);
             world.start(at)?;

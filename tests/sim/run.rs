@@ -163,7 +163,8 @@ fn check_before_seeds(arguments: &Arguments) -> Result<Coverage, Violation> {
     if !arguments.single && !is_short {
         println!("{}", wan::check()?);
     }
-    if arguments.single { Ok(Coverage::default()) } else { maintenance::check() }
+    let variants = (arguments.seeds / 10).clamp(1, 10) as usize;
+    if arguments.single { Ok(Coverage::default()) } else { maintenance::check(variants) }
 }
 
 fn report(seed: u64, arguments: &Arguments, violation: &str) {
