@@ -185,16 +185,16 @@ impl Node {
     }
 
     fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
-        if done.is_some() {
-            self.store.on_checkpoint();
-        } else {
+        let Some(at) = done else {
             self.store.on_eviction();
             self.waiters.has_failed = true;
             self.waiters.on_defragmented(&Err(Refusal::NoSpace));
-        }
-        if let Some(at) = self.maintenance.on_checkpoint(&self.usage(), done) {
+            return self.maintenance.on_checkpoint_failed(&self.usage());
+        };
+        self.store.on_checkpoint();
+        if let Some(unneeded) = self.maintenance.on_snapshot(at.clone()) {
             self.log.snapshot_saved(at.index, at.term);
-            self.purge_unclaimed(self.maintenance.older_index(), output);
+            self.purge_unclaimed(unneeded, output);
         }
     }
 

@@ -328,8 +328,7 @@ fn ready(
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
     let newest_bytes = newest.as_ref().map_or(0, |_| store.bytes());
-    let (free, remainder) = (writer.free_bytes(), snapshots.remainder());
-    let disk_usage = DiskUsage::new(free, newest_bytes, store.mutable_bytes(), remainder);
+    let disk_usage = DiskUsage::new(writer.free_bytes(), newest_bytes, snapshots.remainder());
     let settings = options.settings;
     let planner =
         Maintenance::new(settings.clone(), disk_usage, newest, log_bytes, &store.measures());

@@ -14,7 +14,7 @@
 
 use super::{Maintenance, Usage};
 use crate::proto::client::Refusal;
-use crate::store::snapshot::{Copies, KeyFileBytes, Remainder};
+use crate::store::snapshot::{Copies, Remainder};
 use crate::store::{VALUE_FILE_BYTES, with_parity};
 use crate::wal::{DiskSpace, FreeBytes, Persisted};
 
@@ -25,15 +25,10 @@ pub(crate) struct DiskUsage {
     wal: (DiskSpace, FreeBytes),
     /// The estimated size of the newest snapshot.
     newest_bytes: u64,
-    /// The estimated size of the files that only the older snapshot uses; 0 with one copy.
-    pub(super) older_bytes: u64,
-    key_files: KeyFileBytes,
-    /// The size of the arenas when the last snapshot was started, loaded or installed.
-    pub(super) saved_arena_bytes: u64,
+    /// The last report on the other files, adjusted for the snapshots since.
+    pub(super) files: Remainder,
     /// Whether a sole voter keeps only one copy of its files, because two do not fit.
     has_dropped_copy: bool,
-    /// Whether replacing files frees nothing at present, because a reader has pinned them.
-    has_pinned_files: bool,
     pub(crate) headroom: Headroom,
     /// Whether the headroom is so small that space must be reclaimed.
     pub(super) is_tight: bool,
@@ -63,20 +58,12 @@ impl Headroom {
 }
 
 impl DiskUsage {
-    pub(crate) fn new(
-        free: FreeBytes,
-        newest_bytes: u64,
-        saved_arena_bytes: u64,
-        remainder: Remainder,
-    ) -> DiskUsage {
+    pub(crate) fn new(free: FreeBytes, newest_bytes: u64, files: Remainder) -> DiskUsage {
         DiskUsage {
             wal: (DiskSpace::Available, free),
             newest_bytes,
-            older_bytes: remainder.older_bytes,
-            key_files: remainder.key_files,
-            saved_arena_bytes,
+            files,
             has_dropped_copy: false,
-            has_pinned_files: false,
             headroom: Headroom::Bytes(u64::MAX),
             is_tight: false,
             before_snapshot_bytes: u64::MAX,
@@ -98,47 +85,34 @@ impl DiskUsage {
     /// Records a snapshot of this size. Unless it `is_later`, it has replaced the newest one.
     pub(super) fn on_snapshot(&mut self, bytes: u64, copies: Copies, is_later: bool) {
         match copies {
-            Copies::One => self.older_bytes = 0,
-            Copies::Two if is_later => self.older_bytes = self.newest_bytes,
+            Copies::One => self.files.older_bytes = 0,
+            Copies::Two if is_later => self.files.older_bytes = self.newest_bytes,
             Copies::Two => {}
         }
         self.newest_bytes = bytes;
         // The snapshot may have taken the space of the copies. The next remainder has their size.
-        self.key_files.copies = 0;
+        self.files.key_files.copies = 0;
     }
 
     /// Corrects the estimates, because a snapshot that lacks space removes the older one.
     pub(crate) fn on_remainder(&mut self, remainder: Remainder) {
-        self.older_bytes = self.older_bytes.min(remainder.older_bytes);
-        self.has_pinned_files = remainder.is_pinned;
-        self.key_files = remainder.key_files;
+        let older_bytes = self.files.older_bytes.min(remainder.older_bytes);
+        self.files = Remainder { older_bytes, ..remainder };
     }
 
     /// The free space, including the copies of key files that a snapshot can remove.
     fn free(&self) -> FreeBytes {
         let FreeBytes { for_data, for_snapshot, segment } = self.wal.1;
         FreeBytes {
-            for_data: for_data.saturating_add(self.key_files.copies),
-            for_snapshot: for_snapshot.saturating_add(self.key_files.copies),
+            for_data: for_data.saturating_add(self.files.key_files.copies),
+            for_snapshot: for_snapshot.saturating_add(self.files.key_files.copies),
             segment,
         }
     }
 
     /// Whether a snapshot that writes `bytes` may have to remove the copies of key files.
     pub(super) fn may_displace_key_copies(&self, bytes: u64) -> bool {
-        self.key_files.copies > 0 && self.wal.1.for_data / 2 < bytes
-    }
-
-    /// How much the key files will grow with a snapshot of arenas of this size.
-    fn key_growth_bytes(&self, arena_bytes: u64) -> u64 {
-        arena_bytes.saturating_sub(self.saved_arena_bytes).min(self.key_files.originals)
-    }
-
-    /// The reserve for arenas of this size: the growth of the key files, their copies, and a margin
-    /// for the WAL, which cannot remove the copies.
-    fn key_reserve_bytes(&self, arena_bytes: u64) -> u64 {
-        let (originals, growth) = (self.key_files.originals, self.key_growth_bytes(arena_bytes));
-        growth + arena_bytes.max(originals + growth) + (originals / 4).min(2 * self.wal.1.segment)
+        self.files.key_files.copies > 0 && self.wal.1.for_data / 2 < bytes
     }
 
     pub(crate) fn has_headroom(&self) -> bool {
@@ -177,7 +151,7 @@ impl Maintenance {
         let headroom = if self.is_writing() {
             // The snapshot has taken an unknown part of the space that was set aside for it.
             let logged = self.log_bytes;
-            let keys = self.disk.key_growth_bytes(usage.store.mutable);
+            let keys = self.key_growth_bytes(usage);
             let written = (logged * DISK_BYTES_PER_BYTE).max(logged + 2 * keys);
             free.for_data.min(self.disk.before_snapshot_bytes.saturating_sub(written))
         } else {
@@ -202,7 +176,7 @@ impl Maintenance {
     fn may_throttle(&self, usage: &Usage) -> bool {
         let retains_log = !self.disk.is_wal_full() && usage.newest_frees_wal;
         self.disk.throttled_ticks < THROTTLE_TICKS
-            && (retains_log || self.disk.has_pinned_files || self.is_reclaiming(usage))
+            && (retains_log || self.disk.files.is_pinned || self.is_reclaiming(usage))
     }
 
     /// The response to a write for which the disks have no space at present.
@@ -216,16 +190,28 @@ impl Maintenance {
         (self.settings.value_bytes_max as u64).min(self.settings.snapshot_log_bytes).max(2)
     }
 
+    /// How much the key files will grow with the next snapshot.
+    fn key_growth_bytes(&self, usage: &Usage) -> u64 {
+        let arena_growth = usage.store.mutable.saturating_sub(self.base.mutable);
+        arena_growth.min(self.disk.files.key_files.originals)
+    }
+
+    /// The reserve for the arenas: the growth of the key files, their copies, and a margin for the
+    /// WAL, which cannot remove the copies.
+    fn key_reserve_bytes(&self, usage: &Usage) -> u64 {
+        let originals = self.disk.files.key_files.originals;
+        let growth = self.key_growth_bytes(usage);
+        let margin = (originals / 4).min(2 * self.disk.wal.1.segment);
+        growth + usage.store.mutable.max(originals + growth) + margin
+    }
+
     fn headroom_with(&self, usage: &Usage, copies: Copies) -> u64 {
         let free = self.disk.free();
+        let all = usage.store.bytes + usage.store.metadata;
         let next_snapshot = match copies {
-            Copies::One => {
-                usage.store.unwritten_value + self.disk.key_reserve_bytes(usage.store.mutable)
-            }
+            Copies::One => usage.store.unwritten_value + self.key_reserve_bytes(usage),
             // The next snapshot replaces the older one.
-            Copies::Two => {
-                (usage.store.bytes + usage.store.metadata).saturating_sub(self.disk.older_bytes)
-            }
+            Copies::Two => all.saturating_sub(self.disk.files.older_bytes),
         };
         let step = usage.store.reclaim_step;
         let step = self.reclaim.reserved_bytes(step) + free.segment.min(step);
@@ -245,7 +231,7 @@ impl Maintenance {
             return u64::MAX;
         }
         let share = self.headroom_with(usage, self.snapshot_copies(usage)) / 2;
-        if self.disk.has_pinned_files || usage.store.retired_files > 0 {
+        if self.disk.files.is_pinned || usage.store.retired_files > 0 {
             return share;
         }
         let step = self.reclaim.reserved_bytes(usage.store.reclaim_step);
@@ -291,7 +277,7 @@ impl Maintenance {
 
     /// Whether the next snapshot removes the second copy of a sole voter's files.
     pub(crate) fn is_dropping_copy(&self) -> bool {
-        self.disk.has_dropped_copy && self.disk.older_bytes > 0
+        self.disk.has_dropped_copy && self.disk.files.older_bytes > 0
     }
 
     /// By default, a sole voter gives up its second copy rather than reject writes.

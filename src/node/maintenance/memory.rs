@@ -136,10 +136,8 @@ impl Maintenance {
     /// `None` if applying must wait for memory.
     pub(crate) fn apply_bytes_max(&self, usage: &Usage) -> Option<u64> {
         let bytes = usage.store.bytes;
-        if self.must_compact(usage)
-            || self.has_outgrown_pin(usage)
-            || bytes > self.compaction_bytes_max.unwrap_or(u64::MAX)
-        {
+        let copy_max = self.compaction_bytes_max.unwrap_or(u64::MAX);
+        if self.must_compact(usage) || self.has_outgrown_pin(usage) || bytes > copy_max {
             return None;
         }
         let unsaved = usage.store.unsaved;
@@ -152,7 +150,7 @@ impl Maintenance {
         let free = self.ceiling_bytes().saturating_sub(used);
         let step =
             free.max(self.limit_bytes() / RECLAIM_DIVISOR).min(self.disk_apply_bytes_max(usage)?);
-        Some(bytes.saturating_add(step).min(self.compaction_bytes_max.unwrap_or(u64::MAX)))
+        Some(bytes.saturating_add(step).min(copy_max))
     }
 
     fn blocks_applying(&self, usage: &Usage, unsaved_bytes: u64) -> bool {
@@ -175,13 +173,13 @@ impl Maintenance {
 
     /// Whether a snapshot must start now, so that it evicts values before they reach that limit.
     pub(super) fn should_evict(&self, usage: &Usage) -> bool {
-        usage.store.unsaved > self.unsaved_bytes_max(usage) / 4 && self.pause_ticks == 0
+        usage.store.unsaved > self.unsaved_bytes_max(usage) / 4 && self.now >= self.retry_at
     }
 
     /// Whether the store is so far above its limit that it must be compacted before it grows.
     pub(super) fn must_compact(&self, usage: &Usage) -> bool {
         usage.store.counted() > self.ceiling_bytes()
-            && self.compaction_pause_ticks == 0
+            && self.now >= self.compaction_retry_at
             && usage.store.reclaimable > self.limit_bytes() / RECLAIM_DIVISOR
     }
 

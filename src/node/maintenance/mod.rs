@@ -31,6 +31,8 @@ use crate::store::{CopyReport, Measures};
 /// the shutdown checkpoint may overlap a compaction.
 pub(super) struct Maintenance {
     settings: Settings,
+    /// Ticks since the store was loaded or installed. All `_at` and `_until` fields use this clock.
+    now: u64,
     pub(super) disk: DiskUsage,
     newest: Option<SnapshotAt>,
     /// The index of the snapshot before `newest`; 0 until this process has taken a snapshot.
@@ -45,29 +47,27 @@ pub(super) struct Maintenance {
     checkpoint: CheckpointState,
     /// The copies with which the last checkpoint of this process was started.
     started_with: Option<Copies>,
-    /// The number of consecutive failed checkpoints, and the ticks until the next attempt.
+    /// The number of consecutive failed checkpoints, and the time of the next attempt.
     failures: u32,
-    pause_ticks: u32,
-    /// Ticks until a failed compaction is repeated.
-    compaction_pause_ticks: u32,
-    /// Ticks for which the next job waits for the previous compaction's memory to be freed.
-    freeing_ticks: u32,
+    retry_at: u64,
+    compaction_retry_at: u64,
+    /// How long the next job waits for the previous compaction's memory to be freed.
+    freeing_until: u64,
     backpressure: Backpressure,
     reclaim: Reclaim,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
-    /// The store's count of changed keys when the last checkpoint started.
-    changes: u64,
-    /// The store size at the start of the last two checkpoints, whose files are retained.
-    retained_bytes: [u64; 2],
+    /// The store at that time, and its size one checkpoint earlier. The files of both are retained.
+    base: Measures,
+    previous_base_bytes: u64,
     /// The size to which writes may grow the store until the running job makes further progress.
     paced_bytes_max: u64,
-    /// Ticks since the last appended entry or client read.
-    quiet_ticks: u32,
-    /// Ticks until the log retention is reevaluated.
-    purge_ticks: u32,
-    /// The index of the last snapshot transfer, and the ticks for which its claim on the log lasts.
-    sent: (Index, u32),
+    /// The time of the last appended entry or client read.
+    active_at: u64,
+    /// When the log retention is reevaluated.
+    purge_at: u64,
+    /// The index of the last snapshot transfer, and the time when its claim on the log expires.
+    sent: (Index, u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,9 +108,8 @@ struct Round {
 }
 
 /// The start of the last round that examined all shards.
-#[derive(Default)]
 struct LastRound {
-    age_ticks: u32,
+    started_at: u64,
     /// The store size at that time, minus the bytes freed since.
     store_bytes: u64,
     oldest: Revision,
@@ -145,30 +144,30 @@ impl Maintenance {
         // A snapshot does not record which of its values have been compacted.
         let has_quota = settings.retention.is_strict() || settings.quota_bytes.is_some();
         let oldest = if has_quota { Revision::default() } else { store.oldest };
-        let last_round = LastRound { age_ticks: 0, store_bytes: store.bytes, oldest };
         Maintenance {
             settings,
+            now: 0,
             disk,
             newest,
             older: Index(0),
             is_corrupt: false,
             round: None,
-            last_round,
+            last_round: LastRound { started_at: 0, store_bytes: store.bytes, oldest },
             compaction_bytes_max: None,
             checkpoint: CheckpointState::Idle,
             started_with: None,
             failures: 0,
-            pause_ticks: 0,
-            compaction_pause_ticks: 0,
-            freeing_ticks: 0,
+            retry_at: 0,
+            compaction_retry_at: 0,
+            freeing_until: 0,
             backpressure: Backpressure::default(),
             reclaim: Reclaim::default(),
             log_bytes,
-            changes: 0,
-            retained_bytes: [store.bytes, 0],
+            base: *store,
+            previous_base_bytes: 0,
             paced_bytes_max: u64::MAX,
-            quiet_ticks: 0,
-            purge_ticks: 0,
+            active_at: 0,
+            purge_at: 0,
             sent: (Index(0), 0),
         }
     }
@@ -184,8 +183,8 @@ impl Maintenance {
             self.settle_forced_round(usage);
             self.round = self.start_round(usage);
         }
-        let is_freeing = self.freeing_ticks > 0 && usage.store.retired > 0 || self.is_pinned(usage);
-        if self.compaction_bytes_max.is_some() || self.is_writing() || is_freeing {
+        let is_freeing = self.now < self.freeing_until && usage.store.retired > 0;
+        if self.has_job() || is_freeing || self.is_pinned(usage) {
             return None;
         }
         let round = self.round.take()?;
@@ -201,7 +200,7 @@ impl Maintenance {
                 if is_step { self.step_bytes_max(usage) } else { self.copy_bytes_max(usage) };
             Job::Compaction { selection: round.selection, since: round.compactions, disk_bytes_max }
         } else {
-            let frees_files = self.would_remove_files(usage) && self.pause_ticks == 0;
+            let frees_files = self.would_remove_files(usage) && self.now >= self.retry_at;
             (round.needs_file || frees_files).then_some(Job::Snapshot)?
         };
         self.paced_bytes_max = usage.store.bytes + usage.store.mutable + BURST_BYTES;
@@ -221,10 +220,10 @@ impl Maintenance {
         {
             let Measures { bytes: store_bytes, oldest, .. } = usage.store;
             self.backpressure.forced_from = self.must_compact(usage).then_some(store_bytes);
-            self.last_round = LastRound { age_ticks: 0, store_bytes, oldest };
+            self.last_round = LastRound { started_at: self.now, store_bytes, oldest };
         }
         if reason == Reason::Garbage {
-            self.reclaim.on_round(usage.store.oldest, self.wants_disk_space());
+            self.reclaim.on_round(self.now, usage.store.oldest, self.wants_disk_space());
         }
         Some(Round {
             reason,
@@ -256,20 +255,21 @@ impl Maintenance {
 
     /// `freed_bytes` is `None` if the store has declined the copy.
     pub(super) fn on_compacted(&mut self, copy: CopyReport, freed_bytes: Option<u64>) {
-        (self.compaction_bytes_max, self.freeing_ticks) = (None, FREEING_TICKS);
+        (self.compaction_bytes_max, self.freeing_until) = (None, self.now + FREEING_TICKS);
         self.reclaim.on_compacted(copy, freed_bytes.is_some());
-        self.compaction_pause_ticks = 0;
+        self.compaction_retry_at = 0;
         let Some(freed) = freed_bytes else { return };
         if self.wants_disk_space() {
             // A snapshot that did not fit may fit now.
-            self.pause_ticks = 0;
+            self.retry_at = 0;
         }
         self.last_round.store_bytes = self.last_round.store_bytes.saturating_sub(freed);
     }
 
     /// Memory has run out. The round's snapshot still follows, because it needs none.
     pub(super) fn on_compaction_failed(&mut self) {
-        (self.compaction_bytes_max, self.compaction_pause_ticks) = (None, COMPACTION_RETRY_TICKS);
+        self.compaction_bytes_max = None;
+        self.compaction_retry_at = self.now + COMPACTION_RETRY_TICKS;
         self.last_round.oldest = Revision::default();
         self.backpressure.forced_from = None;
         self.reclaim.on_compaction_failed();
@@ -285,9 +285,8 @@ impl Maintenance {
                 || self.disk.may_displace_key_copies(usage.store.unwritten));
         let layout = Layout { copies, replaces_older, is_rewrite: self.is_corrupt };
         (self.checkpoint, self.started_with) = (CheckpointState::Writing(layout), Some(copies));
-        (self.log_bytes, self.changes) = (0, usage.store.changes);
-        self.retained_bytes = [usage.store.bytes, self.retained_bytes[0]];
-        self.disk.saved_arena_bytes = usage.store.mutable;
+        self.previous_base_bytes = self.base.bytes;
+        (self.base, self.log_bytes) = (usage.store, 0);
         self.reclaim.has_unused_files = false;
         layout
     }
@@ -305,38 +304,36 @@ impl Maintenance {
             || unsaved_bytes > self.settings.store_bytes_max / 32
     }
 
-    /// Records the end of a checkpoint. Returns its snapshot if that is now the newest.
-    pub(super) fn on_checkpoint(
-        &mut self,
-        usage: &Usage,
-        done: Option<SnapshotAt>,
-    ) -> Option<SnapshotAt> {
-        self.reclaim.on_checkpoint(done.is_some());
+    pub(super) fn on_checkpoint_failed(&mut self, usage: &Usage) {
+        self.checkpoint = CheckpointState::Idle;
+        (self.reclaim.has_unused_files, self.reclaim.defragmentation) = (true, None);
+        self.tolerate_unsaved(usage);
+        self.retry_at = self.now + (RETRY_TICKS << self.failures.min(RETRY_DOUBLINGS));
+        self.failures += 1;
+    }
+
+    /// Returns the index up to which this node no longer needs its log; `None` if `at` is obsolete.
+    pub(super) fn on_snapshot(&mut self, at: SnapshotAt) -> Option<Index> {
+        (self.failures, self.reclaim.copied_bytes) = (0, 0);
+        self.reclaim.settled_at = self.now + u64::from(SETTLE_TICKS);
         let state = std::mem::replace(&mut self.checkpoint, CheckpointState::Idle);
-        let Some(at) = done else {
-            self.tolerate_unsaved(usage);
-            self.pause_ticks = RETRY_TICKS << self.failures.min(RETRY_DOUBLINGS);
-            self.failures += 1;
-            return None;
-        };
-        self.failures = 0;
         let CheckpointState::Writing(layout) = state else { return None };
         let newest = self.newest_index();
         // A checkpoint at the same index overwrites the corrupt file.
         self.is_corrupt &= at.index < newest || !layout.is_rewrite;
-        self.disk.on_snapshot(self.retained_bytes[0], layout.copies, at.index > newest);
+        self.disk.on_snapshot(self.base.bytes, layout.copies, at.index > newest);
         if layout.replaces_older && !self.is_corrupt {
             self.older = at.index;
         } else if at.index > newest {
             self.older = newest;
         }
-        Some(self.newest.insert(at).clone())
+        self.newest = Some(at);
+        Some(self.older)
     }
 
     /// Starts again from an installed snapshot, except for the running jobs.
     pub(super) fn on_installed(&mut self, usage: &Usage, at: SnapshotAt) {
         self.disk.on_snapshot(usage.store.bytes, self.snapshot_copies(usage), true);
-        self.disk.saved_arena_bytes = usage.store.mutable;
         *self = Maintenance {
             checkpoint: if self.is_writing() { CheckpointState::Obsolete } else { self.checkpoint },
             compaction_bytes_max: self.compaction_bytes_max.map(|_| 0),
@@ -346,21 +343,14 @@ impl Maintenance {
     }
 
     pub(super) fn advance(&mut self, ticks: u32) {
-        self.reclaim.advance(ticks);
+        self.now += u64::from(ticks);
         self.disk.advance(ticks);
-        self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
-        self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);
-        self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
-        self.compaction_pause_ticks = self.compaction_pause_ticks.saturating_sub(ticks);
-        self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
-        self.purge_ticks = self.purge_ticks.saturating_sub(ticks);
-        self.sent.1 = self.sent.1.saturating_sub(ticks);
     }
 
     /// Records a client read, or the size of new entries.
     pub(super) fn on_activity(&mut self, log_bytes: usize) {
         self.log_bytes += log_bytes as u64;
-        self.quiet_ticks = 0;
+        self.active_at = self.now;
     }
 
     pub(super) fn on_corruption(&mut self) {
@@ -375,10 +365,6 @@ impl Maintenance {
         self.newest.as_ref()
     }
 
-    pub(super) fn older_index(&self) -> Index {
-        self.older
-    }
-
     /// The index of the newest snapshot, or 0 if there is none.
     pub(super) fn newest_index(&self) -> Index {
         self.newest.as_ref().map_or(Index(0), |at| at.index)
@@ -388,9 +374,13 @@ impl Maintenance {
         self.checkpoint != CheckpointState::Idle
     }
 
+    fn has_job(&self) -> bool {
+        self.compaction_bytes_max.is_some() || self.is_writing()
+    }
+
     /// Whether a compaction round, a shard compaction or a checkpoint is in progress.
     fn is_running(&self) -> bool {
-        self.round.is_some() || self.compaction_bytes_max.is_some() || self.is_writing()
+        self.round.is_some() || self.has_job()
     }
 }
 
@@ -398,9 +388,9 @@ impl Maintenance {
 const BURST_BYTES: u64 = 64 << 20;
 /// How long the next compaction waits for readers to release the shard memory that the previous
 /// compaction replaced. Starting earlier would hold the memory of two extra shards.
-const FREEING_TICKS: u32 = 10;
+const FREEING_TICKS: u64 = 10;
 /// Ticks until a failed compaction is retried: 30 seconds.
-const COMPACTION_RETRY_TICKS: u32 = 3000;
+const COMPACTION_RETRY_TICKS: u64 = 3000;
 /// The backoff after a failed checkpoint, which doubles from one second to about a minute.
-const RETRY_TICKS: u32 = 100;
+const RETRY_TICKS: u64 = 100;
 const RETRY_DOUBLINGS: u32 = 6;

@@ -18,7 +18,7 @@ pub(super) struct Reclaim {
     has_more: bool,
     /// The least disk space that the round lacked in order to replace any file.
     lacked_bytes: Option<u64>,
-    age_ticks: u32,
+    started_at: u64,
     /// Whether that round also copied the files that are nearly full.
     was_thorough: bool,
     /// The most that the running compaction copies out of files.
@@ -27,15 +27,15 @@ pub(super) struct Reclaim {
     pub(super) copied_bytes: u64,
     /// Whether the snapshots have files that the store no longer needs.
     pub(super) has_unused_files: bool,
-    /// Ticks until the space that the last snapshot freed has been released and measured.
-    settle_ticks: u32,
+    /// When the space that the last snapshot freed will have been released and measured.
+    pub(super) settled_at: u64,
     /// Ticks for which readers have held replaced files that exceed the headroom.
     pub(super) held_ticks: u32,
-    defragmentation: Option<Defragmentation>,
+    pub(super) defragmentation: Option<Defragmentation>,
 }
 
 #[derive(Clone, Copy)]
-struct Defragmentation {
+pub(super) struct Defragmentation {
     /// The oldest readable revision at the last request.
     oldest: Revision,
     /// How much may still be copied. The limit ends the work under continuous writes.
@@ -43,18 +43,13 @@ struct Defragmentation {
 }
 
 impl Reclaim {
-    pub(super) fn advance(&mut self, ticks: u32) {
-        self.settle_ticks = self.settle_ticks.saturating_sub(ticks);
-        self.age_ticks = self.age_ticks.saturating_add(ticks);
-    }
-
     /// The disk space to keep free for the rest of a step of this size.
     pub(super) fn reserved_bytes(&self, step_bytes: u64) -> u64 {
         step_bytes.saturating_sub(self.copied_bytes).max(self.planned_bytes)
     }
 
-    pub(super) fn on_round(&mut self, oldest: Revision, is_thorough: bool) {
-        (self.age_ticks, self.was_thorough) = (0, is_thorough);
+    pub(super) fn on_round(&mut self, now: u64, oldest: Revision, is_thorough: bool) {
+        (self.started_at, self.was_thorough) = (now, is_thorough);
         (self.examined, self.has_more, self.lacked_bytes) = (oldest, false, None);
     }
 
@@ -80,14 +75,6 @@ impl Reclaim {
         self.lacked_bytes = self.lacked_bytes.into_iter().chain(lacked).min();
     }
 
-    pub(super) fn on_checkpoint(&mut self, has_succeeded: bool) {
-        if has_succeeded {
-            (self.copied_bytes, self.settle_ticks) = (0, SETTLE_TICKS);
-        } else {
-            (self.has_unused_files, self.defragmentation) = (true, None);
-        }
-    }
-
     /// The state after a snapshot has been installed, which has made the earlier one obsolete.
     pub(super) fn after_install(&self) -> Reclaim {
         let defragmentation = self.defragmentation;
@@ -100,8 +87,8 @@ impl Maintenance {
     pub(crate) fn defragment(&mut self, usage: &Usage) {
         let (oldest, left_bytes) = (usage.store.oldest, usage.store.bytes);
         self.reclaim.defragmentation = Some(Defragmentation { oldest, left_bytes });
-        (self.reclaim.has_more, self.reclaim.has_unused_files, self.pause_ticks) = (true, true, 0);
-        self.compaction_pause_ticks = 0;
+        (self.reclaim.has_more, self.reclaim.has_unused_files) = (true, true);
+        (self.retry_at, self.compaction_retry_at) = (0, 0);
     }
 
     /// The result of the defragmentation, if it has just run out of work.
@@ -135,7 +122,7 @@ impl Maintenance {
 
     /// Whether the next step must wait for a new measurement of the free space.
     pub(super) fn is_settling(&self) -> bool {
-        self.disk.is_tight && self.reclaim.settle_ticks > 0
+        self.disk.is_tight && self.now < self.reclaim.settled_at
     }
 
     /// Whether a reclaiming round is due. The less disk space is left, the less garbage may stay.
@@ -146,10 +133,10 @@ impl Maintenance {
         } else if self.disk.is_tight {
             garbage >= bytes / 16
         } else {
-            let is_rested = self.reclaim.age_ticks >= GARBAGE_TICKS;
+            let is_rested = self.now - self.reclaim.started_at >= GARBAGE_TICKS;
             garbage >= (bytes / 5).max(if is_rested { GARBAGE_BYTES_MIN } else { STEP_BYTES_MAX })
         };
-        self.compaction_pause_ticks == 0
+        self.now >= self.compaction_retry_at
             && (self.is_fragmented(usage) || is_much && self.may_free(usage, oldest))
     }
 
@@ -178,13 +165,13 @@ impl Maintenance {
 
     /// Only stalled readers lose their files before writes have to wait for the space.
     pub(super) fn count_held_ticks(&mut self, usage: &Usage, ticks: u32) {
-        let Reclaim { held_ticks, settle_ticks, .. } = &mut self.reclaim;
+        let Reclaim { held_ticks, settled_at, .. } = &mut self.reclaim;
         if usage.store.retired_files > self.disk.headroom.bytes() {
             let most = if self.disk.has_headroom() { STALLED_READER_TICKS } else { READER_TICKS };
             *held_ticks = held_ticks.saturating_add(ticks).min(most);
         } else if std::mem::take(held_ticks) > SETTLE_TICKS && !self.disk.has_headroom() {
             // An idle sync thread measures the free space once per second.
-            *settle_ticks = SETTLE_TICKS + 100;
+            *settled_at = self.now + u64::from(SETTLE_TICKS) + 100;
         }
     }
 
@@ -203,7 +190,8 @@ impl Maintenance {
 
     /// Whether a snapshot would free wanted disk space even at the index of the newest one.
     pub(super) fn would_remove_files(&self, usage: &Usage) -> bool {
-        let has_older = self.disk.older_bytes > 0 && self.snapshot_copies(usage) == Copies::One;
+        let has_older =
+            self.disk.files.older_bytes > 0 && self.snapshot_copies(usage) == Copies::One;
         self.wants_disk_space() && (self.reclaim.has_unused_files || has_older)
     }
 
@@ -219,7 +207,7 @@ impl Maintenance {
 
     fn is_second_copy_outdated(&self, usage: &Usage) -> bool {
         let bytes = usage.store.bytes;
-        self.disk.older_bytes > bytes + bytes / 16 + OUTDATED_BYTES_MIN
+        self.disk.files.older_bytes > bytes + bytes / 16 + OUTDATED_BYTES_MIN
     }
 
     /// Only a snapshot at a later index replaces the second copy, and only a leader can append the
@@ -236,7 +224,7 @@ impl Maintenance {
 pub(crate) const SETTLE_TICKS: u32 = 15;
 /// Less garbage than a step is reclaimed at most once per 30 seconds.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
-const GARBAGE_TICKS: u32 = 3000;
+const GARBAGE_TICKS: u64 = 3000;
 /// Readers are interrupted after 0.5 seconds if they are stalled, and otherwise after 3 seconds.
 const STALLED_READER_TICKS: u32 = 100;
 const READER_TICKS: u32 = 500;

@@ -31,17 +31,17 @@ impl Maintenance {
         if !self.disk.has_headroom() && usage.newest_frees_wal && !self.is_corrupt {
             return Some(self.newest_index());
         }
-        let is_due = self.purge_ticks == 0 && self.older > usage.log_base;
-        is_due.then_some(self.older).inspect(|_| self.purge_ticks = PURGE_TICKS)
+        let is_due = self.now >= self.purge_at && self.older > usage.log_base;
+        is_due.then_some(self.older).inspect(|_| self.purge_at = self.now + PURGE_TICKS)
     }
 
     /// A follower will need the log after this index once it has loaded or fetched a snapshot.
     pub(crate) fn on_snapshot_sent(&mut self, index: Index) {
-        self.sent = (index, SNAPSHOT_LOAD_TICKS);
+        self.sent = (index, self.now + SNAPSHOT_LOAD_TICKS);
     }
 
     pub(crate) fn sent_index(&self) -> Option<Index> {
-        (self.sent.1 > 0).then_some(self.sent.0)
+        (self.now < self.sent.1).then_some(self.sent.0)
     }
 
     /// The most entries and bytes of log that are retained for one claimant.
@@ -69,6 +69,6 @@ impl Maintenance {
 /// The most log that is retained, as a multiple of the longest snapshot interval.
 const INTERVALS_MAX: u64 = 4;
 /// How long the log is retained for a follower that is loading a snapshot: 5 minutes.
-const SNAPSHOT_LOAD_TICKS: u32 = 30_000;
+const SNAPSHOT_LOAD_TICKS: u64 = 30_000;
 /// The interval at which retention is reevaluated: 5 seconds.
-const PURGE_TICKS: u32 = 500;
+const PURGE_TICKS: u64 = 500;

@@ -53,7 +53,7 @@ fn settled() -> (Maintenance, Usage) {
 fn disk(free_bytes: u64) -> DiskUsage {
     let free = FreeBytes { for_data: free_bytes, for_snapshot: free_bytes, segment: MIB };
     let key_files = KeyFileBytes { originals: 0, copies: 0 };
-    DiskUsage::new(free, 400 * MIB, 0, Remainder { older_bytes: 0, is_pinned: false, key_files })
+    DiskUsage::new(free, 400 * MIB, Remainder { older_bytes: 0, is_pinned: false, key_files })
 }
 
 fn compact_history(usage: &mut Usage, garbage: u64) {
@@ -91,10 +91,10 @@ const ROWS: &[(Option<Reason>, bool, Change)] = &[
     (Some(Reason::LongLog), true, |_, usage| usage.applied = Index(9 << 20)),
     (Some(Reason::Requested), true, |_, usage| usage.is_snapshot_requested = true),
     (Some(Reason::Retry), true, |planner, _| planner.on_corruption()),
-    (None, false, |planner, usage| _ = planner.on_checkpoint(usage, None)),
+    (None, false, |planner, usage| planner.on_checkpoint_failed(usage)),
     (Some(Reason::Retry), true, |planner, usage| {
-        planner.on_checkpoint(usage, None);
-        planner.advance(RETRY_TICKS);
+        planner.on_checkpoint_failed(usage);
+        planner.advance(100);
     }),
     (Some(Reason::DiskSpace), true, |_, usage| {
         (usage.store.bytes, usage.exempt_bytes) = (100 * MIB, 0)

@@ -38,13 +38,14 @@ impl Maintenance {
             (Reason::Tombstones, may_compact && self.slows_scans(usage)),
             (Reason::Garbage, has_garbage),
         ]);
-        reason.filter(|_| self.compaction_pause_ticks == 0)
+        reason.filter(|_| self.now >= self.compaction_retry_at)
     }
 
     pub(super) fn snapshot_reason(&self, usage: &Usage) -> Option<Reason> {
-        let is_ready = self.pause_ticks == 0;
+        let is_ready = self.now >= self.retry_at;
         let shrunk_from = 2 * usage.store.bytes + SHRINK_BYTES_MIN;
-        let has_shrunk = self.retained_bytes.iter().any(|&bytes| bytes > shrunk_from);
+        let has_shrunk = self.base.bytes.max(self.previous_base_bytes) > shrunk_from;
+        let is_idle = self.now - self.active_at >= QUIET_TICKS;
         let reason = first([
             (Reason::LongLog, self.is_log_long(usage)),
             (Reason::Requested, usage.is_snapshot_requested),
@@ -52,7 +53,7 @@ impl Maintenance {
             (Reason::Retry, is_ready && (self.is_corrupt || self.failures > 0)),
             (Reason::DiskSpace, is_ready && (has_shrunk || self.would_snapshot_free_space(usage))),
             (Reason::SecondCopy, self.lacks_second_copy(usage)),
-            (Reason::Idle, self.quiet_ticks >= QUIET_TICKS && self.would_start_faster(usage)),
+            (Reason::Idle, is_idle && self.would_start_faster(usage)),
         ]);
         reason.filter(|_| self.needs_snapshot(usage)).or_else(|| self.backlog_reason(usage))
     }
@@ -66,7 +67,7 @@ impl Maintenance {
 
     pub(super) fn is_log_long(&self, usage: &Usage) -> bool {
         let has_many = self.entries_after_snapshot(usage) >= self.settings.memory.snapshot_entries;
-        has_many && self.pause_ticks == 0 || self.log_bytes >= self.snapshot_interval()
+        has_many && self.now >= self.retry_at || self.log_bytes >= self.snapshot_interval()
     }
 
     /// Whether a final checkpoint at shutdown would speed up the next start.
@@ -79,7 +80,7 @@ impl Maintenance {
     pub(super) fn should_interrupt_round(&self, usage: &Usage, reason: Reason) -> bool {
         let is_worthwhile = usage.store.unsaved >= self.replay_bytes_max(usage);
         !self.is_corrupt
-            && self.pause_ticks == 0
+            && self.now >= self.retry_at
             && (self.should_evict(usage)
                 || self.reclaim.copied_bytes > 0
                     && (reason == Reason::Garbage || self.wants_disk_space())
@@ -104,7 +105,7 @@ impl Maintenance {
 
     /// Whether many deleted keys have left the history. Each scan of their range has to skip them.
     fn slows_scans(&self, &Usage { store, .. }: &Usage) -> bool {
-        self.last_round.age_ticks >= TOMBSTONE_TICKS
+        self.now - self.last_round.started_at >= TOMBSTONE_TICKS
             && store.oldest > self.last_round.oldest
             && store.oldest.0 - self.last_round.oldest.0 >= store.revision.0 - store.oldest.0
             && store.nodes >= store.keys + (store.keys / 4).max(TOMBSTONES_MIN)
@@ -113,7 +114,7 @@ impl Maintenance {
     /// Whether the node should have two copies of its files, but has one that the WAL cannot
     /// replace, as after a restore or a takeover. The next snapshot writes the second copy.
     fn lacks_second_copy(&self, usage: &Usage) -> bool {
-        self.disk.older_bytes == 0
+        self.disk.files.older_bytes == 0
             && usage.log_base > Index(0)
             && self.started_with != Some(Copies::Two)
             && usage.store.shares_files
@@ -129,13 +130,13 @@ impl Maintenance {
     /// Whether so much log follows the newest snapshot that a new one would speed up a restart.
     fn would_start_faster(&self, usage: &Usage) -> bool {
         self.log_bytes >= QUIET_LOG_BYTES.max(usage.store.memory / 4)
-            || usage.store.changes - self.changes >= self.replay_changes_max(usage) / 4
+            || usage.store.changes - self.base.changes >= self.replay_changes_max(usage) / 4
     }
 
     /// Replay takes time per byte and per changed key.
     fn is_replay_slow(&self, usage: &Usage) -> bool {
         self.log_bytes >= self.replay_bytes_max(usage)
-            || usage.store.changes - self.changes >= self.replay_changes_max(usage)
+            || usage.store.changes - self.base.changes >= self.replay_changes_max(usage)
     }
 
     fn replay_changes_max(&self, usage: &Usage) -> u64 {
@@ -147,8 +148,7 @@ impl Maintenance {
     /// is 2 × the store size, capped at what a restart can replay quickly.
     pub(super) fn snapshot_interval(&self) -> u64 {
         let least = self.settings.snapshot_log_bytes;
-        let store_bytes = self.retained_bytes[0];
-        store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
+        self.base.bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
     /// The amount of log that justifies a snapshot. Replaying 1/16 of what a restart loads adds
@@ -234,7 +234,7 @@ impl Maintenance {
     /// Whether the store is full and the pause between compactions that free little has elapsed.
     fn may_compact_aggressively(&self, usage: &Usage) -> bool {
         let pause_ticks = usage.store.mutable / BYTES_PER_TICK;
-        usage.is_full() && u64::from(self.last_round.age_ticks) >= pause_ticks
+        usage.is_full() && self.now - self.last_round.started_at >= pause_ticks
     }
 
     /// Whether the last compaction of a full store left enough dead values in memory for another.
@@ -249,7 +249,7 @@ impl Maintenance {
 /// Rewriting a store below this size costs so little that it is always compacted thoroughly.
 const SELECTIVE_BYTES_MIN: u64 = 8 << 20;
 /// Ticks without a new entry or a read after which the node is idle: 3 seconds.
-const QUIET_TICKS: u32 = 300;
+const QUIET_TICKS: u64 = 300;
 /// An idle node takes no snapshot for less log than this, which a restart replays quickly.
 const QUIET_LOG_BYTES: u64 = 16 << 20;
 /// The least disk space that justifies a snapshot of a store that has shrunk.
@@ -260,7 +260,7 @@ const SNAPSHOT_LOG_MAX: u64 = 4;
 const CHANGE_BYTES: u64 = 256;
 /// The least number of deleted keys that triggers a compaction, at most once per 30 seconds.
 const TOMBSTONES_MIN: u64 = 10_000;
-const TOMBSTONE_TICKS: u32 = 3000;
+const TOMBSTONE_TICKS: u64 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const RECLAIM_DIVISOR: u64 = 4096;
 /// A full store is compacted again if dead values still exceed 1/256 of its size limit.
