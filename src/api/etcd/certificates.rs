@@ -83,27 +83,26 @@ impl ClientCertificates {
         }
     }
 
-    /// Verifies `chain` again whenever the external files change, and periodically for its expiry.
+    /// Verifies `chain` again whenever the external files change. As in etcd, the validity period
+    /// applies only to the handshake, because the node cannot know of an external CA's renewals.
     async fn externally_invalidated(&self, chain: &[CertificateDer<'_>]) -> String {
         let Some((leaf, issuers)) = chain.split_first().filter(|_| self.has_external_files) else {
             return pending().await;
         };
+        let opened = UnixTime::now();
         // The files may have changed during the handshake, so nothing counts as verified yet.
-        let mut verified: Option<(Instant, Arc<External>)> = None;
+        let mut verified: Option<Arc<External>> = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let current = self.recent();
-            let is_verified = |(at, files): &(Instant, Arc<External>)| {
-                Arc::ptr_eq(files, &current) && at.elapsed() < EXPIRY_INTERVAL
-            };
-            if verified.as_ref().is_some_and(is_verified) {
+            if verified.as_ref().is_some_and(|files| Arc::ptr_eq(files, &current)) {
                 continue;
             }
-            if let Err(error) = current.verify_client(leaf, issuers, UnixTime::now()) {
+            if let Err(error) = current.verify_client(leaf, issuers, opened) {
                 let name = tls::common_name(leaf).unwrap_or_default();
                 return format!("the certificate of {name:?} is invalid: {}", tls::explain(&error));
             }
-            verified = Some((Instant::now(), current));
+            verified = Some(current);
         }
     }
 
@@ -119,5 +118,3 @@ impl ClientCertificates {
 
 /// How often an open connection checks whether the external files have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often an open connection verifies its certificate although the files are unchanged.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(300);

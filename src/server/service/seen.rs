@@ -177,7 +177,7 @@ impl SeenCertificates {
             if entry.is_connected() {
                 // A connection that is being closed does not show which certificate its client has.
                 let until_ms = switch_ms.filter(|switch_ms| entry.opened_ms <= *switch_ms);
-                let seen_ms = now_ms.min(until_ms.unwrap_or(u64::MAX));
+                let seen_ms = now_ms.min(until_ms.unwrap_or(entry.record.expires_ms));
                 entry.record.last_seen_ms = entry.record.last_seen_ms.max(Some(seen_ms));
                 return true;
             }

@@ -365,6 +365,33 @@ async fn rotated_files_are_reloaded_and_a_revoked_client_is_disconnected() {
 }
 
 #[tokio::test]
+async fn a_connection_outlives_its_certificate_until_it_is_revoked() {
+    let mut cluster =
+        Cluster::builder().settings(&format!("{FILES}etcd_crl = \"crl.der\"")).prepare();
+    let ca = Ca::install(&cluster);
+    fs::write(cluster.path("crl.der"), ca.revoke(1)).unwrap();
+    let address = start(&mut cluster).await[0];
+    let client = ca.issue("app", |params| {
+        params.serial_number = Some(200_u64.into());
+        params.not_after = (SystemTime::now() + Duration::from_secs(6)).into();
+    });
+    let mut open = connect(address, &client).await;
+    until("the expiry", async || (!is_served(address, &client, &TLS13).await).then_some(())).await;
+
+    // After two other revocations, every connection has been verified again.
+    for serial in [201_u64, 202] {
+        let other = ca.issue("other", |params| params.serial_number = Some(serial.into()));
+        let mut other = connect(address, &other).await;
+        assert!(call(&mut other, "KV/Put", PUT).await.starts_with("PutResponse"));
+        fs::write(cluster.path("crl.der"), ca.revoke(serial)).unwrap();
+        until("a closed connection", async || other.call("KV/Put", PUT).await.err()).await;
+    }
+    assert!(call(&mut open, "KV/Put", PUT).await.starts_with("PutResponse"));
+    fs::write(cluster.path("crl.der"), ca.revoke(200)).unwrap();
+    until("a closed connection", async || open.call("KV/Put", PUT).await.err()).await;
+}
+
+#[tokio::test]
 async fn names_and_tls_versions_can_be_restricted_on_the_etcd_and_metrics_ports() {
     let metrics = free_address();
     let settings = format!(
