@@ -10,13 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
 use crate::lock::Mutex;
-use crate::pki::{Identity, Problem, Role};
+use crate::pki::{Certificate, Identity, IdentityKind, Problem, Role};
+use crate::proto::certificate_use::CertificateIssuer;
 use crate::quic::{self, Keyring};
-use crate::server::{Caller, EtcdPort, Service};
-use crate::tls::{self, External, ExternalKeyring};
+use crate::server::{Caller, CertificateUse, EtcdPort, Service};
+use crate::tls::{self, CertificateInvalid, External, ExternalKeyring};
 
 /// The rules for client certificates on the etcd port.
 pub(super) struct ClientCertificates {
@@ -75,11 +77,62 @@ impl ClientCertificates {
         Ok(caller)
     }
 
-    /// Completes, with the reason, when `chain` is no longer valid.
-    pub(super) async fn invalidated(&self, chain: &[CertificateDer<'_>]) -> String {
+    /// Completes, with the reason, when the client with `chain` loses access. Sets `closing`
+    /// shortly before, if the client may be able to resume its watches with a newer certificate.
+    pub(super) async fn invalidated(
+        &self,
+        service: &Service,
+        chain: &[CertificateDer<'_>],
+        in_use: &CertificateUse,
+        closing: &SetOnce<()>,
+    ) -> String {
+        let by_cluster = async {
+            tokio::select! {
+                reason = quic::chain_invalidated(chain, &self.keyring) => return reason,
+                () = in_use.superseded() => {}
+            }
+            let reason = Box::pin(self.renewal_invalidated(service, chain)).await;
+            if !matches!(reason, CertificateInvalid::Revoked { .. }) {
+                let _ = closing.set(());
+                sleep(PROGRESS_GRACE).await;
+            }
+            reason
+        };
         tokio::select! {
-            reason = quic::chain_invalidated(chain, &self.keyring) => reason.to_string(),
+            reason = by_cluster => reason.to_string(),
             reason = self.externally_invalidated(chain) => reason,
+        }
+    }
+
+    /// Like [`quic::chain_invalidated`], for a certificate that the cluster has renewed. A renewal
+    /// certifies the same key, so the expiry applies only once the client has stopped renewing.
+    async fn renewal_invalidated(
+        &self,
+        service: &Service,
+        chain: &[CertificateDer<'_>],
+    ) -> CertificateInvalid {
+        let authority = self.keyring.current().authority_of(chain);
+        let reason = quic::chain_invalidated(chain, &self.keyring).await;
+        let CertificateInvalid::Expired { name, .. } = reason.clone() else { return reason };
+        let Ok(certificate) = tls::certificate(chain) else { return reason };
+        let serials: Vec<_> = chain.iter().filter_map(|it| tls::serial_and_validity(it)).collect();
+        loop {
+            let current = self.keyring.current();
+            if current.trust.has_revoked(&certificate)
+                || serials.iter().any(|(serial, _)| current.lists_serial(serial))
+            {
+                return CertificateInvalid::Revoked { name };
+            }
+            if authority.as_ref().is_none_or(|id| !current.authority_ids().contains(id)) {
+                return CertificateInvalid::Untrusted { name };
+            }
+            if !has_successor(service, &certificate) {
+                return reason;
+            }
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                () = self.keyring.changed(&current) => {}
+            }
         }
     }
 
@@ -116,5 +169,22 @@ impl ClientCertificates {
     }
 }
 
-/// How often an open connection checks whether the external files have changed.
+/// Whether the cluster has issued a certificate with the same name and role that is still valid.
+fn has_successor(service: &Service, certificate: &Certificate) -> bool {
+    let Ok(identity) = certificate.identity() else { return false };
+    let IdentityKind::Client { name, role } = &identity.who else { return false };
+    // A node without metadata serves no data.
+    let Some(metadata) = service.metadata() else { return true };
+    let (role, credentials) = (Some(role.to_string()), service.credentials());
+    metadata.certificates.of(name).iter().any(|record| {
+        record.issuer == CertificateIssuer::Cluster
+            && record.role == role
+            && record.expires_ms / 1000 >= UnixTime::now().as_secs()
+            && !credentials.lists_serial(&record.serial)
+    })
+}
+
+/// How long watches have to report their progress before their connection is closed.
+const PROGRESS_GRACE: Duration = Duration::from_millis(250);
+/// How often an open connection checks the external files, or the renewals of its certificate.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

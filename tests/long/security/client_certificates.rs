@@ -16,7 +16,7 @@ use harness::short_lived::reissue;
 use harness::web::free_address;
 use harness::{Bootstrap, Cluster, until};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quicraft::pki::Credentials;
@@ -25,7 +25,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 /// Enrolls a client on a machine of its own, and returns the directory of that machine.
@@ -189,6 +189,45 @@ async fn an_etcd_client_fails_no_request_with_the_sidecar_and_is_reported_withou
     .await;
     assert!(sidecar.log().contains("sh exited with code 1; retrying"), "{}", sidecar.log());
     sidecar.terminate().await;
+}
+
+/// Reads a watch until it reports an event. Returns false if it ends first.
+async fn has_event(watch: &mut Incoming) -> bool {
+    while let Some(Ok(frame)) = timeout(Duration::from_secs(90), watch.frame()).await.unwrap() {
+        if frame.data_ref().is_some_and(|data| String::from_utf8_lossy(data).contains("events")) {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_etcd_watch_outlives_renewals_until_its_client_loses_access() {
+    let address = free_address();
+    let settings = format!("certificate_life = \"30s\"\netcd_listen = \"{address}\"");
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).settings(&settings).start().await;
+    let admin = cluster.path("");
+    let start = async |name: &str| {
+        let dir = enroll(&cluster, name, name);
+        let (mut sender, expiry) = connect(&dir.join("certs"), name, address).await.unwrap();
+        let request = hyper::Request::post(format!("https://{address}/v3/watch"));
+        let request = request.body(Full::from(r#"{"create_request":{"key":"aw=="}}"#));
+        let watch = sender.send_request(request.unwrap()).await.unwrap().into_body();
+        (watch, Sidecar::start(&dir, "").await, expiry, sender)
+    };
+    let (mut revoked, _sidecar, _, _first) = start("revoked").await;
+    let (mut lapsed, sidecar, expiry, _second) = start("lapsed").await;
+    while SystemTime::now() < expiry + Duration::from_secs(5) {
+        run_until(&admin, "quicraft put k v", |_| true);
+        assert!(has_event(&mut revoked).await && has_event(&mut lapsed).await);
+        sleep(Duration::from_secs(1)).await;
+    }
+    sidecar.terminate().await;
+    run_until(&admin, "quicraft cert revoke revoked", |_| true);
+    run_until(&admin, "quicraft put k v", |_| true);
+    assert!(!has_event(&mut revoked).await);
+    assert!(has_event(&mut lapsed).await);
+    assert!(!has_event(&mut lapsed).await, "the last renewal expires");
 }
 
 /// Waits until the list has these clients, each as `NAME ROLE STATE` and whether it was seen.

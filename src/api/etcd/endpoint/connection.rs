@@ -1,7 +1,8 @@
 //! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
-//! A connection may stay idle for any length of time. It is closed if its certificate becomes
-//! invalid. It is drained when the node shuts down, and some time after its certificate's renewal.
+//! A connection may stay idle for any length of time. It is closed if its client loses access, and
+//! drained when the node shuts down. Some time after its certificate's renewal, new requests move
+//! to another connection, while its watches continue.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -22,6 +23,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -69,11 +71,20 @@ pub(crate) async fn serve(
     }
     let remote = Remote { port: AuditPort::Etcd, address: client_address(&stream) };
     let anonymous = || anonymous(service, remote.address).audited(service, remote);
-    let unused = CertificateUse::default();
+    let (unused, closing) = (CertificateUse::default(), SetOnce::new());
     if !is_tls {
         let stream =
             CountedStream::new(ChargedSocket::new(stream, &permit), Arc::clone(&shared.calls));
-        return serve_http(stream, Transport::Plain, &permit, anonymous(), &unused, &shared).await;
+        return serve_http(
+            stream,
+            Transport::Plain,
+            &permit,
+            anonymous(),
+            &unused,
+            &closing,
+            &shared,
+        )
+        .await;
     }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
@@ -85,7 +96,8 @@ pub(crate) async fn serve(
         shared.acceptors.log_failure(remote.address, error);
     })?;
     let Some(chain) = chain else {
-        return serve_http(stream, transport, &permit, anonymous(), &unused, &shared).await;
+        return serve_http(stream, transport, &permit, anonymous(), &unused, &closing, &shared)
+            .await;
     };
     let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
     let caller = caller.audited(service, remote);
@@ -99,8 +111,8 @@ pub(crate) async fn serve(
         None => service.enrollment.seen.connect_external(&who, &chain, from),
     };
     tokio::select! {
-        result = serve_http(stream, transport, &permit, caller, &in_use, &shared) => result,
-        reason = shared.certificates.invalidated(&chain) => {
+        end = serve_http(stream, transport, &permit, caller, &in_use, &closing, &shared) => end,
+        reason = shared.certificates.invalidated(service, &chain, &in_use, &closing) => {
             tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
         }
@@ -135,13 +147,14 @@ fn anonymous(service: &Service, address: Option<SocketAddr>) -> Caller {
     caller
 }
 
-/// Serves the requests of a client.
+/// Serves the requests of a client. Setting `closing` closes the connection gracefully.
 async fn serve_http(
     mut counted: CountedStream,
     transport: Transport,
     permit: &Arc<TcpPermit>,
     mut caller: Caller,
     in_use: &CertificateUse,
+    closing: &SetOnce<()>,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let _connected = ConnectionGuard::new(&caller.account);
@@ -187,12 +200,12 @@ async fn serve_http(
             handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
         };
         // Calls in progress finish, and the client sends new calls over another connection.
-        http2::serve(counted, quota, handler, async { *budget.closing.wait().await }).await
+        http2::serve(counted, quota, handler, draining(&budget, in_use)).await
     };
     let announce_close = async {
         tokio::select! {
             () = stopping(&shared.service) => {}
-            () = in_use.superseded() => {}
+            _ = closing.wait() => {}
         }
         let _ = budget.closing.set(());
         pending().await
@@ -201,6 +214,14 @@ async fn serve_http(
         biased;
         never = announce_close => never,
         ended = served => ended,
+    }
+}
+
+/// Completes when the client should send its new requests over another connection.
+async fn draining(budget: &ConnectionBudget, in_use: &CertificateUse) {
+    tokio::select! {
+        _ = budget.closing.wait() => {}
+        () = in_use.superseded() => {}
     }
 }
 
@@ -326,7 +347,7 @@ async fn respond(inbound: Box<CallRequest>, transport: Transport) -> Response<Re
         // Boxed, so that this branch does not enlarge the future of every gRPC request.
         Box::pin(respond_to_http(*inbound, transport)).await
     };
-    // A closing connection waits for a watch, which reports its progress and then ends.
+    // A draining connection waits for a watch, which ends itself once the connection is closing.
     if !is_watch && response.extensions().get::<IsStream>().is_some() {
         response.extensions_mut().insert(LongLived);
     }
