@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use quinn::{Connection, Endpoint, SendStream};
 
-use super::streams::{Stream, StreamLimits, Streams, send_replies};
+use super::streams::{CONNECTION_REPLY_BYTES, Stream, StreamLimits, Streams, send_replies};
 use super::{Frontend, requests};
 use crate::proto::audit::AuditPort;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX};
-use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
+use crate::quic::{self, FrameReader, FrameWriter, Keyring, Meter, PartialFrames};
 use crate::server::{Caller, ConnectionGuard, Remote, WindowReservation};
 use crate::task;
 
@@ -62,6 +62,7 @@ pub(super) async fn serve_streams(
 ) {
     let (streams, service) = (&frontend.streams, &frontend.streams.service);
     let limits = StreamLimits::new(connection.clone());
+    let unread = Meter::child_of(&caller.account.replies, CONNECTION_REPLY_BYTES);
     let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
     // On exit, wake stream readers that are waiting for memory, so that they free their buffers.
     let _end =
@@ -77,7 +78,7 @@ pub(super) async fn serve_streams(
         widen(&mut window, connection);
         // Setting the priority fails only if the stream is closed, which the first write detects.
         let _ = send.set_priority(i32::from(is_shared));
-        let stream = start(streams, send, is_shared, caller, &limits);
+        let stream = start(streams, send, is_shared, caller, &limits, &unread);
         let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
         let (connection, site) = (connection.clone(), Arc::clone(&frontend.site));
         task::spawn(async move {
@@ -117,12 +118,14 @@ fn start(
     is_shared: bool,
     caller: &Arc<Caller>,
     limits: &Arc<StreamLimits>,
+    unread: &Arc<Meter>,
 ) -> Arc<Stream> {
     let limit_bytes = REPLY_BYTES_MAX + streams.service.limits.value_bytes_max;
-    let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(&caller.account.replies));
+    let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(unread));
     // Ignore the writer task's error: it means the stream is closed, which the reader also sees.
     task::spawn(driver.drive(send));
-    let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
+    let stream =
+        streams.open(writer, Arc::clone(unread), is_shared, Arc::clone(caller), Arc::clone(limits));
     let streams = Arc::clone(streams);
     let responding = Arc::clone(&stream);
     task::spawn(async move {

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - A stream with too many unread replies accepts no more requests.
+//! - A connection that reads its replies waits for other connections only if memory is short.
 //! - A get whose reply does not fit is deferred; its value is read later and never buffered.
 //! - A stream is reset if its client stops reading or leaves a request incomplete for too long.
 //! - A request is charged to its principal until it completes, even after its stream is closed.
@@ -24,7 +25,7 @@ use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::FrameKind;
 use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
-use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
+use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Meter, Progress, PushError};
 use crate::server::{Awaited, Caller, Service};
 use crate::store::{LoadedValues, ReadAhead};
 
@@ -39,6 +40,8 @@ pub(super) struct Streams {
 pub(super) struct Stream {
     id: u64,
     pub(super) writer: FrameWriter,
+    /// The unread replies of the connection, including those in `writer`.
+    pub(super) unread: Arc<Meter>,
     pub(super) service: Arc<Service>,
     pub(super) caller: Arc<Caller>,
     /// Whether many requests share this stream, so that it must not carry large replies.
@@ -83,6 +86,7 @@ impl Streams {
     pub(super) fn open(
         &self,
         writer: FrameWriter,
+        unread: Arc<Meter>,
         is_shared: bool,
         caller: Arc<Caller>,
         limits: Arc<StreamLimits>,
@@ -90,6 +94,7 @@ impl Streams {
         let stream = Arc::new(Stream {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             writer,
+            unread,
             service: Arc::clone(&self.service),
             caller,
             is_shared,
@@ -241,8 +246,11 @@ impl Stream {
                 return Err(PushError::Closed);
             }
             self.writer.wait_for_capacity(bytes).await;
+            let has_memory = || self.reply_memory() > 0;
             tokio::select! {
                 () = self.caller.account.replies.wait_for_capacity() => {}
+                () = self.caller.account.replies.wait_until(has_memory) => {}
+                () = self.unread.wait_until(has_memory) => {}
                 // Waiting for fewer than 0 queued bytes ends only when the stream is closed.
                 () = self.writer.wait_for_capacity(0) => {}
             }
@@ -252,7 +260,19 @@ impl Stream {
 
     /// Whether fewer than `bytes` are queued and the client is below its unread-reply limit.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
-        self.writer.available_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
+        self.writer.available_bytes(bytes) > 0 && self.reply_memory() > 0
+    }
+
+    /// The bytes of replies that the memory limits allow now. One reply may exceed them.
+    pub(super) fn reply_memory(&self) -> usize {
+        let principal = &self.caller.account.replies;
+        if !principal.is_full() {
+            principal.available_bytes()
+        } else if self.service.limits.accounts.etcd.has_native_headroom(self.is_shared) {
+            CONNECTION_REPLY_BYTES.saturating_sub(self.unread.bytes())
+        } else {
+            0
+        }
     }
 
     /// Removes and returns the batch of gets with this ID, which was waiting for a read view.
@@ -272,7 +292,7 @@ impl Stream {
         gets.warm_up(view);
         while gets.remaining() > 0 {
             let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
-            let capacity = capacity.min(self.caller.account.replies.available_bytes());
+            let capacity = capacity.min(self.reply_memory());
             if (capacity == 0 || gets.file_reads.is_some()) && !self.writer.is_closed() {
                 let deferred = &self.service.limits.accounts.counts.deferred_reads;
                 deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
@@ -596,6 +616,8 @@ impl Drop for StreamPermit {
 
 /// The unread reply bytes at which a stream stops accepting requests. One reply may exceed it.
 pub(super) const STREAM_REPLY_BYTES: usize = 1 << 20;
+/// The unread reply bytes that a connection may have while its principal is at its limit.
+pub(super) const CONNECTION_REPLY_BYTES: usize = 16 << 10;
 /// The limit on pending requests per stream, which accumulate while there is no quorum. Further
 /// requests are rejected with `Busy`. The Rust client stops at half of this limit.
 pub(super) const STREAM_REQUESTS_MAX: usize = 16_384;

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 
 use super::requests::Dispatcher;
 use super::streams::{
-    STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, Streams, send_replies,
+    CONNECTION_REPLY_BYTES, STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream,
+    Streams, send_replies,
 };
 use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
@@ -18,7 +19,7 @@ use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::txn::Filter;
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
-use crate::quic::{FrameWriter, Keyring, Progress, WriterDriver};
+use crate::quic::{FrameWriter, Keyring, Meter, Progress, WriterDriver};
 use crate::raft::Index;
 use crate::server::{Caller, Service};
 use crate::store::{Options, Store};
@@ -53,11 +54,12 @@ impl Frontend {
         (Frontend { service, streams, store, caller }, dir)
     }
 
+    /// Opens a stream on a new connection.
     fn open(&self, is_shared: bool) -> TestStream {
         let caller = Arc::clone(&self.caller);
-        let replies = Arc::clone(&caller.account.replies);
-        let (writer, driver) = FrameWriter::metered(8 << 20, replies);
-        let stream = self.streams.open(writer, is_shared, caller, Arc::default());
+        let unread = Meter::child_of(&caller.account.replies, CONNECTION_REPLY_BYTES);
+        let (writer, driver) = FrameWriter::metered(8 << 20, Arc::clone(&unread));
+        let stream = self.streams.open(writer, unread, is_shared, caller, Arc::default());
         let dispatcher = Dispatcher::new(Arc::clone(&stream));
         let streams = Arc::clone(&self.streams);
         let responding = Arc::clone(&stream);
@@ -190,8 +192,8 @@ async fn a_get_without_buffer_space_is_deferred_and_then_reads_the_latest_value(
     let (mut frontend, _dir) = Frontend::new();
     let mut open = frontend.open(true);
     open.send([get(1, b"k", Consistency::Linearizable)]);
-    // Other streams of the same principal have exhausted its reply limit.
-    let replies = Arc::clone(&frontend.caller.account.replies);
+    // Other streams of the same connection have exhausted the principal's reply limit.
+    let replies = Arc::clone(&open.stream.unread);
     replies.add(16 << 20);
     assert_eq!(open.poll_readable().await, None);
     assert_eq!(frontend.respond(), 1);
@@ -220,7 +222,8 @@ async fn deferred_gets_are_limited_and_dropped_with_their_stream() {
     open.send([get(1, b"k", Consistency::Linearizable)]);
     assert_eq!((frontend.respond(), frontend.service.status().doors.busy), (0, 1));
     account.deferred.remove(8 << 20);
-    account.replies.add(16 << 20);
+    let unread = Arc::clone(&open.stream.unread);
+    unread.add(16 << 20);
     open.send([get(2, b"k", Consistency::Linearizable)]);
     assert_eq!(frontend.respond(), 1);
     settle().await;
@@ -229,7 +232,7 @@ async fn deferred_gets_are_limited_and_dropped_with_their_stream() {
     drop(open);
     settle().await;
     assert_eq!(frontend.deferred(), (0, 0));
-    account.replies.remove(16 << 20);
+    unread.remove(16 << 20);
 }
 
 #[tokio::test]
@@ -254,13 +257,28 @@ async fn requests_stay_pending_until_the_node_completes_or_drops_them() {
 }
 
 #[tokio::test]
-async fn a_principal_at_its_limit_is_blocked_on_all_its_streams() {
+async fn stuck_connections_block_their_principal_only_if_memory_is_short() {
     let (frontend, _dir) = Frontend::new();
     let streams: Vec<_> = (0..16).map(|_| frontend.open(true)).collect();
     for open in &streams {
         assert_eq!(open.poll_readable().await, Some(Ok(())));
         open.fill();
     }
+    // A connection waits only until its own replies have been read.
+    let mut reading = frontend.open(true);
+    let earlier = reading.stream.unread.track(CONNECTION_REPLY_BYTES);
+    reading.send([get(1, b"k", Consistency::Local)]);
+    settle().await;
+    assert_eq!(frontend.deferred().0, 1);
+    drop(earlier);
+    settle().await;
+    assert!(frontend.deferred().0 == 0 && reading.stream.writer.queued_bytes() > 0);
+
+    assert_eq!(frontend.open(false).poll_readable().await, Some(Ok(())));
+    let _half = frontend.caller.account.replies.track(256 << 20);
+    assert_eq!(frontend.open(false).poll_readable().await, None);
+    assert_eq!(frontend.open(true).poll_readable().await, Some(Ok(())));
+    let _quarter = frontend.caller.account.replies.track(128 << 20);
     assert_eq!(frontend.open(true).poll_readable().await, None);
     let other = Arc::new(frontend.service.caller(Identity::client("demo-1", "b", Role::Admin)));
     let frontend = Frontend { caller: other, ..frontend };

@@ -62,7 +62,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     };
     let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(error)))?;
     // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
-    let may_send = stream.is_shared || !stream.caller.account.replies.is_full();
+    let may_send = stream.is_shared || stream.reply_memory() > 0;
     if may_send && !is_long(&txn, &applied.view) && !applied.has_slow_values(&txn) {
         applied.send(request_id, &txn, stream);
         return Ok(());
@@ -109,7 +109,7 @@ async fn long_read_permit(stream: &Stream, has_rows: bool) -> Option<(WorkPermit
         }
         let permit = stream.service.limits.slow_work.acquire(WorkClass::LongRead).await;
         // Other replies may have used up the space in the meantime.
-        if !stream.caller.account.replies.is_full() {
+        if stream.reply_memory() > 0 {
             return Some((permit, reservation));
         }
     }

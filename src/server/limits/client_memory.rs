@@ -89,6 +89,14 @@ impl ClientMemory {
         self.responses.bytes() + self.native_responses.bytes()
     }
 
+    /// Whether a native connection that reads its responses may exceed its principal's limit. Large
+    /// responses stop at 50% of the node's limit and small ones at 75%, which leaves the rest to
+    /// other principals.
+    pub fn has_native_headroom(&self, is_small: bool) -> bool {
+        // The node's limit is 8 times that of the meter.
+        !self.native_responses.has_reached(if is_small { 600 } else { 400 })
+    }
+
     /// The size of the unread responses from which large ones wait. It is half of the free memory,
     /// because a response that has started also fills the buffers of its connection.
     pub(super) fn response_bytes_max(&self) -> usize {

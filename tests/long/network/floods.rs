@@ -146,7 +146,8 @@ async fn unread_responses_on_many_connections_use_bounded_memory(mode: Bootstrap
 
 async fn unread_scans_use_bounded_memory(mode: Bootstrap) {
     let stats = run_flood(mode, 20, 30, &scan()).await;
-    assert!(stats.reply_bytes < 32 << 20, "{stats:?}");
+    // Each connection may have one page beyond the limit of its principal.
+    assert!(stats.reply_bytes < (32 + 20) << 20, "{stats:?}");
 }
 
 async fn incomplete_requests_use_bounded_memory(mode: Bootstrap) {
