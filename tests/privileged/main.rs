@@ -19,7 +19,7 @@ mod mount_namespaces;
 mod network_namespaces;
 mod ownership;
 mod power_cuts;
-mod slow_backup;
+mod slow_transfers;
 mod small_followers;
 mod wal_modes;
 
@@ -111,7 +111,10 @@ fn root_trials() -> Vec<Trial> {
         disk_states::disks_fill_up(EtcdFlags).await,
         disk_states::a_follower_has_no_space_for_the_snapshot(Configuration).await,
         disk_states::a_follower_has_no_space_for_the_snapshot(Tokens).await,
-        slow_backup::writes_take_precedence().await,
+        slow_transfers::writes_interrupt_a_download().await,
+        slow_transfers::writes_interrupt_a_scheduled_backup().await,
+        slow_transfers::a_member_catches_up_after_an_interruption().await,
+        slow_transfers::a_transfer_ends_with_its_term().await,
         mount_namespaces::commands_need_no_device_files(),
         mount_namespaces::a_packaged_node_issues_certificates_unless_there_is_a_local_ca(),
         network_namespaces::a_loopback_member_serves_remote_clients_but_admits_no_node(),

@@ -152,7 +152,7 @@ pub(crate) async fn rejoined_follower() {
     (0..3).for_each(|i| cluster.kill9(i));
 }
 
-async fn make_leader(cluster: &mut Cluster, i: usize) {
+pub(crate) async fn make_leader(cluster: &mut Cluster, i: usize) {
     until("a leadership transfer", async || {
         let is_leader = cluster.current_leader().await == Some(i);
         if !is_leader {

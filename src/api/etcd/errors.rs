@@ -107,8 +107,8 @@ pub(super) const RESPONSE_TOO_LARGE: Error =
 /// A streamed response ended early. If the request was a write, it has been applied.
 pub(super) const RESPONSE_INTERRUPTED: Error = Error(
     Code::Unavailable,
-    "the response was interrupted: the client stopped reading, writes needed the memory, or a \
-     value could not be read from the disk",
+    "the response was interrupted: the client stopped reading, writes needed the memory or the \
+     disk space, or a value could not be read from the disk",
 );
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
 /// The write may or may not have been applied.

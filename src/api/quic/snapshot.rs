@@ -38,17 +38,17 @@ async fn send(
     stream: &Stream,
     attempt: &mut Attempt,
 ) -> Result<(), Refusal> {
-    let snapshots = &stream.service.snapshots;
+    let service = &stream.service;
     // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
     let mut keep_alives = interval(KEEP_ALIVE_INTERVAL);
     let mut taken = pin!(async {
         let index = if is_partial {
-            stream.service.snapshot(&stream.caller).await?
+            service.snapshot(&stream.caller).await?
         } else {
-            stream.service.intact_snapshot(&stream.caller).await?
+            service.intact_snapshot(&stream.caller).await?
         };
-        Ok::<_, Refusal>((index, SnapshotReader::open_backup(snapshots, index, is_partial).await))
+        Ok::<_, Refusal>((index, SnapshotReader::open_backup(service, index, is_partial).await))
     });
     let (index, opened) = loop {
         tokio::select! {
@@ -56,25 +56,14 @@ async fn send(
             _ = keep_alives.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
         }
     };
-    let file = opened.map_err(|error| {
+    let mut file = opened.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         report_corruption(stream, &error);
         // Reply `Busy`, so that the client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     attempt.finish_with(None);
-    tokio::select! {
-        () = file.blocks_writes(&stream.service) => {
-            tracing::warn!("{TOO_SLOW}");
-            Err(invalid(TOO_SLOW))
-        }
-        () = send_file(request_id, file, stream) => Ok(()),
-    }
-}
-
-async fn send_file(request_id: u64, mut file: SnapshotReader, stream: &Stream) {
-    let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
-    let mut throttle = stream.service.snapshots.throttle();
+    let mut throttle = service.snapshots.throttle();
     let mut is_open = push(&Reply::SnapshotStart { index: file.index().0, bytes: file.bytes() });
     while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let chunk = match file.chunk().await {
@@ -82,6 +71,9 @@ async fn send_file(request_id: u64, mut file: SnapshotReader, stream: &Stream) {
             Ok(chunk) => chunk,
             Err(error) => {
                 tracing::warn!("a snapshot transfer to a client failed: {error}");
+                if matches!(error, SourceError::Evicted) {
+                    return Err(invalid(error.to_string()));
+                }
                 report_corruption(stream, &error);
                 break;
             }
@@ -89,6 +81,7 @@ async fn send_file(request_id: u64, mut file: SnapshotReader, stream: &Stream) {
         throttle.spend(chunk.len()).await;
         is_open = push(&Reply::SnapshotChunk(serde_bytes::Bytes::new(&chunk)));
     }
+    Ok(())
 }
 
 fn report_corruption(stream: &Stream, error: &SourceError) {
@@ -97,8 +90,6 @@ fn report_corruption(stream: &Stream, error: &SourceError) {
     }
 }
 
-const TOO_SLOW: &str = "a backup was interrupted, because writes need the disk space of its \
-    outdated files: use a faster connection, or enlarge the node's disk";
 /// The limit on bytes queued for a slow client. At the limit, reading the file pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// The interval between keep-alives to a client that is waiting for the snapshot.

@@ -148,7 +148,7 @@ async fn open_snapshot(job: &Job) -> Result<SnapshotReader, String> {
         Refusal::NoSpace => "cannot write a snapshot: free space on this node's disk",
         _ => "cannot take a snapshot: this node has no leader, or is overloaded",
     })?;
-    let opened = SnapshotReader::open_backup(&job.service.snapshots, index, false).await;
+    let opened = SnapshotReader::open_backup(&job.service, index, false).await;
     opened.map_err(|it| unreadable(job, &it))
 }
 

@@ -34,7 +34,7 @@ use crate::task::spawn_blocking;
 use crate::wal::Batch;
 
 /// Serves a peer's request for entries, keys, a value or a snapshot.
-pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Arc<Service>) {
     match frame.kind {
         FrameKind::FetchKeys => receive_keys(frame, send, from, service).await,
         FrameKind::FetchRange => receive_range(frame, send, from, service).await,
@@ -264,7 +264,7 @@ async fn snapshot_offer(connection: &Connection, want: FetchSnapshot) -> Option<
 
 /// Serves a request for a whole snapshot. A node sends nothing unless it has one that is new
 /// enough, and has all its values.
-async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: &Arc<Service>) {
     let Some(want) = decode_request(frame, from, service) else { return };
     if service.monitoring.unreadable_values.load(Ordering::Relaxed) > 0 {
         return;
@@ -282,9 +282,9 @@ async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: 
 async fn send_snapshot(
     index: Index,
     mut send: SendStream,
-    service: &Service,
+    service: &Arc<Service>,
 ) -> Result<(), snapshots::Error> {
-    let mut file = SnapshotReader::open(&service.snapshots, index).await?;
+    let mut file = SnapshotReader::open(service, index).await?;
     let header =
         SnapshotHeader { term: Term(0), index, bytes: file.bytes(), digest: file.digest() };
     streams::deprioritize(&send);

@@ -25,7 +25,7 @@ use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
 use crate::server::service::snapshot_source;
-use crate::server::{Direction, Service, SnapshotReader, SnapshotSource, Throttle, TransferState};
+use crate::server::{Direction, Service, SnapshotReader, Throttle, TransferState};
 use crate::store;
 use crate::task;
 
@@ -64,7 +64,7 @@ pub(crate) enum Error {
     TooLarge { bytes: u64, max: u64 },
     #[error(
         "its {bytes} bytes do not fit on the receiver's disk: free some space there, for example \
-         that of a lost-N directory"
+         by removing a lost-N directory"
     )]
     NoSpace { bytes: u64 },
     #[error("the snapshot at index {index} fits on the disk only without this node's snapshot")]
@@ -108,7 +108,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
                 }
                 tokio::select! {
                     () = end_of_term(&service, request.term) => Err(Error::NotFromLeader),
-                    sent = send_to(&connection, index, request, &source) => sent,
+                    sent = send_to(&connection, index, request, &service, source.throttle()) => sent,
                 }
             }
             (None, _) => Err(Error::NotConnected),
@@ -144,8 +144,8 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
     });
 }
 
-/// Completes when `term` has ended. The receiver would reject the snapshot only after the whole
-/// transfer, during which it accepts none from the new leader.
+/// Completes when `term` has ended. The receiver notices that only when a chunk arrives, and
+/// accepts no snapshot from the new leader in the meantime.
 async fn end_of_term(service: &Service, term: Term) {
     while service.position().term <= term.0 {
         sleep(TERM_CHECK_INTERVAL).await;
@@ -156,15 +156,16 @@ async fn send_to(
     connection: &Connection,
     index: Index,
     request: SendRequest,
-    source: &SnapshotSource,
+    service: &Arc<Service>,
+    throttle: Throttle,
 ) -> Result<Index, Error> {
-    let mut file = SnapshotReader::open(source, index).await?;
+    let mut file = SnapshotReader::open(service, index).await?;
     let bytes = file.bytes();
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut stream, response) = connection.open_bi().await.map_err(lost)?;
     streams::deprioritize(&stream);
     let responses = Frames::of(response, FRAME_OVERHEAD_BYTES_MAX);
-    let sent = send_file(&mut file, &mut stream, responses, request.term, source.throttle()).await;
+    let sent = send_file(&mut file, &mut stream, responses, request.term, throttle).await;
     match sent {
         Err(Error::Refused | Error::Write(_)) if is_out_of_space(&stream).await => {
             Err(Error::NoSpace { bytes })

@@ -1,17 +1,20 @@
 //! Reads snapshot files for sending to peers and clients, off the event loop and rate-limited.
+//!
+//! A reader pins the files of its snapshot. A separate task owns the pins, and releases them when
+//! writes need their disk space, even if the transfer is blocked on its destination.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Service;
 use crate::proto::peer::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::Index;
 use crate::store::{self, Outgoing, Pace, snapshot};
-use crate::task::spawn_blocking;
+use crate::task::{spawn, spawn_blocking};
 
 /// The snapshot directory, and the rate limit for sending snapshots.
 #[derive(Clone)]
@@ -36,6 +39,12 @@ pub enum Error {
     /// The snapshot file could not be read.
     #[error(transparent)]
     Store(#[from] store::Error),
+    /// The reader has lost its files.
+    #[error(
+        "the transfer was interrupted, because writes need the disk space of its outdated files: \
+         use a faster connection or a higher transfer rate, or enlarge the sending node's disk"
+    )]
+    Evicted,
     /// The node is shutting down.
     #[error("the snapshot reader thread has stopped: {0}")]
     Stopped(JoinError),
@@ -47,14 +56,19 @@ impl Error {
         match self {
             Error::Store(store::Error::Disk(error)) if error.is_not_found() => false,
             Error::Store(error) => error.is_lost(),
-            Error::None | Error::Stopped(_) => false,
+            Error::None | Error::Evicted | Error::Stopped(_) => false,
         }
     }
 }
 
 /// Reads a snapshot file in chunks, starting at an offset.
 pub struct SnapshotReader {
-    file: Arc<Outgoing>,
+    file: Weak<Outgoing>,
+    /// The task that owns `file`.
+    owner: JoinHandle<()>,
+    index: Index,
+    bytes: u64,
+    digest: [u8; 16],
     pub(crate) offset: u64,
     /// The read-ahead buffer, and its file offset.
     ahead: (Vec<u8>, u64),
@@ -65,9 +79,9 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// If the snapshot does not exist or cannot be read.
-    pub async fn open(source: &SnapshotSource, index: Index) -> Result<SnapshotReader, Error> {
-        let dir = source.dir.clone();
-        SnapshotReader::open_with(move || {
+    pub async fn open(service: &Arc<Service>, index: Index) -> Result<SnapshotReader, Error> {
+        let dir = service.snapshots.dir.clone();
+        SnapshotReader::open_with(service, move || {
             dir.verify_main_file(index)?;
             Outgoing::open(&dir, index)
         })
@@ -80,13 +94,13 @@ impl SnapshotReader {
     /// # Errors
     /// If the snapshot does not exist or cannot be read.
     pub async fn open_backup(
-        source: &SnapshotSource,
+        service: &Arc<Service>,
         index: Index,
         is_partial: bool,
     ) -> Result<SnapshotReader, Error> {
-        let (dir, pace) = (source.dir.clone(), Pace::default());
+        let (dir, pace) = (service.snapshots.dir.clone(), Pace::default());
         let _cancel = CancelOnDrop(pace.clone());
-        SnapshotReader::open_with(move || {
+        SnapshotReader::open_with(service, move || {
             let file = Outgoing::open(&dir, index)?;
             let file = if is_partial { file.map(Outgoing::with_lost_values) } else { file };
             file.map(|file| file.redacted(&dir, &pace)).transpose()
@@ -95,50 +109,49 @@ impl SnapshotReader {
     }
 
     async fn open_with(
+        service: &Arc<Service>,
         open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
     ) -> Result<SnapshotReader, Error> {
-        let file = spawn_blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
-        Ok(SnapshotReader { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
+        let opened = spawn_blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
+        let (index, bytes, digest) = (opened.index(), opened.bytes(), opened.digest());
+        let (opened, service) = (Arc::new(opened), Arc::clone(service));
+        let file = Arc::downgrade(&opened);
+        let owner = spawn(async move {
+            // A few outdated files are tolerated, so that a node with a full disk can be backed up.
+            let tolerated_bytes = (bytes / 8).max(AHEAD_BYTES as u64);
+            while !service.stats().lacks_headroom || opened.obsolete_bytes() <= tolerated_bytes {
+                sleep(SPACE_CHECK_INTERVAL).await;
+            }
+        });
+        Ok(SnapshotReader { file, owner, index, bytes, digest, offset: 0, ahead: (Vec::new(), 0) })
     }
 
     /// Index of the last log entry that the snapshot covers.
     pub fn index(&self) -> Index {
-        self.file.index()
+        self.index
     }
 
     /// Size of the snapshot file.
     pub fn bytes(&self) -> u64 {
-        self.file.bytes()
-    }
-
-    /// Completes when the disk needs the space of files that only this reader uses. A few such
-    /// files are tolerated, so that a node with a full disk can still be backed up.
-    pub(crate) fn blocks_writes<'a>(
-        &self,
-        service: &'a Service,
-    ) -> impl Future<Output = ()> + use<'a> {
-        let file = Arc::clone(&self.file);
-        async move {
-            let tolerated_bytes = (file.bytes() / 8).max(AHEAD_BYTES as u64);
-            while !service.stats().lacks_headroom || file.obsolete_bytes() <= tolerated_bytes {
-                sleep(SPACE_CHECK_INTERVAL).await;
-            }
-        }
+        self.bytes
     }
 
     pub(crate) fn digest(&self) -> [u8; 16] {
-        self.file.digest()
+        self.digest
     }
 
     /// Reads the next chunk, which is empty at the end of the file.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// If the file cannot be read, or writes have needed its space.
     pub async fn chunk(&mut self) -> Result<Vec<u8>, Error> {
         let offset = self.offset;
+        if offset >= self.bytes {
+            return Ok(Vec::new());
+        }
         let (ahead, from) = &mut self.ahead;
         if !(*from..*from + ahead.len() as u64).contains(&offset) {
-            let file = Arc::clone(&self.file);
+            let file = self.file.upgrade().ok_or(Error::Evicted)?;
             let read = spawn_blocking(move || file.read(offset, AHEAD_BYTES)).await;
             (*ahead, *from) = (read.map_err(Error::Stopped)??, offset);
         }
@@ -146,6 +159,12 @@ impl SnapshotReader {
         let chunk = rest[..rest.len().min(SNAPSHOT_CHUNK_BYTES)].to_vec();
         self.offset += chunk.len() as u64;
         Ok(chunk)
+    }
+}
+
+impl Drop for SnapshotReader {
+    fn drop(&mut self) {
+        self.owner.abort();
     }
 }
 

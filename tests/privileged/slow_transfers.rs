@@ -1,0 +1,116 @@
+//! Slow snapshot transfers from a disk that cannot hold both their files and the current values.
+
+use std::time::Duration;
+
+use harness::mounts::{Mount, TMPFS};
+use harness::values::seeded;
+use harness::{Cluster, WAIT_TIMEOUT, until};
+use quicraft::client::{Client, Manage};
+use tokio::time::{sleep, timeout};
+
+use crate::small_followers::make_leader;
+
+const KEYS: usize = 100;
+const VALUE_BYTES: usize = 200_000;
+const INTERRUPTED: &str = "writes need the disk space";
+
+pub(crate) async fn writes_interrupt_a_download() {
+    let (mut cluster, _disk, writer) = start(1, "256MiB").await;
+    write(&writer, 0).await;
+    let reader = cluster.client().await;
+    let mut backup = reader.snapshot().await.unwrap();
+    backup.header().await.unwrap();
+    write(&writer, 1).await;
+    write(&writer, 2).await;
+    let error = loop {
+        match backup.next().await {
+            Ok(chunk) => assert!(chunk.is_some(), "the backup has kept its files"),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(error.contains(INTERRUPTED), "{error}");
+    cluster.kill9(0);
+}
+
+pub(crate) async fn writes_interrupt_a_scheduled_backup() {
+    let (mut cluster, _disk, client) = start(1, "256KiB").await;
+    write(&client, 0).await;
+    let target = cluster.path("backups").display().to_string();
+    std::fs::create_dir(&target).unwrap();
+    cluster.backup(&["enable", &target]).await;
+    cluster.until_backups("a running backup", |it| it["running"].is_object()).await;
+    write(&client, 1).await;
+    write(&client, 2).await;
+    until_logged(&cluster, INTERRUPTED).await;
+    cluster.kill9(0);
+}
+
+pub(crate) async fn a_member_catches_up_after_an_interruption() {
+    let (mut cluster, _disk, client) = start_transfer().await;
+    let term = client.local_status().await.unwrap().term;
+    write(&client, 1).await;
+    write(&client, 2).await;
+    until_logged(&cluster, INTERRUPTED).await;
+    let written = client.local_status().await.unwrap();
+    assert_eq!(written.term, term, "the leader has changed");
+    let catch_up = async {
+        while cluster.statuses().await.iter().any(|it| it.applied_index < written.applied_index) {
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    // Each transfer takes more than 20 s.
+    timeout(4 * WAIT_TIMEOUT, catch_up).await.unwrap();
+    cluster.converge().await;
+    cluster.kill9(0);
+}
+
+pub(crate) async fn a_transfer_ends_with_its_term() {
+    let (mut cluster, _disk, client) = start_transfer().await;
+    // A running receiver would reject the next chunk.
+    cluster.pause(2).await;
+    client.manage(&Manage::Transfer { to: 2 }).await.unwrap();
+    until_logged(&cluster, "cannot send a snapshot to n3: the sender is not the leader").await;
+    cluster.resume(2);
+    cluster.converge().await;
+    cluster.kill9(0);
+}
+
+/// Starts a cluster whose leader n1 has a small disk, and sends snapshots at `rate`.
+async fn start(size: usize, rate: &str) -> (Cluster, Mount, Client) {
+    let settings = "segment = \"1MiB\"\nelection_timeout = \"2s\"\n";
+    let mut cluster = Cluster::builder().size(size).settings(settings).prepare();
+    let disk = Mount::under(&cluster, 0, &TMPFS);
+    cluster.spawn_with_settings(0, &format!("transfer_rate = '{rate}'"));
+    (1..size).for_each(|i| cluster.spawn(i));
+    cluster.converge().await;
+    make_leader(&mut cluster, 0).await;
+    let client = cluster.client_for(vec![cluster.endpoint(0)], WAIT_TIMEOUT).await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    (cluster, disk, client)
+}
+
+/// Starts three nodes, and waits until n3 is receiving a snapshot from n1.
+async fn start_transfer() -> (Cluster, Mount, Client) {
+    let (mut cluster, disk, client) = start(3, "1MiB").await;
+    cluster.kill9(2);
+    cluster.until_inactive(2).await;
+    write(&client, 0).await;
+    cluster.spawn(2);
+    let incoming = cluster.node_path(2, "snapshots/incoming.values.tmp");
+    until("the transfer", async || incoming.exists().then_some(())).await;
+    (cluster, disk, client)
+}
+
+/// Replaces all values, and keeps no history.
+async fn write(client: &Client, round: usize) {
+    for key in 0..KEYS {
+        let value = seeded(round * KEYS + key, VALUE_BYTES);
+        let revision = client.put(format!("key{key}"), value).await.unwrap();
+        client.compact(revision).await.unwrap();
+    }
+}
+
+async fn until_logged(cluster: &Cluster, text: &str) {
+    until(text, async || cluster.log(0).contains(text).then_some(())).await;
+}
