@@ -92,7 +92,7 @@ impl Service {
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
             compressor: Compressor::new(settings.compresses),
-            snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
+            snapshots: SnapshotSource::new(state.snapshot_dir, settings.transfer_rate),
             former_data: state.predecessors.map(FormerData::new),
             etcd_urls: urls::advertised(settings),
             id_sources: IdSources::new(settings),

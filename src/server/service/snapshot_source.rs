@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -22,9 +23,15 @@ pub struct SnapshotSource {
     pub(crate) dir: snapshot::Dir,
     /// Bytes per second; 0 for no limit.
     pub(crate) rate: u64,
+    /// Has one receiver for each running transfer, including those in etcd's format.
+    pub(crate) transfers: watch::Sender<()>,
 }
 
 impl SnapshotSource {
+    pub(crate) fn new(dir: snapshot::Dir, rate: u64) -> SnapshotSource {
+        SnapshotSource { dir, rate, transfers: watch::Sender::new(()) }
+    }
+
     /// Creates the rate limiter for one transfer.
     pub fn throttle(&self) -> Throttle {
         Throttle { rate: self.rate, next: Instant::now() }
@@ -112,6 +119,7 @@ impl SnapshotReader {
         service: &Arc<Service>,
         open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
     ) -> Result<SnapshotReader, Error> {
+        let transfer = service.snapshots.transfers.subscribe();
         let opened = spawn_blocking(open).await.map_err(Error::Stopped)??.ok_or(Error::None)?;
         let (index, bytes, digest) = (opened.index(), opened.bytes(), opened.digest());
         let (opened, service) = (Arc::new(opened), Arc::clone(service));
@@ -122,6 +130,7 @@ impl SnapshotReader {
             while !service.stats().lacks_headroom || opened.obsolete_bytes() <= tolerated_bytes {
                 sleep(SPACE_CHECK_INTERVAL).await;
             }
+            drop((opened, transfer));
         });
         Ok(SnapshotReader { file, owner, index, bytes, digest, offset: 0, ahead: (Vec::new(), 0) })
     }

@@ -130,7 +130,11 @@ pub(crate) async fn defragment(
 ) -> Result<pb::DefragmentResponse> {
     call.authorize(Verb::Manage)?;
     call.try_catch_up().await;
+    // A snapshot transfer keeps the replaced files on the disk, also if it starts in the meantime.
+    let transfers = &call.service().snapshots.transfers;
+    transfers.closed().await;
     call.service().defragment().await.map_err(errors::of_write)?;
+    transfers.closed().await;
     Ok(pb::DefragmentResponse { header: None })
 }
 
@@ -264,6 +268,7 @@ async fn send_snapshot(
     // A backup is never rejected for its size.
     let bytes = bytes.min(call.service().limits.working.bytes_max());
     large_responses::reserve(&call, &mut reservation, bytes).await?;
+    let transfer = call.service().snapshots.transfers.subscribe();
     let (view, leases, metadata) = state_to_save(&call).await?;
     let label = Some(call.service().backup_label());
     let version = match call.service().mode {
@@ -279,7 +284,7 @@ async fn send_snapshot(
     let (sending, mut chunks) = mpsc::channel(1);
     let service = Arc::clone(&call.shared.service);
     let sent = permit.spawn(move || {
-        let _reservation = reservation;
+        let _guards = (reservation, transfer);
         let mut left = snapshot.bytes();
         snapshot.chunks(|chunk| {
             left -= chunk.len() as u64;
