@@ -244,6 +244,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A machine that is down delays the takeover by this time.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_ADVICE: &str = "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on \
-    etcd. For a backup, `quicraft snapshot restore` needs half as much space as etcdutl";
+    etcd. If etcdutl has just restored this directory and you still have the backup, keep the \
+    backup elsewhere, remove the directory, and repeat the restore on all members with \
+    `quicraft snapshot restore`, which takes the same arguments and needs no copy in etcd's format";
 const QUOTA_ADVICE: &str = "Raise --quota-backend-bytes, or run `etcdctl compaction` on etcd";
 const MEMORY_ADVICE: &str = "Raise the memory limit, or run `etcdctl compaction` on etcd";

@@ -71,10 +71,11 @@ pub(crate) fn load(
         }
     }
     dir.abandon_takeover().map_err(text)?;
-    // The temporary files must not fill the disk of a running etcd. Its database may be mostly
-    // free pages, so its size only decides whether the data is measured first.
+    // The temporary files must not fill the disk of a running etcd, and a restore should fail
+    // before it writes them. The database may be mostly free pages, so its size only decides
+    // whether the data is measured first.
     let file_bytes = dir.database().metadata().map_or(0, |it| it.len());
-    if files.is_live() && check_disk(file_bytes, 0, settings).is_err() {
+    if (files.is_live() || !files.state.has_run) && check_disk(file_bytes, 0, settings).is_err() {
         check(files, settings)?;
     }
     load_from(None, Checksum::default())
