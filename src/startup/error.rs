@@ -19,6 +19,8 @@ pub enum Error {
     /// A flag, setting or file is invalid.
     #[error("{0}")]
     Invalid(String),
+    #[error("cannot {action} {}: {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
     /// No node responded.
     #[error("{0}")]
     Unavailable(String),
@@ -35,8 +37,8 @@ pub enum Error {
 
 impl Error {
     /// Returns a mapper from an I/O error to "cannot ACTION PATH: …".
-    pub(super) fn io(action: &str, path: &Path) -> impl Fn(io::Error) -> Error {
-        move |error| Error::Invalid(format!("cannot {action} {}: {error}", path.display()))
+    pub(super) fn io(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
+        move |source| Error::Io { action, path: path.to_owned(), source }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Explains a "Permission denied" that files of another user have caused, typically after one
 //! start or restore as root.
 
+use std::error::Error as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
-use std::{fs, io};
+use std::sync::Arc;
+use std::{fs, io, iter};
 
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -15,8 +17,8 @@ use crate::text::shell_quote;
 
 /// Returns the cause and the remedy if access was denied and `data` has files of another user.
 pub(crate) fn ownership_advice(error: &Error, data: &Path) -> Option<String> {
-    // Most variants keep only the text of the system error.
-    if !error.to_string().contains(&io::Error::from(Errno::ACCESS).to_string()) {
+    // A rejected takeover keeps no cause, so the permissions of the files decide alone.
+    if !is_permission_denied(error) && !matches!(error, Error::Refused(_)) {
         return None;
     }
     // With etcd's flags, the node also writes files outside its own subdirectory.
@@ -32,6 +34,14 @@ pub(crate) fn ownership_advice(error: &Error, data: &Path) -> Option<String> {
         path.display(),
         shell_quote(&data.to_string_lossy())
     ))
+}
+
+fn is_permission_denied(error: &Error) -> bool {
+    iter::successors(error.source(), |&cause| cause.source()).any(|cause| {
+        let shared = cause.downcast_ref::<Arc<io::Error>>().map(|it| it.kind());
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind).or(shared);
+        kind == Some(io::ErrorKind::PermissionDenied)
+    })
 }
 
 /// Returns an entry of another user that this process cannot read and write, and its owner.

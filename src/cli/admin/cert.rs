@@ -131,7 +131,7 @@ pub(crate) struct Dir {
     pub dir: PathBuf,
 }
 
-/// Rejects a path such as that of `--certs=~/x`, which shells do not expand.
+/// Rejects a path that the shell has not expanded, as in `--certs=~/x`.
 fn check_expanded(path: PathBuf) -> std::result::Result<PathBuf, String> {
     if let Some(first) = path.to_str().and_then(unexpanded_prefix) {
         return Err(format!("{first} is not expanded; use the full path"));

@@ -20,6 +20,7 @@ impl From<Error> for Failure {
             }
             Error::Server(error) => error.into(),
             Error::Invalid(text) => Failure::usage(text),
+            error @ Error::Io { .. } => Failure::usage(error.to_string()),
             Error::Unavailable(text) => Failure::unavailable(text),
             Error::Refused(text) => Failure::refused(text),
             Error::Rejected(text) => Failure::new(Exit::DATA_REJECTED, text),

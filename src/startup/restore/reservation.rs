@@ -60,6 +60,7 @@ impl Reservation {
         use node::Error::TooManySkipped;
         use server::Error::{Credentials, Data, DroppedCa, NotAMember, WrongCertificate};
         if let Error::Invalid(_)
+        | Error::Io { .. }
         | Error::Refused(_)
         | Error::Server(Credentials(_) | WrongCertificate { .. } | DroppedCa { .. })
         | Error::Server(NotAMember(_) | Data(TooManySkipped { .. })) = error
