@@ -114,6 +114,7 @@ fn root_trials() -> Vec<Trial> {
         slow_transfers::writes_interrupt_a_download().await,
         slow_transfers::writes_interrupt_a_scheduled_backup().await,
         slow_transfers::a_member_catches_up_after_an_interruption().await,
+        slow_transfers::a_defragmentation_waits_for_a_download().await,
         slow_transfers::a_transfer_ends_with_its_term().await,
         mount_namespaces::commands_need_no_device_files(),
         mount_namespaces::a_packaged_node_issues_certificates_unless_there_is_a_local_ca(),

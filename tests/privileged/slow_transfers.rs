@@ -1,11 +1,14 @@
 //! Slow snapshot transfers from a disk that cannot hold both their files and the current values.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
+use harness::drop_in::DropIn;
 use harness::mounts::{Mount, TMPFS};
 use harness::values::seeded;
-use harness::{Cluster, WAIT_TIMEOUT, until};
-use quicraft::client::{Client, Manage};
+use harness::{Cluster, WAIT_TIMEOUT, binary, until};
+use quicraft::client::{Client, EtcdCredentials, Manage};
 use tokio::time::{sleep, timeout};
 
 use crate::small_followers::make_leader;
@@ -73,6 +76,27 @@ pub(crate) async fn a_transfer_ends_with_its_term() {
     cluster.resume(2);
     cluster.converge().await;
     cluster.kill9(0);
+}
+
+pub(crate) async fn a_defragmentation_waits_for_a_download() {
+    let mut member = DropIn::new("n1");
+    member.start_with(binary(), |command| _ = command.env("QUICRAFT_TRANSFER_RATE", "2MiB"));
+    member.put("ready", "").await;
+    let builder = Client::builder().endpoints([member.client.to_string()]).timeout(WAIT_TIMEOUT);
+    let client = builder.etcd_port(EtcdCredentials::default()).connect().await.unwrap();
+    write(&client, 0).await;
+    let mut backup = client.snapshot().await.unwrap();
+    backup.header().await.unwrap();
+    let request = member.request("maintenance/defragment", &serde_json::json!({}));
+    let mut socket = TcpStream::connect(member.client).unwrap();
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut status = [0; 12];
+    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    assert!(socket.read_exact(&mut status).is_err(), "a response during the download");
+    while backup.next().await.unwrap().is_some() {}
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    socket.read_exact(&mut status).unwrap();
+    assert!(status.ends_with(b" 200"), "{}", status.escape_ascii());
 }
 
 /// Starts a cluster whose leader n1 has a small disk, and sends snapshots at `rate`.

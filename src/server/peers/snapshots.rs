@@ -106,9 +106,10 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
                     // All clients are waiting for this snapshot.
                     source.rate = 0;
                 }
+                let throttle = source.throttle();
                 tokio::select! {
                     () = end_of_term(&service, request.term) => Err(Error::NotFromLeader),
-                    sent = send_to(&connection, index, request, &service, source.throttle()) => sent,
+                    sent = send_to(&connection, index, request, &service, throttle) => sent,
                 }
             }
             (None, _) => Err(Error::NotConnected),
