@@ -23,7 +23,7 @@ use crate::wal::{Batch, Ordinal, Persisted, Record};
 pub struct Input {
     /// Timer ticks since the previous event-loop iteration.
     pub ticks: u32,
-    /// How many of `ticks` passed while nothing was due. They count as earlier than all other
+    /// How many of `ticks` passed without a turn of their own. They count as earlier than all other
     /// input, so they never shorten a timeout that a message restarts.
     pub idle_ticks: u32,
     /// The wall clock in Unix milliseconds, from which the leader advances the replicated clock.

@@ -12,7 +12,7 @@ use super::{Body, DataId, EntryMeta, Index, MemberKey, Message, NodeId, Payload,
 
 impl Raft {
     /// Whether a leader was heard from too recently for an election to start (thesis 4.2.3, 6.2).
-    fn has_recent_leader(&self) -> bool {
+    pub(super) fn has_recent_leader(&self) -> bool {
         match &self.role {
             Role::Follower(follower) => {
                 follower.leader.is_some() && self.election_elapsed < self.config.election_ticks
@@ -134,7 +134,9 @@ impl Raft {
             let term = if granted { message.term } else { self.hard.term };
             self.send_with_term(message.from, term, Body::VoteReply { pre, granted });
             if granted {
-                self.yield_to_candidate();
+                let is_tie = (last_log_index, last_log_term)
+                    == (self.log.last_index(), self.log.last_term());
+                self.yield_to_candidate(is_tie && self.config.id < message.from);
             }
             return;
         }

@@ -1,12 +1,13 @@
-//! Elects a new leader before the election timeout, if the leader's process has exited.
+//! Replaces a failed leader without the random wait of an ordinary election.
 //!
-//! A follower that gets an [`ExitHint`] for its leader probes that leader. If there is no response,
-//! the follower forgets the leader, so it grants pre-votes, and the voters campaign one after
-//! another in the order of their IDs.
+//! A follower forgets its leader after one election timeout of silence, or sooner if it gets an
+//! [`ExitHint`] and the leader does not respond to probes. It then grants pre-votes, and the voters
+//! campaign one after another in the order of their IDs. If that elects no leader, the randomized
+//! election timeout applies.
 //!
 //! # Invariants
 //!
-//! - A hint changes only when an election starts, so safety never depends on it.
+//! - A suspicion changes only when an election starts, so safety never depends on it.
 //! - Hints are not passed on. A voter without its own hint rejects pre-votes as usual.
 //! - A leader that responds to the probes is not deposed, even if every voter has a hint.
 //! - A lease promise is always waited out.
@@ -19,18 +20,20 @@ use super::{Body, ExitHint, Message, NodeId, Raft, ReadId, TICK_MS, Term};
 /// ID. Older versions respond to it as to a read.
 pub(super) const PROBE_ID: ReadId = ReadId(u64::MAX);
 
-/// A follower's suspicion that its leader's process has exited.
+/// A follower's suspicion that its leader has failed.
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
     leader: NodeId,
     /// The term in which this node may campaign early. A later term has its own election.
     term: Term,
-    /// The network's share of each wait: two round trips.
+    /// Whether the cause is an [`ExitHint`] rather than the leader's silence.
+    is_hinted: bool,
+    /// The network's share of each wait.
     network_ticks: u32,
     age_ticks: u32,
-    /// The age at which this node campaigns next; `None` while it is probing the leader.
+    /// The age at which this node campaigns next; `None` while it still follows the leader.
     campaign_at: Option<u32>,
-    /// The first pre-vote request that arrived while this node was probing the leader.
+    /// The first pre-vote request that arrived while this node still followed the leader.
     deferred: Option<Message>,
 }
 
@@ -47,20 +50,49 @@ impl Raft {
             return;
         }
         let network_ticks = hint.round_trip_ms.saturating_mul(2) / TICK_MS;
+        self.suspect(hint.peer, true, network_ticks.min(self.config.election_ticks.into()) as u32);
+        self.send(hint.peer, Body::ReadIndex { id: PROBE_ID });
+    }
+
+    /// Suspects a silent leader one heartbeat interval before the election timeout, because another
+    /// voter's timeout may expire that much earlier.
+    fn suspect_silent_leader(&mut self) {
+        let heartbeat_ticks = self.config.heartbeat_ticks;
+        if let (None, Some(leader)) = (&self.suspicion, self.leader())
+            && self.election_elapsed >= self.config.election_ticks - heartbeat_ticks
+        {
+            // The heartbeat interval should be at least a round trip, so this is a one-way delay.
+            self.suspect(leader, false, heartbeat_ticks / 2);
+        }
+    }
+
+    fn suspect(&mut self, leader: NodeId, is_hinted: bool, network_ticks: u32) {
         self.suspicion = Some(Suspicion {
-            leader: hint.peer,
+            leader,
             term: self.hard.term,
-            network_ticks: network_ticks.min(self.config.election_ticks.into()) as u32,
+            is_hinted,
+            network_ticks,
             age_ticks: 0,
             campaign_at: None,
             deferred: None,
         });
-        self.send(hint.peer, Body::ReadIndex { id: PROBE_ID });
+    }
+
+    /// How many ticks beyond [`Raft::ticks_until_due`] a delayed caller may still deliver, before
+    /// its other events. The limit leaves it many chances to read a heartbeat within one election
+    /// timeout. The wait for a probe is too short for any.
+    pub fn late_ticks_max(&self) -> u32 {
+        match self.suspicion {
+            Some(Suspicion { is_hinted: true, .. }) => 0,
+            _ => (self.config.election_ticks / WAKEUPS_PER_TIMEOUT).saturating_sub(1),
+        }
     }
 
     /// Drops the suspicion, unless the leader may have sent its message just before it exited.
     pub(super) fn on_leader_message(&mut self) {
-        self.suspicion.take_if(|it| it.term != self.hard.term || it.age_ticks >= it.probe_ticks());
+        self.suspicion.take_if(|it| {
+            !it.is_hinted || it.term != self.hard.term || it.age_ticks >= it.probe_ticks()
+        });
     }
 
     /// Responds without a heartbeat round. A restarted process is not the leader, and stays silent.
@@ -78,6 +110,7 @@ impl Raft {
     pub(super) fn advance_suspicion(&mut self) -> bool {
         // Voters without a hint grant pre-votes after one election timeout.
         self.suspicion.take_if(|it| it.age_ticks >= 2 * self.config.election_ticks);
+        self.suspect_silent_leader();
         let Some(suspicion) = &mut self.suspicion else { return false };
         suspicion.age_ticks += 1;
         let suspicion = suspicion.clone();
@@ -88,7 +121,7 @@ impl Raft {
             return false;
         }
         let Some(campaign_at) = suspicion.campaign_at else {
-            self.probe_leader(&suspicion);
+            self.check_leader(&suspicion);
             return false;
         };
         let is_due = suspicion.age_ticks >= campaign_at;
@@ -99,11 +132,12 @@ impl Raft {
     }
 
     /// Repeats the probe, which may be lost, or forgets a leader that has not responded in time.
-    fn probe_leader(&mut self, suspicion: &Suspicion) {
+    fn check_leader(&mut self, suspicion: &Suspicion) {
         let silent_ticks = suspicion.age_ticks.min(self.election_elapsed);
-        if silent_ticks < suspicion.probe_ticks() {
+        let has_failed = suspicion.is_hinted || !self.has_recent_leader();
+        if suspicion.is_hinted && silent_ticks < suspicion.probe_ticks() {
             self.send(suspicion.leader, Body::ReadIndex { id: PROBE_ID });
-        } else if !self.has_promised() {
+        } else if has_failed && !self.has_promised() {
             self.become_follower(self.hard.term, None);
             self.schedule_campaign(self.rank(suspicion.leader));
             if let Some(request) = &suspicion.deferred {
@@ -112,7 +146,7 @@ impl Raft {
         }
     }
 
-    /// Holds back a pre-vote request until this node has probed the leader, because a rejection
+    /// Holds back a pre-vote request until this node forgets the leader, because a rejection
     /// would cost the candidate its turn. Returns false if the request must be handled now.
     pub(super) fn defer_pre_vote(&mut self, request: &Message) -> bool {
         match &mut self.suspicion {
@@ -127,13 +161,18 @@ impl Raft {
     }
 
     /// Abandons or postpones this node's early campaign, because it has granted a pre-vote. Two
-    /// nodes that both won a pre-vote would split the vote.
-    pub(super) fn yield_to_candidate(&mut self) {
-        if let Some(Suspicion { leader, term, campaign_at: Some(_), .. }) = self.suspicion
+    /// nodes that both won a pre-vote would split the vote. If their requests cross, only the node
+    /// that `has_priority` continues.
+    pub(super) fn yield_to_candidate(&mut self, has_priority: bool) {
+        if let Some(Suspicion { leader, term, is_hinted, campaign_at: Some(_), .. }) =
+            self.suspicion
             && term == self.hard.term
+            && !(has_priority && matches!(self.role, Role::Candidate(_)))
         {
             self.become_follower(term, None);
-            self.schedule_campaign(self.rank(leader) + 1);
+            // Only a hint carries a measured round trip. Otherwise, allow the candidate to retry.
+            let turns = if is_hinted { 1 } else { self.log.membership().voters.len() + 1 };
+            self.schedule_campaign(self.rank(leader) + turns);
         }
     }
 
@@ -159,6 +198,8 @@ impl Raft {
     }
 }
 
+/// An election timeout lasts at least this many wake-ups of a node that is starved of CPU.
+const WAKEUPS_PER_TIMEOUT: u32 = 16;
 /// The time that a leader has to respond to a probe, excluding the network.
 const PROBE_TICKS: u32 = 4;
 /// The time between the campaigns of two voters, excluding the network.

@@ -126,7 +126,7 @@ impl LeaderLease {
     }
 }
 
-/// The length of a tick in milliseconds. After a late tick, the caller skips the missed ones.
+/// The length of a tick in milliseconds. For missed ticks, see [`Raft::late_ticks_max`].
 pub const TICK_MS: u64 = 10;
 /// The number of heartbeat send times to remember, at most one per millisecond. A response to an
 /// older heartbeat does not extend the leader lease.

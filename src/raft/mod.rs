@@ -13,7 +13,7 @@
 //! and `quorum_check` change them, and `permissions` decides which messages each may send. They
 //! build on `log` (terms by index), `progress` (the leader's view of a follower), `durability` and
 //! `quorum`. `latency` adapts to slow disks, and `restriction` to members that lack space.
-//! `failover` replaces a leader whose process has exited, without waiting for the election timeout.
+//! `failover` decides when a leader has failed, and in which order the voters campaign.
 //!
 //! # Invariants
 //!
@@ -80,7 +80,7 @@ use role::{Follower, Role};
 #[derive(Clone, Debug)]
 pub struct Config {
     pub id: NodeId,
-    /// The minimum election timeout. The actual timeout is randomized up to twice this value.
+    /// The election timeout. While there is no leader, it is randomized up to twice this value.
     pub election_ticks: u32,
     /// The maximum interval between a leader's heartbeats.
     pub heartbeat_ticks: u32,

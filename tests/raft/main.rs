@@ -14,5 +14,6 @@ mod quorum_check;
 mod random;
 mod replacement;
 mod script;
+mod silent_leader;
 mod slow_disks;
 mod trace;

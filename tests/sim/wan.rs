@@ -135,9 +135,8 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 6]) -> Result<(), Violat
         if has_hints && !leases {
             rows[4].seen.push((us, 0, EARLY_ELECTION_US + 3 * trips));
         } else {
-            // An election timeout lasts up to twice the configured value, and a split vote adds a
-            // second one. No hint shortens a lease.
-            rows[3].seen.push((us, timeout / 2, 4 * timeout + trips + SLACK_US));
+            // No random wait follows the election timeout, and no hint shortens a lease.
+            rows[3].seen.push((us, timeout / 2, timeout + EARLY_ELECTION_US + 2 * trips));
         }
     }
     Ok(())

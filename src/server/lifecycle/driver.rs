@@ -141,7 +141,7 @@ impl Driver {
     /// Collects all input that arrived since the last event-loop iteration.
     fn gather(&mut self, ticker: &mut Ticker, input: &mut Input) -> Result<(), Stop> {
         let deadline = ticker.deadline();
-        let ticks = ticker.take(Instant::now());
+        let ticks = ticker.take(Instant::now(), self.node.core().late_ticks_max());
         if ticks.total > ticks.idle {
             self.timing.ticked(deadline);
         }
