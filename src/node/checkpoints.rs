@@ -223,8 +223,12 @@ impl Node {
         let base = self.log.base().0;
         let followers = self.raft.followers().into_iter().filter(|it| it.is_alive);
         // A follower that is behind the log is receiving a snapshot, and needs the log after it.
-        let active = followers.map(move |it| it.match_index.max(base));
-        let active = active.chain(self.maintenance.sent_index()).map(|it| (it, Claimant::Follower));
+        let active = followers.map(move |it| match it.match_index {
+            index if index < base => (base, Claimant::SnapshotReceiver),
+            index => (index, Claimant::Follower),
+        });
+        let sent = self.maintenance.sent_index().map(|it| (it, Claimant::SnapshotReceiver));
+        let active = active.chain(sent);
         let members = self.raft.membership().members().into_iter();
         let peers =
             members.filter(|id| self.settings.replay_bytes.is_some() && *id != self.raft.id());

@@ -124,6 +124,11 @@ impl DiskUsage {
         self.wal.0 != DiskSpace::Available
     }
 
+    /// A lagging follower loses its log early enough that the disk does not count as full.
+    pub(super) fn can_await_follower(&self) -> bool {
+        self.headroom != Headroom::Full && self.throttled_ticks < THROTTLE_TICKS / 2
+    }
+
     pub(crate) fn space(&self) -> DiskSpace {
         match (self.wal.0, self.headroom) {
             (DiskSpace::Exhausted, _) => DiskSpace::Exhausted,

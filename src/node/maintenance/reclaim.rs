@@ -7,6 +7,7 @@
 use super::{CheckpointState, Maintenance, Usage};
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
+use crate::raft::Index;
 use crate::store::snapshot::Copies;
 use crate::store::{CopyReport, Measures, VALUE_FILE_BYTES};
 
@@ -40,6 +41,8 @@ pub(super) struct Defragmentation {
     oldest: Revision,
     /// How much may still be copied. The limit ends the work under continuous writes.
     left_bytes: u64,
+    /// The newest snapshot at the last request, which keeps the files that are replaced.
+    snapshot: Index,
 }
 
 impl Reclaim {
@@ -86,7 +89,8 @@ impl Maintenance {
     /// Starts freeing the disk space of all compacted revisions. A failed job ends that.
     pub(crate) fn defragment(&mut self, usage: &Usage) {
         let (oldest, left_bytes) = (usage.store.oldest, usage.store.bytes);
-        self.reclaim.defragmentation = Some(Defragmentation { oldest, left_bytes });
+        let snapshot = self.newest_index();
+        self.reclaim.defragmentation = Some(Defragmentation { oldest, left_bytes, snapshot });
         (self.reclaim.has_more, self.reclaim.has_unused_files) = (true, true);
         (self.retry_at, self.compaction_retry_at) = (0, 0);
     }
@@ -208,6 +212,9 @@ impl Maintenance {
     fn is_second_copy_outdated(&self, usage: &Usage) -> bool {
         let bytes = usage.store.bytes;
         self.disk.files.older_bytes > bytes + bytes / 16 + OUTDATED_BYTES_MIN
+            || self.reclaim.defragmentation.is_some_and(|it| self.older <= it.snapshot)
+                && self.older > Index(0)
+                && self.snapshot_copies(usage) == Copies::Two
     }
 
     /// Only a snapshot at a later index replaces the second copy, and only a leader can append the

@@ -19,6 +19,8 @@ use crate::raft::Index;
 pub(crate) enum Claimant {
     /// A follower to which this leader is replicating.
     Follower,
+    /// A follower that is receiving or loading a snapshot. Throttling writes would not help it.
+    SnapshotReceiver,
     Member {
         is_running: bool,
     },
@@ -55,7 +57,8 @@ impl Maintenance {
         let scarce = if self.disk.is_wal_full() { 0 } else { usage.store.reclaim_step };
         let fits_interval = headroom / 2 > interval.min(self.replay_bytes_max(usage));
         match claimant {
-            Claimant::Follower if headroom > 0 => (entries, ample),
+            Claimant::Follower if self.disk.can_await_follower() => (entries, ample),
+            Claimant::SnapshotReceiver if self.disk.has_headroom() => (entries, ample),
             Claimant::Archive if fits_interval => (entries, ample),
             // A member may stay down for long, so it gets at most half of the available disk space.
             Claimant::Member { is_running } if !is_running || scarce <= ample.min(headroom) => {
