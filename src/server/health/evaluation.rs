@@ -24,7 +24,8 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     let mut lines = lines.lock().await;
     let mut stall = StallDetector::default();
     loop {
-        service.pulse.tick(&mut due, INTERVAL).await;
+        service.pulse.sleep(due - Instant::now()).await;
+        due = Instant::now() + INTERVAL;
         // The node's own report can block on a disk that is not yet known to be hung.
         let reports = timeout(2 * INTERVAL, collect_reports(&service, Duration::ZERO));
         let Ok(facts) = reports.await else { continue };

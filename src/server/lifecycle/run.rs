@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quinn::Endpoint;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::RunOutcome;
 use super::driver::{Driver, Leaderless};
@@ -317,9 +317,10 @@ fn driver(
 
 /// Wakes requests that are waiting for buffer space, and samples node and peer statistics.
 async fn housekeeping(service: Arc<Service>) {
-    let mut due = Instant::now();
+    let mut ticker = interval(HOUSEKEEPING_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        service.pulse.tick(&mut due, HOUSEKEEPING_INTERVAL).await;
+        ticker.tick().await;
         service.limits.accounts.notify_all();
         service.monitoring.traffic.sample();
         reports::record_sample(&service);

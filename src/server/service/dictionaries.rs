@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::Service;
 use crate::compression::{Retirement, Samples, TrainingSchedule};
@@ -18,7 +17,7 @@ pub(crate) async fn run(service: Arc<Service>, trains: bool) {
     let mut schedule = TrainingSchedule::default();
     let mut sampled_until = Revision::default();
     loop {
-        sleep(INTERVAL).await;
+        service.pulse.sleep(INTERVAL).await;
         let Some(reader) = service.published().view.as_ref().map(|it| it.reader.clone()) else {
             continue;
         };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 /// A signal that fires about every 100 ms, and at least every 270 ms, while the event loop runs.
 #[derive(Default)]
@@ -28,17 +28,16 @@ impl Pulse {
         self.waiters.notified().await;
     }
 
-    /// Waits for the first pulse after `due`, or a little longer if the event loop is not running.
-    /// Then advances `due` by `period`, without making up for a pause.
-    pub(crate) async fn tick(&self, due: &mut Instant, period: Duration) {
+    /// Sleeps until the pulse that is nearest to the end of `duration`, or a little longer if the
+    /// event loop is not running.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        let started = Instant::now();
         let pulses = async {
-            while Instant::now() < *due {
+            while started.elapsed() + Duration::from_millis(INTERVAL_MS_MIN / 2) < duration {
                 self.next().await;
             }
         };
-        let _ = timeout_at(*due + LATENESS_MAX, pulses).await;
-        let now = Instant::now();
-        *due = if now < *due + LATENESS_MAX { *due } else { now } + period;
+        let _ = timeout(duration + LATENESS_MAX, pulses).await;
     }
 }
 

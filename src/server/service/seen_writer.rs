@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::Service;
 use crate::proto::command::{Level, Op, Outcome};
@@ -14,10 +14,13 @@ use crate::server::activity::wall_clock_ms;
 /// Keeps the replicated table up to date. Runs until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
     loop {
-        let _ = timeout(INTERVAL, service.enrollment.seen.changed.notified()).await;
+        tokio::select! {
+            () = service.enrollment.seen.changed.notified() => {}
+            () = service.pulse.sleep(INTERVAL) => {}
+        }
         service.replicate_certificates().await;
         service.replicate_authorities().await;
-        sleep(PAUSE).await;
+        service.pulse.sleep(PAUSE).await;
     }
 }
 
