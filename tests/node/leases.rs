@@ -1,5 +1,6 @@
 //! Leases on complete nodes: an idle cluster expires them, and only the leader renews them.
 
+use harness::test_size;
 use quicraft::node::RequestBody;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
@@ -156,6 +157,9 @@ fn a_transaction_may_visit_the_same_keys_hundreds_but_not_thousands_of_times() {
     let request = cluster.send_write(0, &command);
     assert!(matches!(cluster.wait(0, request), Response::Refused(Refusal::Invalid { .. })));
     assert_eq!(cluster.status(0).keys, 2000);
-    assert!(matches!(cluster.once(0, runs(6)), Outcome::Transacted { has_changed: true, .. }));
+    assert!(matches!(
+        cluster.once(0, runs(test_size(2, 6))),
+        Outcome::Transacted { has_changed: true, .. }
+    ));
     assert_eq!(cluster.status(0).keys, 0);
 }

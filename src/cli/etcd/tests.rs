@@ -14,6 +14,7 @@ use super::values::{self, Values};
 use super::{config_file, settings};
 use crate::cli::console::Result;
 use crate::config::Config;
+use crate::test_size::test_size;
 
 /// Everything that is derived from the input.
 #[derive(Debug, PartialEq)]
@@ -367,6 +368,7 @@ fn any_setting() -> impl Strategy<Value = (Flag, String)> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(test_size(64, 256)))]
     #[test]
     fn every_spelling_of_a_flag_has_the_same_effect(
         settings in prop::collection::vec((any_setting(), 0..5_u8), 0..5),

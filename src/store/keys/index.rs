@@ -248,11 +248,12 @@ const KEYS_PER_BUCKET: u64 = 10;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_size::test_size;
 
     #[test]
     fn buckets_follow_each_other_through_the_segments() {
         let mut expected = (0, 0);
-        for bucket in 0..BUCKETS_MAX {
+        for bucket in 0..test_size(4 * SEGMENT_BUCKETS_MAX, BUCKETS_MAX) {
             let (segment, index) = segment_of(bucket);
             assert!(
                 (segment, index) == expected || (segment, index) == (expected.0 + 1, 0),

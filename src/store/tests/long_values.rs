@@ -6,6 +6,7 @@ use super::history::{Model, compact, compacted, dir, merge_all, rows, save};
 use super::{Client, Random};
 use crate::store::keys::extents::{EXTENT_BYTES, Extent};
 use crate::store::{Adoption, Options, Store};
+use crate::test_size::test_size;
 
 const KEYS: u64 = 5000;
 const VALUE_BYTES: u64 = 900;
@@ -47,7 +48,7 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
     let mut model = Model::new();
     let mut random = Random(1);
     (0..KEYS).for_each(|key| put(&mut client, &mut model, &mut random, key));
-    for round in 0..20 {
+    for round in 0..test_size(4, 20) {
         for _ in 0..KEYS / 3 {
             let key = random.below(KEYS);
             put(&mut client, &mut model, &mut random, key);

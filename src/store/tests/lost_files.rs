@@ -14,6 +14,7 @@ use crate::store::image::files::FileGroup;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::snapshot::Copies;
 use crate::store::{Adoption, Options, Outgoing, Pace, SnapshotRepair, Store};
+use crate::test_size::test_size;
 
 const UNCACHED: Options = Options { cache_bytes: 0, ..OPTIONS };
 const VALUES_PER_FILE: usize = EXTENT_BYTES / 900;
@@ -193,7 +194,8 @@ fn no_sequence_of_removals_for_space_loses_the_last_intact_copy() {
         |fixture| drop(save(fixture, Copies::One)),
     ];
     for (fault, _) in FAULTS {
-        for order in (0..4).flat_map(|first| (0..4).map(move |second| [first, second])) {
+        let orders = (0..4).flat_map(|first| (0..4).map(move |second| [first, second]));
+        for order in orders.step_by(test_size(3, 1)) {
             let mut fixture = saved(UNCACHED, Copies::Two);
             inject(&fixture, 0, fault);
             order.iter().for_each(|&step| steps[step](&mut fixture));

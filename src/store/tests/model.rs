@@ -257,7 +257,7 @@ fn readers_see_frozen_states_while_keys_and_index_grow() {
                 }
             });
         }
-        for i in 0..10_000_u64 {
+        for i in 0..test_size(3000, 10_000_u64) {
             let hash = i.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             client.put(&hash.to_be_bytes(), &i.to_le_bytes());
             client.put(&[&b"x"[..], &hash.to_le_bytes()].concat(), &i.to_le_bytes());

@@ -8,6 +8,7 @@ use crate::proto::limits::{
 };
 use crate::raft::Index;
 use crate::store::Store;
+use crate::test_size::test_size;
 
 const APPEND: Op<'static> = Op::Append { key: b"k", value: b"x" };
 
@@ -256,7 +257,7 @@ fn incremental_counters_match_a_recount() {
     let mut store = Store::new(OPTIONS).unwrap();
     let mut random = Random(9);
     let mut sessions = vec![SessionId(1)];
-    for step in 0..20_000_u64 {
+    for step in 0..test_size(5000, 20_000_u64) {
         let owner = Principal(1 + random.below(3));
         let session = sessions[random.below(sessions.len() as u64) as usize];
         let seq = random.below(40);

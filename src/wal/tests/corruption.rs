@@ -78,7 +78,7 @@ fn a_record_torn_at_any_sector_is_discarded() {
 
 #[test]
 fn a_power_cut_that_keeps_any_sectors_loses_nothing_synced() {
-    for seed in 0..300_u64 {
+    for seed in 0..test_size(60, 300_u64) {
         let io = if seed % 2 == 0 { LogIo::Write } else { LogIo::Map };
         let (disk, mut rig) = Rig::memory(io);
         rig.append(1 + seed % 20, 1, 400);
