@@ -109,7 +109,7 @@ struct OpenChunk {
 
 impl StampWriter {
     pub(crate) fn new() -> StampWriter {
-        let open = std::iter::repeat_with(AtomicU8::default).take(CHUNK_BYTES).collect();
+        let open = Box::new([const { AtomicU8::new(0) }; CHUNK_BYTES]);
         let log = StampLog { chunks: Mutex::default(), open, open_bytes: AtomicUsize::new(0) };
         StampWriter { log: Arc::new(log), sealed_bytes: 0, open: None }
     }
