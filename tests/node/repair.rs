@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use harness::test_size;
 use quicraft::disk::{Disk, MemDisk};
 use quicraft::node::{self, Opening, Repair, RepairRequest, RepairStatus, RequestBody, Transfer};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
@@ -201,10 +202,19 @@ impl Writer {
         let leader = cluster.elect();
         cluster.raise_level(leader);
         let session = cluster.open_session(leader);
-        let mut writer = Writer { cluster, leader, session, seq: 0 };
-        for number in 0..KEYS {
-            writer.write(Op::Put { key: key(number).as_bytes(), value: &[b'v'; 200] });
+        let burst: u64 = test_size(10, 1);
+        for seq in 1..=KEYS {
+            let key = key(seq - 1);
+            let op = Op::Put { key: key.as_bytes(), value: &[b'v'; 200] };
+            let acked_below = seq - (seq - 1) % burst;
+            let request =
+                cluster.send_write(leader, &Command::Write { session, seq, acked_below, op });
+            if seq.is_multiple_of(burst) {
+                cluster.wait(leader, request);
+            }
         }
+        assert_eq!(cluster.status(leader).keys, KEYS);
+        let mut writer = Writer { cluster, leader, session, seq: KEYS };
         (0..3).for_each(|node| writer.snapshot(node));
         writer
     }
