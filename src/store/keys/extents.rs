@@ -338,6 +338,7 @@ impl Extent {
         if len > map.len() - from {
             return None;
         }
+        prefault(map, from..from + len);
         // SAFETY: the value fits. No reader looks past `used` and there is no other writer, so no
         // reference overlaps the destination.
         unsafe {
@@ -494,6 +495,17 @@ impl ValueWriter {
     }
 }
 
+/// Allocates the pages of each step that starts within `range`. One system call per step costs less
+/// than one fault per page. The first step is left out, so that a short extent stays small.
+fn prefault(map: &MmapRaw, range: Range<usize>) {
+    let first = range.start.max(1).next_multiple_of(PREFAULT_BYTES);
+    for start in (first..range.end).step_by(PREFAULT_BYTES) {
+        // Ignore errors: before Linux 5.14, the pages are allocated when they are written.
+        let _ =
+            map.advise_range(Advice::PopulateWrite, start, PREFAULT_BYTES.min(map.len() - start));
+    }
+}
+
 /// Prefetches the cache line at the given address.
 #[inline]
 pub(super) fn prefetch(line: *const u8) {
@@ -506,10 +518,12 @@ pub(super) fn prefetch(line: *const u8) {
     let _ = line;
 }
 
-/// The default size of an extent. Its pages consume no memory until values are written to them.
+/// The default size of an extent. Its pages are allocated as values are added.
 pub(crate) const EXTENT_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
 /// A value above this size gets a dedicated extent if it does not fit in the last extent.
 const DEDICATED_BYTES_MIN: usize = EXTENT_BYTES / 4;
+/// The memory that is allocated at a time. Larger steps are no cheaper, and delay a put for longer.
+const PREFAULT_BYTES: usize = 64 << 10;
 /// The number of cache lines of a value to prefetch. The hardware prefetcher loads the rest.
 const PREFETCH_LINES: usize = 8;
 const LINE_BYTES: usize = 64;
