@@ -40,6 +40,9 @@ impl Node {
         if applied >= commit_index || self.value_reads.is_paused_at(applied.next()) {
             return;
         }
+        let replicated = self.raft.followers().into_iter().map(|follower| follower.match_index);
+        let unneeded = replicated.chain(self.archive_needs_after()).fold(applied, Index::min);
+        self.log.release(unneeded);
         let limit =
             (!self.leads_own_term()).then(|| self.maintenance.apply_bytes_max(&self.usage()));
         let Some(store_bytes_max) = limit.unwrap_or(Some(u64::MAX)) else { return };

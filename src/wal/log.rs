@@ -10,6 +10,8 @@ use crate::raft::{HardState, Index, Term};
 
 /// The default size of the cache of durable entries, from which nearly caught-up followers are fed.
 pub const MEMORY_BYTES: usize = 16 << 20;
+/// The part of the cache that [`Log::release`] retains, for the peers that trail a new leader.
+const RETAINED_BYTES: usize = 1 << 20;
 
 /// The Raft log. Appends are visible immediately, and durable once [`Persisted`] confirms them.
 ///
@@ -194,9 +196,19 @@ impl Log {
             let end = self.terms.base().0.plus(self.locations.len() as u64);
             assert_eq!(end, cached.batch.last_index(), "entry locations must end with the batch");
         }
-        while self.resident_bytes > self.cache_bytes
-            && self.resident.front().is_some_and(|front| front.is_persisted)
-        {
+        self.evict(self.last_index(), self.cache_bytes);
+    }
+
+    /// Lets the entries up to `last` leave the cache early, because no reader needs them. New
+    /// entries then reuse memory that is still in the CPU caches.
+    pub fn release(&mut self, last: Index) {
+        self.evict(last, RETAINED_BYTES);
+    }
+
+    /// Evicts durable entries up to `last` while the cache exceeds `bytes_max`.
+    fn evict(&mut self, last: Index, bytes_max: usize) {
+        let is_evictable = |it: &Resident| it.is_persisted && it.batch.last_index() <= last;
+        while self.resident_bytes > bytes_max && self.resident.front().is_some_and(is_evictable) {
             self.drop_front();
         }
     }

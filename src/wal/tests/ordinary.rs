@@ -173,6 +173,21 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
 }
 
 #[test]
+fn released_entries_leave_memory_once_they_are_durable() {
+    let (_disk, mut rig) = Rig::memory(LogIo::Map);
+    rig.append(1, 1, 1 << 20);
+    let first_bytes = rig.log.memory_bytes();
+    rig.append(1, 1, 1 << 20);
+    let (before, all_bytes) = (rig.contents(), rig.log.memory_bytes());
+    rig.log.release(Index(1));
+    assert_eq!(rig.log.memory_bytes(), all_bytes);
+    rig.sync();
+    rig.log.release(Index(1));
+    assert_eq!(rig.log.memory_bytes(), all_bytes - first_bytes);
+    assert_eq!(rig.contents(), before);
+}
+
+#[test]
 fn a_second_process_and_another_owner_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
