@@ -146,7 +146,15 @@ impl Map for OsMap {
         if self.prepare_pages(file, offset, offset + bytes.len()).is_err() {
             return false;
         }
-        for (word, chunk) in bytes.chunks_exact(8).enumerate().rev() {
+        let (head, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES));
+        // SAFETY: the target range is within the mapping (checked), which is writable (asserted)
+        // and never borrowed, so it does not overlap `rest`. No record covers the range yet.
+        unsafe {
+            let target = self.memory.as_mut_ptr().add(offset + head.len());
+            std::ptr::copy_nonoverlapping(rest.as_ptr(), target, rest.len());
+        }
+        // The release stores follow the copy, so an interrupted append has no first header.
+        for (word, chunk) in head.chunks_exact(8).enumerate().rev() {
             let value = u64::from_ne_bytes(chunk.try_into().expect("chunks_exact gives 8 bytes"));
             // SAFETY: offset + 8 * word + 8 <= len (checked); the mapping is page-aligned and
             // offset a multiple of 8 (asserted), so the word is aligned; it is writable (asserted).

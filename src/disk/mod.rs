@@ -276,7 +276,7 @@ pub trait Map: Debug + Send + Sync {
     /// # Panics
     /// When the range is not inside the map.
     fn read_at(&self, offset: usize, buffer: &mut [u8]);
-    /// Copies `bytes` to `offset`, last word first, so a reader that sees the first 8 bytes sees
+    /// Copies `bytes` to `offset`, first word last, so a reader that sees the first 8 bytes sees
     /// all of them even if this process is killed midway. `offset` and the length must be multiples
     /// of 8, and the file must contain only zeros from `offset` onward.
     ///
