@@ -3,14 +3,15 @@
 use std::ops::Bound;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Call, Requests, Responses, Result, errors, keys, kv, long_reads, pb};
+use super::{Call, Requests, Responses, Result, errors, kv, long_reads, pb};
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::api::etcd::messages::mvccpb::KeyValue;
+use crate::api::etcd::wire::rows::{RANGE_ROWS, RowList, RowMessage};
 use crate::auth::{Access, Verb};
 use crate::node::ReadView;
 use crate::proto::client::ScanMode;
@@ -37,10 +38,10 @@ pub(crate) async fn range_stream(
     if !responses.has_capacity() {
         view = wait_for_client(&call, responses.wait_for_capacity(), view, at).await?;
     }
-    let mut chunk = pb::RangeResponse::default();
     let mut last = Vec::new();
     let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
-    while left > 0 {
+    loop {
+        let mut page = Vec::new();
         let mut bytes = 0;
         // The last rows are always sent in the final chunk, which carries the response header.
         let is_finished = {
@@ -49,7 +50,6 @@ pub(crate) async fn range_stream(
                 range.from = Bound::Excluded(&last);
             }
             let mut rows = view.reader.scan(range, at);
-            let mut page = Vec::new();
             while bytes < CHUNK_BYTES
                 && left > 0
                 && let Some(mut row) = rows.next()
@@ -61,35 +61,31 @@ pub(crate) async fn range_stream(
                 left -= 1;
                 page.push(row);
             }
-            for read in ReadAhead::rows(|| page.iter().copied()) {
-                let (row, value) = read?;
-                let empty = keys::row(&Row { value: Value::default(), ..row })?;
-                chunk.kvs.push(KeyValue { value: value.into_cow().into_owned().into(), ..empty });
-            }
             left == 0 || rows.next().is_none()
         };
         call.count_response(&request.key, bytes);
         if is_finished {
-            break;
+            let count = || view.reader.range(query.keys, at).count();
+            let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
+            let count = long_reads::run_limited(call.service(), is_long, false, count).await;
+            let summary = pb::RangeResponse {
+                header: Some(call.shared.header(latest)),
+                kvs: Vec::new(),
+                more: query.mode != ScanMode::Count && count > query.limit,
+                count: count as i64,
+            };
+            let chunk = encode(summary, page, property, query.mode)?;
+            responses.send_encoded(Ok(chunk)).await;
+            return Ok(());
         }
-        last = chunk.kvs.last().map_or_else(Vec::new, |kv| kv.key.to_vec());
-        sort(&mut chunk.kvs, property, query.mode);
-        let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut chunk)) };
+        last = page.last().map_or_else(Vec::new, |row| row.key.to_vec());
+        let chunk = encode(pb::RangeResponse::default(), page, property, query.mode)?;
         let sending = async {
-            responses.send(sent).await;
+            responses.send_encoded(Ok(chunk)).await;
             responses.wait_for_capacity().await;
         };
         view = wait_for_client(&call, sending, view, at).await?;
     }
-    let count = || view.reader.range(query.keys, at).count();
-    let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
-    let count = long_reads::run_limited(call.service(), is_long, false, count).await;
-    sort(&mut chunk.kvs, property, query.mode);
-    chunk.header = Some(call.shared.header(latest));
-    chunk.count = count as i64;
-    chunk.more = query.mode != ScanMode::Count && count > query.limit;
-    responses.send(pb::RangeStreamResponse { range_response: Some(chunk) }).await;
-    Ok(())
 }
 
 /// Awaits `waiting`, and returns a read view for the next chunk. If the client stalls, the view is
@@ -132,21 +128,40 @@ fn check(request: &pb::RangeRequest) -> Result<Sort> {
     }
 }
 
-/// Sorts the rows of a chunk, for a request with a sort target but no sort order. As in etcd, the
-/// chunks themselves are in key order. Values that were read only for sorting are then removed.
-fn sort(rows: &mut [KeyValue], property: Sort, mode: ScanMode) {
+/// Encodes a chunk, and sorts its rows if the request has a sort target but no sort order. As in
+/// etcd, the chunks themselves are in key order.
+fn encode(
+    mut fields: pb::RangeResponse,
+    mut rows: Vec<Row<'_>>,
+    property: Sort,
+    mode: ScanMode,
+) -> Result<Bytes> {
     match property {
         Sort::Key => {}
         Sort::Version => rows.sort_by_key(|row| row.version),
         Sort::CreateRevision => rows.sort_by_key(|row| row.create_revision),
-        Sort::Revision => rows.sort_by_key(|row| row.mod_revision),
-        Sort::Value => rows.sort_by(|a, b| a.value.cmp(&b.value)),
+        Sort::Revision => rows.sort_by_key(|row| row.revision),
+        Sort::Value => {
+            let mut read =
+                ReadAhead::rows(|| rows.iter().copied()).collect::<Result<Vec<_>, _>>()?;
+            read.sort_by(|(_, a), (_, b)| <[u8]>::cmp(a, b));
+            rows = read.into_iter().map(|(row, _)| row).collect();
+        }
     }
     if mode == ScanMode::Keys {
-        rows.iter_mut().for_each(|row| row.value = Default::default());
+        rows.iter_mut().for_each(|row| row.value = Value::default());
     }
+    let head = pb::RangeResponse { header: fields.header.take(), ..pb::RangeResponse::default() };
+    let mut chunk = RowMessage::of(&head);
+    chunk.add_rows(RANGE_ROWS, RowList::Collected(rows));
+    chunk.add_fields(&fields);
+    let mut response = RowMessage::default();
+    response.add_message(RANGE_RESPONSE, chunk);
+    response.frame()
 }
 
+/// The protobuf field number of `RangeStreamResponse.range_response`.
+const RANGE_RESPONSE: u32 = 1;
 /// The target size of a chunk. The last row of a chunk may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long a stream that is blocked on its client keeps its read view.
