@@ -199,6 +199,11 @@ impl FrameDecoder {
         self.frame_bytes_max = frame_bytes_max;
     }
 
+    /// Makes space for bytes that have arrived, so that the buffer grows only once for all chunks.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.buffer.reserve(bytes);
+    }
+
     /// Appends a copy of the next bytes of the stream. Retaining the chunk itself would pin its
     /// whole receive buffer.
     pub fn push(&mut self, chunk: &[u8]) {

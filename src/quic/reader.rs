@@ -135,6 +135,7 @@ impl FrameReader {
                     Err(Error::Truncated)
                 };
             };
+            self.decoder.reserve(self.chunks[..count].iter().map(Bytes::len).sum());
             for chunk in &mut self.chunks[..count] {
                 // Move the chunk out of the array, so that its receive buffer can be freed.
                 self.decoder.push(&std::mem::take(chunk));
