@@ -112,17 +112,21 @@ pub(super) fn has_space(call: &Call, bytes: usize) -> bool {
 /// call's deadline passes while it `holds_memory` for which other requests may be waiting.
 pub(super) async fn wait_for_space(call: &Call, bytes: usize, holds_memory: bool) -> Result<()> {
     responses::frame_length(bytes)?;
-    while !has_space(call, bytes) {
+    if has_space(call, bytes) {
+        return Ok(());
+    }
+    let mut capacity = Box::pin(call.budget.unread.wait_in_queue(bytes));
+    loop {
         if holds_memory && Instant::now() >= call.deadline {
             return Err(errors::TOO_MANY_REQUESTS.into());
         }
         if call.service().must_release_reader(false) {
             return Err(errors::RESPONSE_INTERRUPTED.into());
         }
-        let capacity = call.budget.unread.wait_for_capacity(ResponseKind::Unary);
-        let _ = Box::pin(timeout(Duration::from_secs(1), capacity)).await;
+        if Box::pin(timeout(Duration::from_secs(1), &mut capacity)).await.is_ok() {
+            return Ok(());
+        }
     }
-    Ok(())
 }
 
 /// Waits until `reservation` covers `bytes` of working memory. A request that already holds some

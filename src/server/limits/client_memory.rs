@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
+use super::response_queue::ResponseQueue;
 use crate::proto::report::LimitRejections;
 use crate::quic::{DescriptorBudget, Meter, MeterGuard, RejectionLog};
 use crate::server::MemoryBudget;
@@ -20,6 +21,7 @@ pub struct ClientMemory {
     pub(super) meter: Arc<Meter>,
     /// The unread responses within `meter`. Its limit is what they may use even if `meter` is full.
     pub(super) responses: Arc<Meter>,
+    pub(super) queue: ResponseQueue,
     /// The unread responses of native clients, which reduce the limit of `meter`.
     pub(super) native_responses: Arc<Meter>,
     /// The connections that were closed because their clients did not read.
@@ -40,6 +42,7 @@ impl ClientMemory {
         Arc::new(ClientMemory {
             responses: Meter::child_of(&meter, 4 * budget.response_bytes()),
             native_responses: Meter::new(budget.response_bytes()),
+            queue: ResponseQueue::default(),
             stalled_connections: AtomicU64::new(0),
             meter,
             budget,
@@ -103,6 +106,17 @@ impl ClientMemory {
         let other = self.meter.bytes().saturating_sub(self.responses.bytes());
         let free = (self.meter.bytes_max() / 100 * WATCHES_PERCENT).saturating_sub(other);
         (free / 2).max(self.responses.bytes_max())
+    }
+
+    /// The limit for unary responses, which is higher because reads have deadlines and must not
+    /// queue behind one event for thousands of watchers.
+    pub(super) fn unary_bytes_max(&self) -> usize {
+        let max = self.response_bytes_max();
+        max + max / 4
+    }
+
+    pub(super) fn has_unary_capacity(&self) -> bool {
+        self.responses.bytes() < self.unary_bytes_max()
     }
 
     /// The unread responses that must be freed before large ones can continue, with a margin.

@@ -7,7 +7,7 @@
 //! | QUIC handshakes, per address and in total | `gate` | the sender must validate its address, or is ignored |
 //! | QUIC connections, per principal and in total | `gate` | new connections are refused (a client needs only one) |
 //! | memory of etcd connections, streams and watches | `client_memory` | new ones wait or are rejected, starting with heavy users |
-//! | unread etcd responses, within that memory | `responses` | large responses wait, and clients that read nothing are disconnected |
+//! | unread etcd responses, within that memory | `responses`, `response_queue` | large responses wait, and clients that read nothing are disconnected |
 //! | TCP connections, by memory and file descriptors | `tcp` | new connections serve only monitoring and backups |
 //! | threads for slow work, per class | `slow_work` | requests wait |
 //! | CPU time for watch responses | `pace` | watch responses are delayed |
@@ -21,6 +21,7 @@ pub(super) mod gate;
 pub(super) mod handshakes;
 pub(super) mod pace;
 pub(super) mod ports;
+mod response_queue;
 pub(super) mod responses;
 pub(super) mod slow_work;
 pub(super) mod tcp;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::client_memory::ClientMemory;
 use crate::lock::Mutex;
@@ -82,9 +82,10 @@ impl UnreadResponses {
     /// Whether a response that is not small can be built now.
     pub fn has_capacity(&self, kind: ResponseKind) -> bool {
         let own = self.meters[kind as usize].bytes();
-        let max = self.memory.response_bytes_max();
-        // Reads have deadlines, and must not queue behind one event for thousands of watchers.
-        let max = if kind == ResponseKind::Unary { max + max / 4 } else { max };
+        let max = match kind {
+            ResponseKind::Unary => self.memory.unary_bytes_max(),
+            ResponseKind::Stream => self.memory.response_bytes_max(),
+        };
         // Counting its own bytes twice limits a connection to half of what other ones leave.
         own < CONNECTION_BYTES_MAX && self.memory.responses.bytes() + own < max
     }
@@ -101,6 +102,19 @@ impl UnreadResponses {
                 self.has_capacity(kind) || own.bytes() >= CONNECTION_BYTES_MAX
             };
             self.memory.responses.wait_until(has_memory).await;
+        }
+    }
+
+    /// Waits until a unary response of this size can be built, in the order of `response_queue`.
+    pub async fn wait_in_queue(&self, bytes: usize) {
+        let (since, kind) = (Instant::now(), ResponseKind::Unary);
+        while !self.has_capacity(kind) {
+            if self.memory.has_unary_capacity() {
+                // Only this connection is at its limit.
+                let _ = timeout(Duration::from_secs(1), self.wait_for_capacity(kind)).await;
+            } else {
+                self.memory.queue.wait(since, bytes).await;
+            }
         }
     }
 

@@ -140,14 +140,21 @@ impl TcpLimiter {
                 .is_some_and(|memory| memory.is_over_share(account.client_bytes()))
     }
 
-    /// Closes connections whenever they hold memory that the store or other clients need.
+    /// Closes connections whenever they hold memory that the store or other clients need, and
+    /// passes the memory to waiting responses.
     pub async fn reclaim_memory(self: Arc<TcpLimiter>) {
         let Some(memory) = &self.memory else { return };
-        loop {
-            memory.overcommitted.notified().await;
-            self.close_for_memory(memory);
-            sleep(RECLAIM_INTERVAL).await;
-            memory.check_commitment();
+        let close = async {
+            loop {
+                memory.overcommitted.notified().await;
+                self.close_for_memory(memory);
+                sleep(RECLAIM_INTERVAL).await;
+                memory.check_commitment();
+            }
+        };
+        tokio::select! {
+            () = close => {}
+            () = memory.queue.serve(memory) => {}
         }
     }
 

@@ -1,5 +1,7 @@
 //! etcd clients are limited by the memory that they use, not by fixed counts.
 
+use std::time::Duration;
+
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, text};
 use harness::{WAIT_TIMEOUT, binary};
@@ -72,6 +74,40 @@ async fn watchers_that_fill_the_memory_without_reading_fail_no_other_client() {
     ] {
         let response = timeout(WAIT_TIMEOUT, client.call(method, request)).await.unwrap().unwrap();
         assert!(response.contains(expected), "{method} {request}: {response:.200}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_read_bypasses_a_backlog_of_lists_that_are_not_read() {
+    let mut member = DropIn::new("n1");
+    member.env.push(("QUICRAFT_MEMORY_MAX", "64MiB".to_owned()));
+    member.start(binary());
+    let value = "v".repeat(100_000);
+    for row in 0..20 {
+        member.put(&format!("k{row:02}"), &value).await;
+    }
+    let mut http = Builder::new(TokioExecutor::new());
+    http.initial_stream_window_size(1024);
+    let local = tokio::task::LocalSet::new();
+    // The set keeps the unread responses open.
+    let mut stuck = tokio::task::JoinSet::new();
+    for _ in 0..200 {
+        let socket = TcpStream::connect(member.client).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let mut client = Connection::with_settings(&http, socket).await;
+        for _ in 0..2 {
+            let mut client = client.share();
+            let all = r#"key: "k" range_end: "l""#;
+            stuck.spawn_local_on(async move { client.open_stream("KV/Range", all).await }, &local);
+        }
+        // A round trip, so that the lists arrive before the reads below.
+        let _ = local.run_until(client.call("KV/Range", r#"key: "absent""#)).await;
+    }
+    let mut client = Connection::open(member.client).await;
+    for _ in 0..3 {
+        let read = client.open_stream("KV/Range", r#"key: "k0" range_end: "k1""#);
+        let mut response = timeout(Duration::from_secs(5), read).await.unwrap().unwrap();
+        assert!(text(&response.next().await.unwrap().unwrap()).contains("count:10"));
     }
 }
 
