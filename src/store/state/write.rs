@@ -251,14 +251,23 @@ impl WriteContext<'_> {
         }
         self.counts.transactions += u64::from(txn.steps.len() > 1);
         let mut has_changed = false;
-        for step in steps() {
-            match *step {
-                Step::Put { key, value, lease, .. } => {
-                    self.set(key, value, lease);
-                    has_changed = true;
+        for group in path.steps.chunks(WARM_UP_STEPS_MAX) {
+            let steps = group.iter().map(|&at| &txn.steps[at]);
+            if group.len() >= WARM_UP_STEPS_MIN {
+                self.space.warm_up(steps.clone().filter_map(|step| match *step {
+                    Step::Put { key, .. } => Some(key),
+                    Step::Delete { .. } | Step::If { .. } | Step::Select(_) => None,
+                }));
+            }
+            for step in steps {
+                match *step {
+                    Step::Put { key, value, lease, .. } => {
+                        self.set(key, value, lease);
+                        has_changed = true;
+                    }
+                    Step::Delete { keys, .. } => has_changed |= self.delete_range(&reader, &keys),
+                    Step::If { .. } | Step::Select(_) => {}
                 }
-                Step::Delete { keys, .. } => has_changed |= self.delete_range(&reader, &keys),
-                Step::If { .. } | Step::Select(_) => {}
             }
         }
         self.finish(has_changed);
@@ -306,3 +315,9 @@ impl WriteContext<'_> {
         Outcome::Done
     }
 }
+
+/// Fewer transaction steps than this have too few cache misses to gain from overlapping them.
+const WARM_UP_STEPS_MIN: usize = 8;
+/// The most steps whose keys are prefetched together. An insert walks past the adjacent keys that
+/// were added since the prefetch, so the cost of a group of ascending keys is quadratic.
+const WARM_UP_STEPS_MAX: usize = 32;

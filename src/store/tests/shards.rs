@@ -1,5 +1,6 @@
 //! Tests that a sharded store behaves exactly like a store with a single shard.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::history::{compact, compact_round, compacted, dir, save};
@@ -223,4 +224,21 @@ fn small_adjacent_shards_are_merged() {
     assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 1);
     let info = save(&mut client.store, &dir);
     assert_eq!(Store::load(&dir, &info.path, OPTIONS).unwrap().0.shards(), 1);
+}
+
+#[test]
+fn long_transactions_insert_their_keys_in_order() {
+    let mut client = Client::new();
+    let mut expected = BTreeSet::new();
+    // Scattered keys, runs in both directions within one gap, and a mix of old and new keys.
+    for (first, stride) in [(0_i32, 1000_i32), (5001, 1), (7999, -1), (0, 500)] {
+        let keys: Vec<_> = (0..100_i32).map(|it| (first + it * stride).to_be_bytes()).collect();
+        let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
+        let steps = keys.iter().map(|key| Step::Put { key, value, lease, previous: false });
+        client.write(Op::Transact(Txn { steps: steps.collect() }));
+        expected.extend(keys.iter().map(|key| key.to_vec()));
+    }
+    let (reader, all) = (client.store.reader(), KeyRange::ALL);
+    let rows = reader.scan(Range::of(&all), reader.latest());
+    assert_eq!(rows.map(|row| row.key.to_vec()).collect::<Vec<_>>(), Vec::from_iter(expected));
 }
