@@ -277,7 +277,10 @@ impl Store {
     /// overlap instead of occurring one by one. Has no visible effect.
     pub fn warm_up<'a>(&mut self, commands: impl Iterator<Item = &'a Command<'a>>) {
         let keys = commands.filter_map(|command| match command {
-            Command::Write { op, .. } | Command::WriteOnce { op, .. } => op.key(),
+            Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
+                // A long transaction prefetches its other keys while it is applied.
+                op.key().or_else(|| op.puts().next().map(|(key, _)| key))
+            }
             Command::Clock { .. }
             | Command::Compact { .. }
             | Command::RaiseLevel { .. }
