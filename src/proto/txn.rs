@@ -326,10 +326,7 @@ impl<'a> Txn<'a> {
                     either.join(self.writes_of(second)?);
                     all.add(either)?;
                 }
-                Step::Put { key, .. } => {
-                    all.check_put(key)?;
-                    all.puts.insert(key);
-                }
+                Step::Put { key, .. } => all.add_put(key)?,
                 Step::Delete { keys, .. } => {
                     all.check_delete(keys)?;
                     all.add_delete(*keys);
@@ -375,10 +372,18 @@ impl<'a> Writes<'a> {
     }
 
     fn check_put(&self, key: &'a [u8]) -> Result<(), TxnError> {
-        let collides = self.puts.contains(key)
-            || self.deleted_keys.contains(key)
-            || self.range_before(key).is_some_and(|range| range.contains(key));
+        let collides = self.deletes(key) || self.puts.contains(key);
         if collides { Err(TxnError::DuplicateKey) } else { Ok(()) }
+    }
+
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), TxnError> {
+        let collides = self.deletes(key) || !self.puts.insert(key);
+        if collides { Err(TxnError::DuplicateKey) } else { Ok(()) }
+    }
+
+    fn deletes(&self, key: &'a [u8]) -> bool {
+        self.deleted_keys.contains(key)
+            || self.range_before(key).is_some_and(|range| range.contains(key))
     }
 
     fn check_delete(&self, range: &KeyRange<'a>) -> Result<(), TxnError> {
