@@ -14,8 +14,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
 use crate::lock::Mutex;
-use crate::pki::{Certificate, Identity, IdentityKind, Problem, Role};
-use crate::proto::certificate_use::CertificateIssuer;
+use crate::pki::{Identity, Problem, Role};
 use crate::quic::{self, Keyring};
 use crate::server::{Caller, CertificateUse, EtcdPort, Service};
 use crate::tls::{self, CertificateInvalid, External, ExternalKeyring};
@@ -115,6 +114,8 @@ impl ClientCertificates {
         let reason = quic::chain_invalidated(chain, &self.keyring).await;
         let CertificateInvalid::Expired { name, .. } = reason.clone() else { return reason };
         let Ok(certificate) = tls::certificate(chain) else { return reason };
+        let Ok(identity) = certificate.identity() else { return reason };
+        let mut latest = certificate.serial.clone();
         let serials: Vec<_> = chain.iter().filter_map(|it| tls::serial_and_validity(it)).collect();
         loop {
             let current = self.keyring.current();
@@ -126,7 +127,7 @@ impl ClientCertificates {
             if authority.as_ref().is_none_or(|id| !current.authority_ids().contains(id)) {
                 return CertificateInvalid::Untrusted { name };
             }
-            if !has_successor(service, &certificate) {
+            if !follow_renewals(service, identity.name(), &mut latest) {
                 return reason;
             }
             tokio::select! {
@@ -169,19 +170,14 @@ impl ClientCertificates {
     }
 }
 
-/// Whether the cluster has issued a certificate with the same name and role that is still valid.
-fn has_successor(service: &Service, certificate: &Certificate) -> bool {
-    let Ok(identity) = certificate.identity() else { return false };
-    let IdentityKind::Client { name, role } = &identity.who else { return false };
+/// Advances `serial` to its latest renewal, and returns whether that certificate is valid.
+fn follow_renewals(service: &Service, client: &str, serial: &mut String) -> bool {
     // A node without metadata serves no data.
     let Some(metadata) = service.metadata() else { return true };
-    let (role, credentials) = (Some(role.to_string()), service.credentials());
-    metadata.certificates.of(name).iter().any(|record| {
-        record.issuer == CertificateIssuer::Cluster
-            && record.role == role
-            && record.expires_ms / 1000 >= UnixTime::now().as_secs()
-            && !credentials.lists_serial(&record.serial)
-    })
+    let Some(latest) = metadata.certificates.latest_renewal(client, serial) else { return false };
+    serial.clone_from(&latest.serial);
+    latest.expires_ms / 1000 >= UnixTime::now().as_secs()
+        && !service.credentials().lists_serial(serial)
 }
 
 /// How long watches have to report their progress before their connection is closed.

@@ -83,6 +83,7 @@ where
         if !is_stopping && stop.as_mut().poll(context).is_ready() {
             is_stopping = true;
             connection.frames.start_shutdown();
+            connection.timer.as_mut().reset(Instant::now() + connection.keep_alive.period());
         }
         connection.poll(context, &spawn)
     });
@@ -249,6 +250,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         while self.timer.as_mut().poll(context).is_ready() {
             self.timer.as_mut().reset(Instant::now() + self.keep_alive.period());
             self.frames.ack_bandwidth_ping();
+            // A client must not keep a superseded certificate in use by ignoring the PING.
+            self.frames.maybe_start_draining();
             let mut streams = self.frames.streams.lock();
             match self.keep_alive.tick() {
                 Action::None => {}

@@ -80,6 +80,14 @@ impl Frames {
         frame::write(out, frame::PING, 0, 0, &SHUTDOWN_PING);
     }
 
+    /// Stops accepting requests, if a shutdown has been announced.
+    pub(super) fn maybe_start_draining(&mut self) {
+        if self.shutdown == Shutdown::Announced {
+            self.shutdown = Shutdown::Draining(self.last);
+            frame::go_away(&mut self.streams.lock().out, self.last, ErrorCode::NoError);
+        }
+    }
+
     /// Whether a graceful shutdown has reached the point at which no more requests are accepted.
     pub(super) fn is_draining(&self) -> bool {
         matches!(self.shutdown, Shutdown::Draining(_))
@@ -310,12 +318,10 @@ impl Frames {
             self.on_write(0);
             return Ok(());
         }
-        let out = &mut self.streams.lock().out;
         if !header.has(frame::ACK) {
-            frame::write(out, frame::PING, frame::ACK, 0, payload);
-        } else if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
-            self.shutdown = Shutdown::Draining(self.last);
-            frame::go_away(out, self.last, ErrorCode::NoError);
+            frame::write(&mut self.streams.lock().out, frame::PING, frame::ACK, 0, payload);
+        } else if payload == SHUTDOWN_PING {
+            self.maybe_start_draining();
         }
         Ok(())
     }

@@ -36,6 +36,19 @@ impl CertificateTable {
         &rest[..rest.partition_point(|it| it.name == name)]
     }
 
+    /// The last certificate in the chain of renewals that starts with `serial`. A successor is the
+    /// last certificate that was issued before its predecessor was recorded as renewed.
+    pub fn latest_renewal(&self, name: &str, serial: &str) -> Option<&CertificateRecord> {
+        let records = self.of(name);
+        let first = records.iter().find(|it| it.serial == serial);
+        let chain = std::iter::successors(first, |old| {
+            let period = old.issued_ms.checked_add(1)?..=old.renewed_ms?;
+            let issued = records.iter().filter(|it| period.contains(&it.issued_ms));
+            issued.filter(|it| it.role == old.role).max_by_key(|it| it.issued_ms)
+        });
+        chain.last()
+    }
+
     /// Replaces the abbreviated name of each client of an external CA with its common name.
     pub fn resolve_common_names(&self, stamps: &mut [(u64, Stamp)]) {
         for (_, stamp) in stamps {
@@ -182,5 +195,24 @@ mod tests {
         assert_eq!(table.of("busy"), &many[1..]);
         let long = record(&"x".repeat(TEXT_BYTES_MAX + 1), 1, 1);
         assert_eq!(table.record(&[long], 0), Err(UsersRefusal::Invalid));
+    }
+
+    #[test]
+    fn a_chain_of_renewals_omits_other_certificates_with_the_same_name() {
+        let mut table = CertificateTable::default();
+        let all = [("a1", 10, Some(31)), ("b1", 20, Some(61)), ("a2", 30, Some(51))];
+        for (serial, issued_ms, renewed_ms) in
+            all.into_iter().chain([("a3", 50, None), ("b2", 60, None)])
+        {
+            let serial = serial.to_owned();
+            table.merge(&CertificateRecord {
+                serial,
+                issued_ms,
+                renewed_ms,
+                ..record("a", 100, 5)
+            });
+        }
+        let latest = |serial| table.latest_renewal("a", serial).map(|it| it.serial.as_str());
+        assert_eq!(["a1", "a3", "b1", "c"].map(latest), [Some("a3"), Some("a3"), Some("b2"), None]);
     }
 }
