@@ -130,11 +130,9 @@ pub(crate) async fn defragment(
 ) -> Result<pb::DefragmentResponse> {
     call.authorize(Verb::Manage)?;
     call.try_catch_up().await;
-    // A snapshot transfer keeps the replaced files on the disk, also if it starts in the meantime.
-    let transfers = &call.service().snapshots.transfers;
-    transfers.closed().await;
+    // A snapshot transfer would keep the replaced files on the disk.
+    call.service().snapshots.transfers.closed().await;
     call.service().defragment().await.map_err(errors::of_write)?;
-    transfers.closed().await;
     Ok(pb::DefragmentResponse { header: None })
 }
 
