@@ -17,8 +17,8 @@ use crate::text::shell_quote;
 
 /// Returns the cause and the remedy if access was denied and `data` has files of another user.
 pub(crate) fn ownership_advice(error: &Error, data: &Path) -> Option<String> {
-    // A rejected takeover keeps no cause, so the permissions of the files decide alone.
-    if !is_permission_denied(error) && !matches!(error, Error::Refused(_)) {
+    // These variants keep no cause, so the permissions of the files decide alone.
+    if !is_permission_denied(error) && !matches!(error, Error::Refused(_) | Error::Invalid(_)) {
         return None;
     }
     // With etcd's flags, the node also writes files outside its own subdirectory.
