@@ -33,6 +33,8 @@ pub(super) struct Suspicion {
     age_ticks: u32,
     /// The age at which this node campaigns next; `None` while it still follows the leader.
     campaign_at: Option<u32>,
+    /// Whether a candidate has been given the time for a second attempt.
+    has_allowed_retry: bool,
     /// The first pre-vote request that arrived while this node still followed the leader.
     deferred: Option<Message>,
 }
@@ -74,6 +76,7 @@ impl Raft {
             network_ticks,
             age_ticks: 0,
             campaign_at: None,
+            has_allowed_retry: false,
             deferred: None,
         });
     }
@@ -164,8 +167,14 @@ impl Raft {
     /// nodes that both won a pre-vote would split the vote. If their requests cross, only the node
     /// that `has_priority` continues.
     pub(super) fn yield_to_candidate(&mut self, has_priority: bool) {
-        if let Some(Suspicion { leader, term, is_hinted, campaign_at: Some(_), .. }) =
-            self.suspicion
+        if let Some(Suspicion {
+            leader,
+            term,
+            is_hinted,
+            campaign_at: Some(_),
+            has_allowed_retry: false,
+            ..
+        }) = self.suspicion
             && term == self.hard.term
             && !(has_priority && matches!(self.role, Role::Candidate(_)))
         {
@@ -173,6 +182,8 @@ impl Raft {
             // Only a hint carries a measured round trip. Otherwise, allow the candidate to retry.
             let turns = if is_hinted { 1 } else { self.log.membership().voters.len() + 1 };
             self.schedule_campaign(self.rank(leader) + turns);
+            // A candidate that cannot win must not postpone this campaign again and again.
+            self.suspicion.iter_mut().for_each(|it| it.has_allowed_retry = !is_hinted);
         }
     }
 
