@@ -97,13 +97,15 @@ impl LinkContext {
 #[derive(Default)]
 pub(crate) struct LinkState {
     pub(crate) dialed: Option<Established>,
-    pub(crate) reverse: Option<Established>,
+    /// The reverse links while the peer cannot be dialed, and while it is the leader.
+    fallback: Option<Established>,
+    to_leader: Option<Established>,
 }
 
 impl LinkState {
     /// The connection in use.
     pub(crate) fn current(&self) -> Option<&Established> {
-        self.reverse.as_ref().or(self.dialed.as_ref())
+        self.to_leader.as_ref().or(self.fallback.as_ref()).or(self.dialed.as_ref())
     }
 }
 
@@ -153,7 +155,7 @@ pub(crate) struct Dialler {
 impl Dialler {
     /// Connects and reconnects until the task is aborted.
     pub(crate) async fn run(self) {
-        tokio::join!(self.run_dialed(), self.run_reverse());
+        tokio::join!(self.run_dialed(), self.run_fallback(), self.follow_leader());
     }
 
     async fn run_dialed(&self) {
@@ -292,7 +294,7 @@ impl Dialler {
 
     /// Notifies Raft that the dialed connection has changed, if the link sends on it.
     fn on_messages_lost(&self) {
-        if self.up.lock().reverse.is_none() {
+        if self.up.lock().fallback.is_none() {
             self.context.service.inbox.update(|input| input.unreachable.push(self.to));
         }
     }

@@ -76,12 +76,7 @@ impl Forwarder {
 
     /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        let is_idle = self.pending() == 0;
-        self.stream.take_if(|stream| {
-            let is_other = |link: Connection| link.stable_id() != stream.connection_id;
-            stream.writer.is_closed()
-                || is_idle && links.connection(stream.to).is_some_and(is_other)
-        });
+        self.stream.take_if(|stream| stream.writer.is_closed() || stream.should_move(links));
         for forward in forwards.drain(..) {
             if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
                 let connection = links.connection(forward.to);
@@ -101,8 +96,7 @@ impl Forwarder {
 /// The forwarding stream to one leader.
 struct ForwardStream {
     to: NodeId,
-    /// When the link changes its connection, the stream follows once no request is pending.
-    connection_id: usize,
+    connection: Connection,
     writer: FrameWriter,
     /// The most recently assigned request ID.
     next: u64,
@@ -124,9 +118,15 @@ impl ForwardStream {
     ) -> ForwardStream {
         let (writer, driver) = FrameWriter::new(queue_bytes_max);
         let open = Arc::<Pending>::default();
-        let connection_id = connection.stable_id();
-        task::spawn(run(connection, driver, Arc::clone(&open), responses));
-        ForwardStream { to, connection_id, writer, next: 0, head: Vec::new(), open }
+        task::spawn(run(connection.clone(), driver, Arc::clone(&open), responses));
+        ForwardStream { to, connection, writer, next: 0, head: Vec::new(), open }
+    }
+
+    /// Whether to follow the link to another connection. Pending requests delay that, except on an
+    /// accepted connection, which may be dead without being closed.
+    fn should_move(&self, links: &Links) -> bool {
+        links.connection(self.to).is_some_and(|it| it.stable_id() != self.connection.stable_id())
+            && (self.connection.side().is_server() || self.open.0.lock().is_empty())
     }
 
     fn send(&mut self, forward: Forward) {

@@ -17,19 +17,22 @@ use tokio::time::{sleep, timeout};
 use super::{BACKOFF_MAX, Dialler, Established, OPEN_TIMEOUT, STABLE_AFTER, wait_silent};
 use crate::quic::fallback::PathMonitor;
 
+#[derive(Clone, Copy)]
+enum Purpose {
+    Leader,
+    Fallback,
+}
+
 impl Dialler {
-    /// Maintains a reverse link whenever it has a use.
-    pub(super) async fn run_reverse(&self) {
+    /// Maintains a reverse link whenever the dialed connection is unusable.
+    pub(super) async fn run_fallback(&self) {
         loop {
-            tokio::select! {
-                () = self.wait_until_dialed(false) => self.set_reverse(None),
-                () = self.follow_leader() => {}
-            }
+            self.wait_until_dialed(false).await;
             tokio::select! {
                 () = self.wait_until_stable() => {}
-                () = self.replace_dialed() => {}
+                () = self.maintain_fallback() => {}
             }
-            self.set_reverse(None);
+            self.set_reverse(Purpose::Fallback, None);
             self.set_reachable_by(None);
         }
     }
@@ -50,8 +53,7 @@ impl Dialler {
         }
     }
 
-    /// Maintains a reverse link whenever the dialed connection is unusable.
-    async fn replace_dialed(&self) {
+    async fn maintain_fallback(&self) {
         // A peer that has just started, or was partitioned, can usually be dialed a moment later.
         self.responsive_incoming().await;
         sleep(DIAL_GRACE).await;
@@ -64,7 +66,7 @@ impl Dialler {
                 let text = format!("{name} cannot be dialed: using the connection that it opened");
                 self.report(&mut reported, text);
                 self.set_reachable_by(Some(connection));
-                self.send_on(up).await;
+                self.send_on(Purpose::Fallback, up).await;
                 self.set_reachable_by(None);
             }
             sleep(BACKOFF_MAX).await;
@@ -72,7 +74,7 @@ impl Dialler {
     }
 
     /// Maintains a reverse link whenever the peer is the leader.
-    async fn follow_leader(&self) {
+    pub(super) async fn follow_leader(&self) {
         loop {
             self.wait_until_leader(true).await;
             let respond = async {
@@ -81,12 +83,12 @@ impl Dialler {
                 if let Ok(up) = self.open_streams(self.responsive_incoming().await).await {
                     // The leader discards a forwarding stream that overtakes the hello.
                     sleep(BACKOFF_MAX + 2 * up.connection.rtt()).await;
-                    self.send_on(up).await;
+                    self.send_on(Purpose::Leader, up).await;
                 }
             };
             tokio::select! {
                 () = respond => {}
-                () = self.wait_until_leader(false) => self.set_reverse(None),
+                () = self.wait_until_leader(false) => self.set_reverse(Purpose::Leader, None),
             }
         }
     }
@@ -98,15 +100,15 @@ impl Dialler {
     }
 
     /// Uses a reverse link until its connection is closed or unresponsive.
-    async fn send_on(&self, up: Established) {
+    async fn send_on(&self, purpose: Purpose, up: Established) {
         let (connection, is_bound) = (up.connection.clone(), up.is_bound);
-        self.set_reverse(Some(up));
+        self.set_reverse(purpose, Some(up));
         let mut monitor = PathMonitor::new(None, &connection);
         tokio::select! {
             _ = connection.closed() => {}
             () = wait_silent(&mut monitor, &self.context.service.pulse) => {}
         }
-        self.set_reverse(None);
+        self.set_reverse(purpose, None);
         if let Some(ConnectionError::ApplicationClosed(closed)) = connection.close_reason() {
             self.maybe_shut_down(&closed, is_bound);
         }
@@ -130,9 +132,12 @@ impl Dialler {
         }
     }
 
-    fn set_reverse(&self, up: Option<Established>) {
+    fn set_reverse(&self, purpose: Purpose, up: Option<Established>) {
         let is_up = up.is_some();
-        let previous = std::mem::replace(&mut self.up.lock().reverse, up);
+        let previous = match purpose {
+            Purpose::Leader => std::mem::replace(&mut self.up.lock().to_leader, up),
+            Purpose::Fallback => std::mem::replace(&mut self.up.lock().fallback, up),
+        };
         if is_up || previous.is_some() {
             // Messages on the previous connection may be lost or overtaken.
             self.context.service.inbox.update(|input| {
