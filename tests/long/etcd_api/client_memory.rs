@@ -1,7 +1,5 @@
 //! etcd clients are limited by the memory that they use, not by fixed counts.
 
-use std::time::Duration;
-
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, text};
 use harness::{WAIT_TIMEOUT, binary};
@@ -100,15 +98,15 @@ async fn a_large_read_bypasses_a_backlog_of_lists_that_are_not_read() {
             let all = r#"key: "k" range_end: "l""#;
             stuck.spawn_local_on(async move { client.open_stream("KV/Range", all).await }, &local);
         }
-        // A round trip, so that the lists arrive before the reads below.
+        // A round trip, so that the lists arrive before the read below.
         let _ = local.run_until(client.call("KV/Range", r#"key: "absent""#)).await;
     }
     let mut client = Connection::open(member.client).await;
-    for _ in 0..3 {
-        let read = client.open_stream("KV/Range", r#"key: "k0" range_end: "k1""#);
-        let mut response = timeout(Duration::from_secs(5), read).await.unwrap().unwrap();
-        assert!(text(&response.next().await.unwrap().unwrap()).contains("count:10"));
-    }
+    let read = client.open_stream("KV/Range", r#"key: "k0" range_end: "k1""#);
+    let mut response = local.run_until(timeout(WAIT_TIMEOUT, read)).await.unwrap().unwrap();
+    let started: Vec<_> = std::iter::from_fn(|| stuck.try_join_next()).collect();
+    assert!(stuck.len() > started.len() / 4, "the read waited for {} lists", started.len());
+    assert!(text(&response.next().await.unwrap().unwrap()).contains("count:10"));
 }
 
 #[tokio::test]
