@@ -9,8 +9,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::response_queue::ResponseQueue;
 use crate::proto::report::LimitRejections;
@@ -119,6 +121,20 @@ impl ClientMemory {
         self.responses.bytes() < self.unary_bytes_max()
     }
 
+    /// Passes freed memory to the waiting unary responses. Never returns.
+    pub(super) async fn serve_queue(&self) {
+        let has_memory = || async {
+            if self.has_unary_capacity() {
+                return true;
+            }
+            self.overcommitted.notify_one();
+            let freed = self.responses.wait_until(|| self.has_unary_capacity());
+            let _ = timeout(POLL_INTERVAL, freed).await;
+            false
+        };
+        self.queue.serve(has_memory).await;
+    }
+
     /// The unread responses that must be freed before large ones can continue, with a margin.
     pub(super) fn missing_response_bytes(&self) -> usize {
         let max = self.response_bytes_max();
@@ -198,3 +214,5 @@ const WATCHES_PERCENT: usize = 80;
 const CONNECTIONS_PERCENT: usize = 93;
 /// About ten watches, which is enough for a client's locks and elections.
 const FEW_WATCHES_BYTES: usize = 4 << 10;
+/// How often waiting responses check for stalled connections and for a higher limit.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::client_memory::ClientMemory;
 use crate::lock::Mutex;
 
 #[derive(Default)]
@@ -35,17 +34,15 @@ impl ResponseQueue {
         drop(woken.await);
     }
 
-    /// Wakes one request at a time while there is memory. Never returns.
-    pub(super) async fn serve(&self, memory: &ClientMemory) {
+    /// Wakes one request at a time whenever `has_memory`, which may wait briefly. Never returns.
+    pub(super) async fn serve<F: Future<Output = bool>>(&self, has_memory: impl Fn() -> F) {
         let mut step = 0;
         loop {
             if !self.has_waiters() {
                 self.added.notified().await;
-            } else if !memory.has_unary_capacity() {
-                memory.overcommitted.notify_one();
-                let freed = memory.responses.wait_until(|| memory.has_unary_capacity());
-                let _ = timeout(POLL_INTERVAL, freed).await;
-            } else if let Some(waiter) = self.select(step) {
+            } else if has_memory().await
+                && let Some(waiter) = self.select(step)
+            {
                 step = (step + 1) % 3;
                 let (running, has_run) = oneshot::channel();
                 drop(waiter.wake.send(running));
@@ -73,7 +70,5 @@ impl ResponseQueue {
     }
 }
 
-/// How often to check for stalled connections and for a higher limit.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request that was woken but has not run can delay the next one.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(1);

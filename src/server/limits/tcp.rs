@@ -154,7 +154,7 @@ impl TcpLimiter {
         };
         tokio::select! {
             () = close => {}
-            () = memory.queue.serve(memory) => {}
+            () = memory.serve_queue() => {}
         }
     }
 
