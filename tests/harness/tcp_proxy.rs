@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -16,6 +16,7 @@ use crate::ports::free_port;
 pub struct TcpProxy {
     pub address: String,
     accepted: Arc<AtomicUsize>,
+    inbound_bytes: Arc<AtomicUsize>,
     resets: mpsc::UnboundedSender<()>,
 }
 
@@ -27,6 +28,8 @@ impl TcpProxy {
         let (resets, mut requested) = mpsc::unbounded_channel();
         let accepted = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&accepted);
+        let inbound_bytes = Arc::new(AtomicUsize::new(0));
+        let bytes = Arc::clone(&inbound_bytes);
         let serve = async move {
             let listener = TcpListener::from_std(listener).unwrap();
             let mut connections = JoinSet::new();
@@ -34,7 +37,7 @@ impl TcpProxy {
                 tokio::select! {
                     Ok((stream, _)) = listener.accept() => {
                         count.fetch_add(1, Ordering::Relaxed);
-                        connections.spawn(forward(stream, target.clone()));
+                        connections.spawn(forward(stream, target.clone(), Arc::clone(&bytes)));
                     }
                     request = requested.recv() => match request {
                         Some(()) => connections.abort_all(),
@@ -45,12 +48,17 @@ impl TcpProxy {
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         thread::spawn(move || runtime.block_on(serve));
-        TcpProxy { address, accepted, resets }
+        TcpProxy { address, accepted, inbound_bytes, resets }
     }
 
     /// The number of connections so far.
     pub fn accepted(&self) -> usize {
         self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that have been forwarded to the target.
+    pub fn inbound_bytes(&self) -> usize {
+        self.inbound_bytes.load(Ordering::Relaxed)
     }
 
     /// Closes the open connections.
@@ -59,9 +67,27 @@ impl TcpProxy {
     }
 }
 
-async fn forward(mut front: TcpStream, target: String) -> std::io::Result<()> {
+async fn forward(
+    mut front: TcpStream,
+    target: String,
+    bytes: Arc<AtomicUsize>,
+) -> std::io::Result<()> {
     let mut back = TcpStream::connect(target).await?;
     front.set_nodelay(true)?;
     back.set_nodelay(true)?;
-    copy_bidirectional(&mut front, &mut back).await.map(drop)
+    let ((mut from_front, mut to_front), (mut from_back, mut to_back)) =
+        (front.split(), back.split());
+    let inbound = async {
+        let mut buffer = vec![0; 8 << 10];
+        while let read @ 1.. = from_front.read(&mut buffer).await? {
+            bytes.fetch_add(read, Ordering::Relaxed);
+            to_back.write_all(&buffer[..read]).await?;
+        }
+        to_back.shutdown().await
+    };
+    let outbound = async {
+        copy(&mut from_back, &mut to_front).await?;
+        to_front.shutdown().await
+    };
+    tokio::try_join!(inbound, outbound).map(drop)
 }

@@ -6,4 +6,5 @@ mod high_latency;
 pub(crate) mod malformed_frames;
 mod protocol_versions;
 mod relayed_modes;
+mod reverse_links;
 mod tcp_fallback;
