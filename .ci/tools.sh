@@ -3,8 +3,6 @@
 
 tools=$PWD/target/tools/usr/bin
 export ETCD=${ETCD:-$tools/etcd} ETCDCTL=${ETCDCTL:-$tools/etcdctl}
-# For the release binary. One codegen unit takes the least CPU time.
-export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 
 # unpack PACKAGE: unpacks a Debian package in target/tools. Installing it could start a service.
 unpack() (
