@@ -547,7 +547,7 @@ async fn read_hello(
 /// Timeout for the hello on a new connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member's connection stays open. Its messages are already ignored.
-pub(super) const REMOVAL_GRACE: Duration = Duration::from_millis(200);
+const REMOVAL_GRACE: Duration = Duration::from_millis(200);
 /// Maximum peer frame size: the largest entry, preceded by a full message of small entries.
 const PEER_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
 /// Maximum hello size. A hello lists all initial members, but its sender may be an unknown peer.

@@ -105,7 +105,12 @@ pub(crate) struct LinkState {
 impl LinkState {
     /// The connection in use.
     pub(crate) fn current(&self) -> Option<&Established> {
-        self.to_leader.as_ref().or(self.fallback.as_ref()).or(self.dialed.as_ref())
+        self.to_leader.as_ref().or(self.own())
+    }
+
+    /// The dialed connection, or its replacement.
+    pub(crate) fn own(&self) -> Option<&Established> {
+        self.fallback.as_ref().or(self.dialed.as_ref())
     }
 }
 

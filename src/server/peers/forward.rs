@@ -35,6 +35,9 @@ use crate::task;
 /// Forwards client requests to the current leader.
 pub(crate) struct Forwarder {
     stream: Option<ForwardStream>,
+    /// Membership changes use this node's connection, because the leader closes its own connection
+    /// to a removed member before it responds.
+    management: Option<ForwardStream>,
     /// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
     queue_bytes_max: usize,
     responses: Arc<Responses>,
@@ -56,7 +59,7 @@ impl Responses {
 impl Forwarder {
     pub(crate) fn new(queue_bytes_max: usize, notifier: Notifier) -> Forwarder {
         let responses = Arc::new(Responses { arrived: Mutex::default(), notifier });
-        Forwarder { stream: None, queue_bytes_max, responses }
+        Forwarder { stream: None, management: None, queue_bytes_max, responses }
     }
 
     /// The responses that have arrived, for the caller to deliver.
@@ -64,28 +67,32 @@ impl Forwarder {
         self.responses.take()
     }
 
-    /// The number of requests that the leader has yet to respond to.
+    /// The number of writes and lease requests that the leader has yet to respond to.
     pub(crate) fn pending(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.open.0.lock().len())
     }
 
-    /// Drops the stream if its target is no longer the leader.
+    /// Drops the streams if their target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
         self.stream.take_if(|stream| Some(stream.to) != leader);
+        self.management.take_if(|stream| Some(stream.to) != leader);
     }
 
     /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        self.stream.take_if(|stream| stream.writer.is_closed() || stream.should_move(links));
+        self.stream.take_if(|stream| stream.is_outdated(links.connection(stream.to)));
+        self.management.take_if(|stream| stream.is_outdated(links.own_connection(stream.to)));
         for forward in forwards.drain(..) {
-            if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
-                let connection = links.connection(forward.to);
+            let is_management = matches!(forward.what, Forwarded::Manage(_));
+            let stream = if is_management { &mut self.management } else { &mut self.stream };
+            if stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
+                let connect = if is_management { Links::own_connection } else { Links::connection };
                 let responses = Arc::clone(&self.responses);
                 let open =
                     |it| ForwardStream::open(forward.to, it, self.queue_bytes_max, responses);
-                self.stream = connection.map(open);
+                *stream = connect(links, forward.to).map(open);
             }
-            match &mut self.stream {
+            match stream {
                 Some(stream) => stream.send(forward),
                 None => forward.responder.refuse(Refusal::NotLeader { leader: None }),
             }
@@ -122,11 +129,12 @@ impl ForwardStream {
         ForwardStream { to, connection, writer, next: 0, head: Vec::new(), open }
     }
 
-    /// Whether to follow the link to another connection. Pending requests delay that, except on an
-    /// accepted connection, which may be dead without being closed.
-    fn should_move(&self, links: &Links) -> bool {
-        links.connection(self.to).is_some_and(|it| it.stable_id() != self.connection.stable_id())
-            && (self.connection.side().is_server() || self.open.0.lock().is_empty())
+    /// Whether the stream is closed, or must follow its link to another connection. Pending
+    /// requests delay a move, except from an accepted connection, which may be dead but not closed.
+    fn is_outdated(&self, link: Option<Connection>) -> bool {
+        let has_moved = link.is_some_and(|it| it.stable_id() != self.connection.stable_id());
+        self.writer.is_closed()
+            || has_moved && (self.connection.side().is_server() || self.open.0.lock().is_empty())
     }
 
     fn send(&mut self, forward: Forward) {

@@ -16,9 +16,8 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::accept::REMOVAL_GRACE;
 use super::dialler::{Dialler, Established, LinkContext, LinkState};
 use crate::lock::Mutex;
 use crate::node::Peer;
@@ -60,10 +59,9 @@ impl Links {
         }
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
         self.context.service.monitoring.traffic.follow(&ids);
-        let outdated = self.links.extract_if(.., |id, link| {
-            peers.get(id).is_none_or(|peer| peer.name != link.name || !link.targets(peer.data))
+        self.links.retain(|id, link| {
+            peers.get(id).is_some_and(|peer| peer.name == link.name && link.targets(peer.data))
         });
-        outdated.for_each(|(_, link)| link.close());
         for (id, Peer { name, data, addresses }) in peers {
             if let Some(link) = self.links.get_mut(&id) {
                 // Keep an open connection. The new addresses are used for the next reconnect.
@@ -162,6 +160,12 @@ impl Links {
         self.links.get(&peer).and_then(Link::up).map(|up| up.connection)
     }
 
+    /// Like [`Links::connection`], but prefers the dialed connection even to the leader.
+    pub(crate) fn own_connection(&self, peer: NodeId) -> Option<Connection> {
+        let up = self.links.get(&peer)?.up.lock();
+        up.own().or(up.current()).map(|up| up.connection.clone())
+    }
+
     /// Waits briefly for queued messages to be sent before shutdown.
     pub(crate) async fn flush(&self) {
         for _ in 0..FLUSH_ROUNDS {
@@ -180,13 +184,9 @@ impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
         if let Some(up) = &self.up.lock().dialed {
-            close(&up.connection);
+            up.connection.close(Closing::Done.into(), b"not needed any more");
         }
     }
-}
-
-fn close(connection: &Connection) {
-    connection.close(Closing::Done.into(), b"not needed any more");
 }
 
 impl Link {
@@ -197,17 +197,6 @@ impl Link {
 
     fn up(&self) -> Option<Established> {
         self.up.lock().current().cloned()
-    }
-
-    /// Closes the link late enough that a member that has forwarded its own removal on this
-    /// connection gets the response.
-    fn close(self) {
-        if let Some(up) = self.up.lock().dialed.take() {
-            task::spawn(async move {
-                let _ = timeout(REMOVAL_GRACE, up.connection.closed()).await;
-                close(&up.connection);
-            });
-        }
     }
 }
 

@@ -5,12 +5,10 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::Manage;
 
 test_native_and_etcd! {
-    a_follower_forwards_writes_and_its_own_removal_on_the_connection_of_its_leader,
+    a_follower_uses_the_connection_of_its_leader_and_can_still_remove_itself,
 }
 
-async fn a_follower_forwards_writes_and_its_own_removal_on_the_connection_of_its_leader(
-    mode: Bootstrap,
-) {
+async fn a_follower_uses_the_connection_of_its_leader_and_can_still_remove_itself(mode: Bootstrap) {
     let builder = Cluster::builder().mode(mode).size(3).settings("election_timeout = \"3s\"");
     let mut cluster = builder.configure();
     let proxies = [0, 1, 2].map(|node| TcpProxy::start(cluster.peer_endpoint(node)));
