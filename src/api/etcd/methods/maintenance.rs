@@ -131,7 +131,11 @@ pub(crate) async fn defragment(
     call.authorize(Verb::Manage)?;
     call.try_catch_up().await;
     // A snapshot transfer would keep the replaced files on the disk.
-    call.service().snapshots.transfers.closed().await;
+    let transfers = &call.service().snapshots.transfers;
+    if !transfers.is_closed() {
+        tracing::info!("the defragmentation is waiting for snapshot transfers to finish");
+        transfers.closed().await;
+    }
     call.service().defragment().await.map_err(errors::of_write)?;
     Ok(pb::DefragmentResponse { header: None })
 }
