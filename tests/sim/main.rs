@@ -2,10 +2,10 @@
 //! and wire format are the production code. Disks, network and clocks are simulated, with faults
 //! chosen by a seed.
 //!
-//! `cargo test --release --test sim -- --seeds N --events M [--first S] [--threads T] [--floor
-//! EVENTS-PER-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, and `--wan`
-//! measures multi-region latency. `--liveness` runs only the check on small and slow machines.
-//! `--keep-going` continues after a failing seed, and prints one line per failure.
+//! `cargo test-storage --release --test sim -- --seeds N --events M [--first S] [--threads T]
+//! [--floor EVENTS-PER-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, and
+//! `--wan` measures multi-region latency. `--liveness` runs only the check on small and slow
+//! machines. `--keep-going` continues after a failing seed, and prints one line per failure.
 //! `docs/testing.md` describes what is and is not simulated.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]

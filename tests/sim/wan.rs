@@ -4,7 +4,7 @@
 //! protocol's round trips. It must match the theory: one round trip to the nearest follower for a
 //! write or a quorum read, and none for a lease read.
 //!
-//! `cargo test --release --test sim -- --wan` prints the table, and `.ci/full` checks it.
+//! `cargo test-storage --release --test sim -- --wan` prints the table, and `.ci/full` checks it.
 
 use quicraft::node::{RequestBody, Response};
 use quicraft::proto;

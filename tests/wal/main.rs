@@ -1,5 +1,6 @@
 //! Exhaustive single-fault test: injects each kind of fault at each offset of a 200-record WAL, and
-//! prints a table of outcomes (`FULL_TESTS=1 cargo test --release --test wal -- --nocapture`).
+//! prints a table of outcomes:
+//! `FULL_TESTS=1 cargo test-storage --release --test wal -- --nocapture`.
 //!
 //! No acknowledged record may be lost silently, and a WAL whose acknowledged records are untouched
 //! must always open.
