@@ -89,24 +89,37 @@ async fn a_large_read_bypasses_a_backlog_of_lists_that_are_not_read() {
     let local = tokio::task::LocalSet::new();
     // The set keeps the unread responses open.
     let mut stuck = tokio::task::JoinSet::new();
-    for _ in 0..200 {
+    let mut clients = Vec::new();
+    for _ in 0..300 {
         let socket = TcpStream::connect(member.client).await.unwrap();
         socket.set_nodelay(true).unwrap();
-        let mut client = Connection::with_settings(&http, socket).await;
-        for _ in 0..2 {
+        clients.push(Connection::with_settings(&http, socket).await);
+    }
+    // All lists are sent together, because the backlog would drain during a slow setup.
+    let mut round_trips = tokio::task::JoinSet::new();
+    for mut client in clients {
+        for _ in 0..4 {
             let mut client = client.share();
             let all = r#"key: "k" range_end: "l""#;
             stuck.spawn_local_on(async move { client.open_stream("KV/Range", all).await }, &local);
         }
-        // A round trip, so that the lists arrive before the read below.
-        let _ = local.run_until(client.call("KV/Range", r#"key: "absent""#)).await;
+        // A round trip, so that the lists arrive before the reads below.
+        let round_trip = async move { drop(client.call("KV/Range", r#"key: "absent""#).await) };
+        round_trips.spawn_local_on(round_trip, &local);
     }
-    let mut client = Connection::open(member.client).await;
-    let read = client.open_stream("KV/Range", r#"key: "k0" range_end: "k1""#);
-    let mut response = local.run_until(timeout(WAIT_TIMEOUT, read)).await.unwrap().unwrap();
+    local.run_until(round_trips.join_all()).await;
+    // A single read could also win a race for the freed memory.
+    let mut reads = tokio::task::JoinSet::new();
+    for _ in 0..8 {
+        let mut reader = Connection::open(member.client).await;
+        let read = async move { reader.call("KV/Range", r#"key: "k00" range_end: "k03""#).await };
+        reads.spawn_local_on(timeout(WAIT_TIMEOUT, read), &local);
+    }
+    for response in local.run_until(reads.join_all()).await {
+        assert!(response.unwrap().unwrap().contains("count:3"));
+    }
     let started: Vec<_> = std::iter::from_fn(|| stuck.try_join_next()).collect();
-    assert!(stuck.len() > started.len() / 4, "the read waited for {} lists", started.len());
-    assert!(text(&response.next().await.unwrap().unwrap()).contains("count:10"));
+    assert!(started.len() < stuck.len(), "the reads waited for {} lists", started.len());
 }
 
 #[tokio::test]
