@@ -98,7 +98,7 @@ impl ClientMemory {
     /// responses stop at 50% of the node's limit and small ones at 75%, which leaves the rest to
     /// other principals.
     pub fn has_native_headroom(&self, is_small: bool) -> bool {
-        // The node's limit is 8 times that of the meter.
+        // The node's limit is 8 times the meter's limit.
         !self.native_responses.has_reached(if is_small { 600 } else { 400 })
     }
 
