@@ -25,6 +25,10 @@ pub(crate) fn error(error: &dyn Display) {
 
 /// Prints the client library's warnings on standard error. Used by all commands except `node`.
 pub(crate) fn show_warnings() {
+    // The subscriber is global, so it would print the warnings of all other unit tests.
+    if cfg!(test) {
+        return;
+    }
     let log = tracing_subscriber::fmt()
         .with_writer(io::stderr)
         .with_ansi(false)
