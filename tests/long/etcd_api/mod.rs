@@ -10,6 +10,7 @@ mod faults;
 mod large;
 mod memory;
 mod metrics;
+mod move_leader;
 mod permissions;
 mod restart;
 mod stale;

@@ -153,10 +153,16 @@ pub(crate) async fn move_leader(
     }
     let members = service.members();
     let to = members.iter().find(|to| call.shared.member_id(to.id) == request.target_id);
-    let to = to.ok_or(errors::BAD_TRANSFEREE)?.id;
-    let manage = || manage_members(service, &call.caller, Manage::Transfer { to });
+    let to = to.filter(|to| to.kind == MemberKind::Voter).ok_or(errors::BAD_TRANSFEREE)?.id;
+    let manage = || async {
+        match manage_members(service, &call.caller, Manage::Transfer { to }).await {
+            // Like etcd, wait for a voter that cannot lead yet, such as one that is restarting.
+            Err(Refusal::Invalid { .. }) => Err(Refusal::BUSY),
+            result => result,
+        }
+    };
     retry_until(call.deadline, manage).await.map_err(|refusal| match refusal {
-        Refusal::Invalid { .. } => errors::BAD_TRANSFEREE.into(),
+        Refusal::Busy { .. } => errors::transfer_timed_out(),
         refusal => errors::of_read(refusal),
     })?;
     while service.position().leader != Some(to) {
