@@ -6,12 +6,14 @@ use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdout, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Error, ScanRequest, Watch, key, prefix};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -30,6 +32,9 @@ const WATCHERS: u64 = 20;
 const SHORT_LOGS: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// On the test's thread, the watchers would make every status request time out on a busy machine.
+static WATCHER_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -74,8 +79,7 @@ async fn write(client: Client) {
         };
         // A write may time out while the cluster is down.
         assert!(written.as_ref().err().is_none_or(|error| !error.outcome_known()), "{written:?}");
-        // The watchers share the test's thread. If the writes outpaced them, their backlog would
-        // make every status request time out on a busy machine.
+        // Limit the backlog that the watchers must consume at the end.
         tokio::time::sleep((3 * started.elapsed()).min(WRITE_PAUSE_MAX)).await;
     }
 }
@@ -84,13 +88,16 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     let mut cluster = Cluster::builder().mode(mode).size(3).settings(SHORT_LOGS).start().await;
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
-        let watch = cluster.client().await.watch(prefix(""));
+        let endpoints = (0..3).map(|node| cluster.endpoint(node));
+        let connect = cluster.client_as("client").endpoints(endpoints).connect();
+        let watch = WATCHER_RUNTIME.spawn(connect).await.unwrap().unwrap().watch(prefix(""));
         // Mix watches on the leader, on any node, and on one specific node.
-        watchers.spawn(follow(match number % 5 {
+        let watch = match number % 5 {
             0 => watch,
             1 => watch.local(None),
             node => watch.local(Some(node - 1)),
-        }));
+        };
+        watchers.spawn_on(follow(watch), WATCHER_RUNTIME.handle());
     }
     let client = cluster.client().await;
     let writer = tokio::spawn(write(client.clone()));
