@@ -4,8 +4,9 @@
 //! while the node is down. The tests of `quicraft cluster` use a still lower range.
 
 use std::fs;
+use std::io::{Seek, Write};
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use tokio::net::TcpSocket;
 
@@ -14,27 +15,32 @@ pub fn free_ports(n: usize) -> Vec<(u16, u16)> {
     (0..n).map(|_| (free_port(), free_port())).collect()
 }
 
-/// Returns a port that is currently free for UDP and TCP, and unique within this test binary.
+/// Returns a port that is currently free for UDP and TCP, and that no test has received recently.
 pub fn free_port() -> u16 {
-    static ALLOCATED: AtomicU16 = AtomicU16::new(0);
-    // Offset by process ID, to avoid the ports of test binaries that run concurrently.
-    let offset = (std::process::id() * 500 % u32::from(PORTS)) as u16;
-    let next = || FIRST + (offset + ALLOCATED.fetch_add(1, Ordering::Relaxed) % PORTS) % PORTS;
+    let next = || FIRST + (next_number("ports") % u64::from(PORTS)) as u16;
     (0..PORTS).map(|_| next()).find(|&port| is_free(port)).expect("no free port")
 }
 
 /// Finds a base port for `quicraft cluster`: five consecutive ports are currently free at each of
 /// the offsets 0, 100 and 200.
 pub fn base_port() -> u16 {
-    // Tests run concurrently, so each call tries a different range.
-    static NEXT_RANGE: AtomicU32 = AtomicU32::new(0);
-    let start = std::process::id() % 200 * 200;
     (0..100)
         // Stay below the range of `free_port`.
-        .map(|_| (start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * 210) % 7800)
+        .map(|_| next_number("port-ranges") * 210 % 7800)
         .map(|offset| 20_000 + offset as u16)
         .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
         .expect("no free port range")
+}
+
+/// Increments a counter that this user's test programs share, because they may run concurrently.
+/// The counter is the length of a file, and its inode gives each user a different start.
+fn next_number(counter: &str) -> u64 {
+    let name = format!("quicraft-test-{counter}-{}", rustix::process::geteuid().as_raw());
+    let mut options = fs::File::options();
+    options.append(true).create(true).custom_flags(libc::O_NOFOLLOW);
+    let mut file = options.open(std::env::temp_dir().join(name)).unwrap();
+    file.write_all(b".").unwrap();
+    file.metadata().unwrap().ino() % 1000 * 500 + file.stream_position().unwrap()
 }
 
 /// Whether a port is free for UDP and TCP.
