@@ -2,7 +2,7 @@
 //!
 //! Chunks arrive in order, and the complete file is verified before use. An interrupted transfer
 //! resumes if the same file is offered again. Shared files that the directory already contains may
-//! be skipped.
+//! be skipped, and only the missing files must fit on the disk.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::store::{self, Incoming, snapshot};
 pub struct Transfer {
     header: SnapshotHeader,
     incoming: Incoming,
+    dir: snapshot::Dir,
 }
 
 impl Transfer {
@@ -34,23 +35,41 @@ impl Transfer {
         interrupted: Option<Transfer>,
         dir: &snapshot::Dir,
     ) -> Result<Transfer, store::Error> {
-        let same = interrupted.filter(|started| {
-            started.header.digest == header.digest && started.incoming.bytes() <= header.bytes
-        });
-        let incoming = match same {
-            Some(started) => started.incoming,
-            None if header.term == Term(0) => Incoming::for_repair(dir)?,
-            None => Incoming::create(dir)?,
+        let is_repair = header.term == Term(0);
+        let create = if is_repair { Incoming::for_repair } else { Incoming::create };
+        let is_same =
+            |it: &Transfer| it.header.digest == header.digest && it.offset() <= header.bytes;
+        let incoming = match interrupted {
+            // A repair cannot ask for an offset.
+            Some(same) if is_same(&same) && !is_repair => same.incoming,
+            Some(other) => other.incoming.replace(|| create(dir))?,
+            None => create(dir)?,
         };
-        let has_space = || header.bytes - incoming.bytes() <= dir.available_bytes();
-        // Files from an interrupted transfer could be reused, but are removed if space is short.
-        if !has_space() && !dir.remove_unused().map(|()| has_space())? {
-            let op = "receive a snapshot in";
-            let path = dir.path().to_owned();
-            let full = SpaceLimit::Disk;
-            return Err(disk::Error::NoSpace { op, path, full }.into());
+        let transfer = Transfer { header, incoming, dir: dir.clone() };
+        transfer.check_space().map(|()| transfer)
+    }
+
+    /// The number of bytes that have yet to be stored; `None` until the file list has arrived.
+    pub(crate) fn missing_bytes(&self) -> Option<u64> {
+        let left = self.header.bytes - self.offset();
+        self.incoming.has_file_list().then(|| left.saturating_sub(self.incoming.reused_bytes()))
+    }
+
+    fn check_space(&self) -> Result<(), store::Error> {
+        let fits = || match self.missing_bytes() {
+            Some(bytes) => bytes <= self.dir.available_bytes(),
+            // At best, the snapshot reuses every file in the directory.
+            None => {
+                let lacking = self.header.bytes.saturating_sub(self.dir.available_bytes());
+                lacking == 0 || lacking <= self.dir.retained_bytes()
+            }
+        };
+        if fits() || self.dir.remove_unused().map(|()| fits())? {
+            return Ok(());
         }
-        Ok(Transfer { header, incoming })
+        let path = self.dir.path().to_owned();
+        Err(disk::Error::NoSpace { op: "receive a snapshot in", path, full: SpaceLimit::Disk }
+            .into())
     }
 
     /// The header that started the transfer.
@@ -95,7 +114,9 @@ impl Transfer {
         if offset > self.offset() {
             self.incoming.skip_to(offset)?;
         }
-        self.incoming.write(chunk)
+        let had_list = self.incoming.has_file_list();
+        self.incoming.write(chunk)?;
+        if !had_list && self.incoming.has_file_list() { self.check_space() } else { Ok(()) }
     }
 
     /// Verifies the complete file, and keeps it for the next start. Returns its index.
@@ -130,7 +151,7 @@ impl Transfer {
 }
 
 /// Decides when a node discards its own snapshot files to make space for a peer's snapshot. The
-/// caller must first read that entire snapshot, because the files may hold a last copy otherwise.
+/// peer must first verify that entire snapshot, because the files may hold a last copy otherwise.
 #[derive(Clone, Default)]
 pub struct DiscardPolicy {
     /// The end of this node's log when it last rejected a snapshot for lack of disk space.
@@ -167,6 +188,10 @@ pub enum InstallError {
 }
 
 impl InstallError {
+    pub fn is_no_space(&self) -> bool {
+        matches!(self, InstallError::Store(store::Error::Disk(disk::Error::NoSpace { .. })))
+    }
+
     /// Whether the received data is corrupt, as opposed to a local disk failure.
     pub fn is_corruption(&self) -> bool {
         matches!(

@@ -22,7 +22,7 @@
 //! - Since feature level 7, a node with a corrupt snapshot shard sends [`FetchKeys`] on a dedicated
 //!   stream, and receives a series of [`FetchedKeys`]. To a peer that supports feature level 8, it
 //!   sends [`FetchRange`] instead. If that peer cannot supply the keys, it sends [`FetchSnapshot`],
-//!   and receives a [`SnapshotHeader`] and the `SnapshotChunk` frames.
+//!   receives a [`SnapshotHeader`] and the `SnapshotChunk` frames, and may send a [`SnapshotSkip`].
 //! - A node with a corrupt value file sends [`FetchKeys`] for each value, and then [`FetchValue`].
 //! - A node collects data for its status page from its peers: see [`super::report`].
 
@@ -123,6 +123,12 @@ pub struct SnapshotWanted {
 pub struct SnapshotSkip {
     /// Half-open byte ranges in ascending order; at most [`SKIP_RANGES_MAX`].
     pub ranges: Vec<(u64, u64)>,
+}
+
+impl SnapshotSkip {
+    /// Asks the sender to read and verify every chunk, but to send only its last byte. A sender
+    /// that does not know this request skips nothing, so it needs no feature level.
+    pub const VERIFY: SnapshotSkip = SnapshotSkip { ranges: Vec::new() };
 }
 
 /// Maximum byte ranges in one `SnapshotSkip` frame. Data in further ranges is sent, not skipped.

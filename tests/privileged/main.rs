@@ -100,6 +100,7 @@ fn root_trials() -> Vec<Trial> {
         };
     }
     use Bootstrap::{Configuration, EtcdFlags, Tokens};
+    use slow_transfers::MemberStore::{Empty, Outdated};
     trials![
         deployment::the_page_works_as_written(),
         deployment::a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished(),
@@ -114,6 +115,8 @@ fn root_trials() -> Vec<Trial> {
         slow_transfers::writes_interrupt_a_download().await,
         slow_transfers::writes_interrupt_a_scheduled_backup().await,
         slow_transfers::a_member_catches_up_after_an_interruption().await,
+        slow_transfers::a_member_catches_up_under_continuous_writes(Empty).await,
+        slow_transfers::a_member_catches_up_under_continuous_writes(Outdated).await,
         slow_transfers::a_defragmentation_waits_for_a_download().await,
         slow_transfers::a_transfer_ends_with_its_term().await,
         mount_namespaces::commands_need_no_device_files(),

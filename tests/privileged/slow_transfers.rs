@@ -67,6 +67,62 @@ pub(crate) async fn a_member_catches_up_after_an_interruption() {
     cluster.kill9(0);
 }
 
+pub(crate) enum MemberStore {
+    Empty,
+    Outdated,
+}
+
+/// No disk has space for two snapshots, or for the writes during a whole transfer.
+pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberStore) {
+    const STORED_KEYS: usize = 120;
+    let settings = "segment = '1MiB'\nelection_timeout = '2s'\ntransfer_rate = '1MiB'\n";
+    let mut cluster = Cluster::builder().size(3).settings(settings).prepare();
+    let _disks = [0, 1, 2].map(|i| Mount::under(&cluster, i, &TMPFS));
+    (0..3).for_each(|i| cluster.spawn(i));
+    cluster.converge().await;
+    let client =
+        cluster.client_for(Vec::from([0, 1].map(|i| cluster.endpoint(i))), WAIT_TIMEOUT).await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    for key in (0..STORED_KEYS).filter(|_| matches!(store, MemberStore::Outdated)) {
+        replace(&client, key, STORED_KEYS + key).await;
+    }
+    cluster.converge().await;
+    // A repair would ask n1 first.
+    make_leader(&mut cluster, 1).await;
+    cluster.kill9(2);
+    cluster.until_inactive(2).await;
+    for key in 0..STORED_KEYS {
+        replace(&client, key, key).await;
+    }
+    cluster.spawn(2);
+    let writes = async {
+        for seed in 2 * STORED_KEYS.. {
+            client.put("temporary", seeded(seed, VALUE_BYTES)).await.unwrap();
+            client.compact(client.delete("temporary").await.unwrap().revision).await.unwrap();
+            sleep(Duration::from_millis(400)).await;
+        }
+    };
+    let follows_log = async {
+        loop {
+            let written = client.local_status().await.unwrap().applied_index;
+            sleep(Duration::from_secs(1)).await;
+            if let [_, _, n3] = &cluster.statuses().await[..]
+                && n3.applied_index > written.max(n3.snapshot_index)
+            {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        () = writes => unreachable!(),
+        result = timeout(8 * WAIT_TIMEOUT, follows_log) => result.expect("n3 has not caught up"),
+    }
+    assert!(cluster.log(2).contains("already have"), "no transfer was resumed");
+    cluster.converge().await;
+    (0..3).for_each(|i| cluster.kill9(i));
+}
+
 pub(crate) async fn a_transfer_ends_with_its_term() {
     let (mut cluster, _disk, client) = start_transfer().await;
     // A running receiver would reject the next chunk.
@@ -129,10 +185,13 @@ async fn start_transfer() -> (Cluster, Mount, Client) {
 /// Replaces all values, and keeps no history.
 async fn write(client: &Client, round: usize) {
     for key in 0..KEYS {
-        let value = seeded(round * KEYS + key, VALUE_BYTES);
-        let revision = client.put(format!("key{key}"), value).await.unwrap();
-        client.compact(revision).await.unwrap();
+        replace(client, key, round * KEYS + key).await;
     }
+}
+
+async fn replace(client: &Client, key: usize, seed: usize) {
+    let revision = client.put(format!("key{key}"), seeded(seed, VALUE_BYTES)).await.unwrap();
+    client.compact(revision).await.unwrap();
 }
 
 async fn until_logged(cluster: &Cluster, text: &str) {

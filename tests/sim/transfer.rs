@@ -267,6 +267,7 @@ impl Host {
                 SendResult::Arrived(index)
             }
             Err(why) if why.is_corruption() => SendResult::Corrupt,
+            Err(why) if why.is_no_space() => SendResult::NoSpace,
             Err(_) => SendResult::Lost,
         })
     }

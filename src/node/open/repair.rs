@@ -26,7 +26,7 @@ use crate::proto::level;
 use crate::proto::peer::{
     FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, FetchedKeys,
 };
-use crate::raft::{Bootstrap, Contact, EntryKind, Index, Membership, NodeId};
+use crate::raft::{Body, Bootstrap, Contact, EntryKind, Index, Membership, Message, NodeId};
 use crate::store::{Export, IntactKeys, PartialStore, SnapshotRepair};
 use crate::text::counted;
 use crate::wal::{self, Batch, CorruptLog};
@@ -61,6 +61,7 @@ pub struct Repair {
     tried: BTreeSet<NodeId>,
     /// The peer that was sent the last request.
     last_peer: NodeId,
+    leader: Option<NodeId>,
     /// The number of entries or shards received.
     fetched: u64,
 }
@@ -261,6 +262,7 @@ impl Repair {
             levels: BTreeMap::new(),
             tried: BTreeSet::new(),
             last_peer,
+            leader: None,
             fetched: 0,
         }
     }
@@ -392,9 +394,28 @@ impl Repair {
             self.tried.insert(self.last_peer);
         }
         let others = || self.others().map(|(id, _)| id).filter(|id| !self.lacking.contains(id));
-        let next = others().find(|id| *id > self.last_peer).or_else(|| others().next())?;
+        let leader = others().find(|id| self.prefers_leader() && self.leader == Some(*id));
+        let following = others().find(|id| *id > self.last_peer);
+        let next = leader.or(following).or_else(|| others().next())?;
         self.last_peer = next;
         Some((next, self.request_to(next)?))
+    }
+
+    /// A node without space for two snapshots asks the leader first. If the leader then has to
+    /// send a newer snapshot, only its new files need space.
+    fn prefers_leader(&self) -> bool {
+        self.last_peer == self.id() && !self.declining.is_empty()
+    }
+
+    /// Whether the first request should wait for a message from the leader.
+    pub(crate) fn awaits_leader(&self) -> bool {
+        self.prefers_leader() && self.leader.is_none()
+    }
+
+    pub(crate) fn on_message(&mut self, message: &Message) {
+        if let Body::AppendEntries { .. } | Body::Heartbeat { .. } = message.body {
+            self.leader = Some(message.from);
+        }
     }
 
     fn request_to(&mut self, peer: NodeId) -> Option<RepairRequest> {

@@ -24,7 +24,7 @@ use crate::raft::{Index, NodeId};
 use crate::server::activity::clock_ms;
 use crate::server::error::{Restart, Stop};
 use crate::server::peers::links::Links;
-use crate::server::peers::{fetch, restored};
+use crate::server::peers::{fetch, fetch_snapshot, restored};
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
 use crate::task;
 use crate::text::counted;
@@ -135,7 +135,9 @@ fn check_shutdown_reason(repair: &mut Repair, service: &Service) -> Result<(), S
 /// because it gives up once one peer lacks the keys and the other peers do not respond.
 fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
-    !repair.is_snapshot_repair() || started.elapsed() >= CONNECT_GRACE || are_connected()
+    !repair.is_snapshot_repair()
+        || started.elapsed() >= CONNECT_GRACE
+        || are_connected() && !repair.awaits_leader()
 }
 
 /// Passes a peer's data to the repair. Returns whether more of the response is needed.
@@ -252,7 +254,7 @@ async fn fetch_from(
         }
         RepairRequest::Snapshot(want) => {
             let stored =
-                fetch::request_snapshot(connection, want, service, cluster).await.transpose()?;
+                fetch_snapshot::request(connection, want, service, cluster).await.transpose()?;
             let stored = stored.map_err(|error| error.to_string());
             return sender.send(RepairData::Snapshot(stored)).await.ok();
         }
@@ -300,12 +302,13 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
 }
 
 /// Serves queued fetch requests from the entries and shards known to be intact, and rejects all
-/// other requests. Raft messages are dropped.
+/// other requests. Raft messages only reveal the leader.
 fn serve_fetches(repair: &mut Repair, inbox: &Inbox) {
     // Simulate a tick, so that requests withheld for batching are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
     input.levels.into_iter().for_each(|(peer, level)| repair.on_level(peer, level));
+    input.messages.iter().for_each(|(message, _)| repair.on_message(message));
     for Request { responder, body } in input.requests {
         responder.respond(match body {
             RequestBody::Fetch(want) => Response::Fetched(repair.fetch(&want)),

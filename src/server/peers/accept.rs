@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use super::intake::Receiver;
 use super::streams::Frames;
 use super::{
-    addresses, discovery, etcd_members, fetch, forwarded, remaining_etcd, reports, restored, top,
+    addresses, discovery, etcd_members, fetch, fetch_snapshot, forwarded, remaining_etcd, reports,
+    restored, top,
 };
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
@@ -411,6 +412,9 @@ impl PeerListener {
                 let is_allowed = || self.is_allowed(kind, peer);
                 let follower = (peer.hello.from, &**from);
                 forwarded::receive(first, frames, send, follower, &self.service, is_allowed).await;
+            }
+            _ if first.kind == FrameKind::FetchSnapshot => {
+                fetch_snapshot::receive(&first, frames, send, from, &self.service).await;
             }
             (PeerMessage::Fetch, _) => fetch::receive(&first, send, from, &self.service).await,
             (PeerMessage::GetReport, _) => match top::request_in(&first) {

@@ -1,8 +1,7 @@
-//! Fetches log entries for a WAL repair, and keys or a whole snapshot for a snapshot repair, and
-//! serves such requests. Each request uses a separate stream.
+//! Fetches log entries for a WAL repair, and keys or values for a snapshot repair, and serves such
+//! requests. Each request uses a separate stream.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,35 +9,30 @@ use quinn::{Connection, SendStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::intake;
-use super::snapshots::{self, RATE_MIN};
+use super::snapshots::RATE_MIN;
 use super::streams::{self, Frames, framed};
 use crate::datadir;
-use crate::lock::Mutex;
-use crate::node::{RequestBody, Response, Transfer};
+use crate::node::{RequestBody, Response};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{
-    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, FetchValue, Fetched,
-    FetchedKeys, SnapshotHeader,
+    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchValue, Fetched, FetchedKeys,
 };
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
-use crate::server::error::Restart;
-use crate::server::{Phase, Service, SnapshotReader};
+use crate::server::{Phase, Service};
 use crate::store::Export;
 use crate::store::snapshot::Dir;
 use crate::task::spawn_blocking;
 use crate::wal::Batch;
 
-/// Serves a peer's request for entries, keys, a value or a snapshot.
-pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Arc<Service>) {
+/// Serves a peer's request for entries, keys or a value.
+pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     match frame.kind {
         FrameKind::FetchKeys => receive_keys(frame, send, from, service).await,
         FrameKind::FetchRange => receive_range(frame, send, from, service).await,
-        FrameKind::FetchSnapshot => receive_snapshot(frame, send, from, service).await,
         FrameKind::FetchValue => receive_value(frame, send, from, service).await,
         _ => receive_entries(frame, send, from, service).await,
     }
@@ -206,94 +200,11 @@ async fn receive_value(frame: &Frame, send: SendStream, from: &str, service: &Se
     }
 }
 
-/// Requests a whole snapshot from a peer, and stores it in `dir` once it has been verified. Returns
-/// its index, or `None` if the peer has none.
-///
-/// # Errors
-/// If the transfer fails.
-pub(crate) async fn request_snapshot(
-    connection: &Connection,
-    want: FetchSnapshot,
+pub(super) fn decode_request<T: DeserializeOwned>(
+    frame: &Frame,
+    from: &str,
     service: &Service,
-    cluster: [u8; 16],
-) -> Result<Option<Index>, snapshots::Error> {
-    let Some((first, mut frames)) = snapshot_offer(connection, want).await else { return Ok(None) };
-    let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
-    let dir = service.snapshots.dir.clone();
-    let (target, index, bytes) = (dir.clone(), header.index, header.bytes);
-    if spawn_blocking(move || target.fits_only_after_discarding(bytes)).await? {
-        intake::confirm_readable(&mut frames, bytes).await?;
-        // The offered snapshot and this node's WAL have everything that the corrupt one had.
-        service.membership.shut_down(Restart::DiscardSnapshot { index });
-        return Ok(None);
-    }
-    let target = dir.clone();
-    if spawn_blocking(move || target.available_bytes()).await? < bytes {
-        // Starting the transfer would remove unreferenced files, which may be last copies.
-        return Err(snapshots::Error::NoSpace { bytes });
-    }
-    let target = dir.clone();
-    let mut transfer = spawn_blocking(move || Transfer::start(header, None, &target)).await??;
-    while !transfer.is_complete() {
-        let chunks = intake::next_chunks(&mut frames, Instant::now() + KEYS_TIMEOUT).await?;
-        let add = move || intake::add(&mut transfer, &chunks).map(|()| transfer);
-        transfer = spawn_blocking(add).await??;
-    }
-    Ok(Some(spawn_blocking(move || transfer.keep(&cluster, &dir)).await??))
-}
-
-/// Receives a whole snapshot without storing it. Returns `None` unless the peer can send all of it.
-pub(super) async fn verify_snapshot(connection: &Connection, want: FetchSnapshot) -> Option<()> {
-    let (first, mut frames) = snapshot_offer(connection, want).await?;
-    let header: SnapshotHeader = proto::decode(&first.body, "snapshot header").ok()?;
-    intake::confirm_readable(&mut frames, header.bytes).await.ok()
-}
-
-/// Requests a snapshot, and returns its header frame and the stream of its chunks.
-async fn snapshot_offer(connection: &Connection, want: FetchSnapshot) -> Option<(Frame, Frames)> {
-    let request = framed(FrameKind::FetchSnapshot, &want);
-    // The peer may have to take a snapshot first. It continues after this timeout.
-    let offer = timeout(KEYS_TIMEOUT, async {
-        let mut frames =
-            streams::request_stream(connection, &request, FRAME_BYTES_MAX).await.ok()?;
-        let first = frames.next().await.ok().filter(|first| first.kind == FrameKind::Snapshot)?;
-        Some((first, frames))
-    });
-    offer.await.ok()?
-}
-
-/// Serves a request for a whole snapshot. A node sends nothing unless it has one that is new
-/// enough, and has all its values.
-async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: &Arc<Service>) {
-    let Some(want) = decode_request(frame, from, service) else { return };
-    if service.monitoring.unreadable_values.load(Ordering::Relaxed) > 0 {
-        return;
-    }
-    let response = service.request_internal(RequestBody::FetchSnapshot(want), 0).await;
-    let Response::Snapshot(index) = response else { return };
-    if let Err(error) = send_snapshot(index, send, service).await {
-        tracing::debug!("cannot send the snapshot at index {index} to {from}: {error}");
-        if error.is_corruption() {
-            service.inbox.update(|input| input.snapshot_is_corrupt = true);
-        }
-    }
-}
-
-async fn send_snapshot(
-    index: Index,
-    mut send: SendStream,
-    service: &Arc<Service>,
-) -> Result<(), snapshots::Error> {
-    let mut file = SnapshotReader::open(service, index).await?;
-    let header =
-        SnapshotHeader { term: Term(0), index, bytes: file.bytes(), digest: file.digest() };
-    streams::deprioritize(&send);
-    send.write_all(&framed(FrameKind::Snapshot, &header)).await?;
-    let skipped = Mutex::new(Vec::new());
-    snapshots::send_chunks(&mut file, &mut send, &skipped, service.snapshots.throttle()).await
-}
-
-fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
+) -> Option<T> {
     let refuse = |error: &Malformed| {
         let text = format!("invalid request from {from}: {error}");
         service.limits.gates.peer.refusals.warn(&text.clone(), text);
@@ -302,7 +213,7 @@ fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Serv
 }
 
 /// Timeout for one chunk of fetched keys: the time a full chunk takes at the minimum transfer rate.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
+pub(super) const KEYS_TIMEOUT: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
 /// How often a transfer of keys checks whether it must release its store reader.
 const RELEASE_POLL: Duration = Duration::from_millis(100);
 /// Timeout for a response with log entries.

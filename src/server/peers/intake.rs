@@ -153,7 +153,7 @@ impl Receiver {
             send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset: 0 }))
                 .await?;
             // Another leader may bring this node up to date, or wait to send its own snapshot.
-            let mut confirmed = std::pin::pin!(confirm_readable(frames, bytes));
+            let mut confirmed = std::pin::pin!(confirm_readable(frames, send, bytes));
             let mut is_confirmed = false;
             while !is_confirmed {
                 is_confirmed =
@@ -199,7 +199,10 @@ impl Receiver {
                 }
             }
         }
-        self.install(transfer, peer, service).await
+        self.install(transfer, peer, service).await.map_err(|error| match error {
+            Error::NotInstalled(why) if why.is_no_space() => Error::NoSpace { bytes },
+            other => other,
+        })
     }
 
     /// Loads a complete transfer, or saves it if the node must restart to load it.
@@ -259,7 +262,11 @@ impl Receiver {
 }
 
 /// Reports the byte ranges that the sender can skip. Returns false if they are not yet known.
-async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
+pub(super) async fn send_present_ranges(
+    transfer: &Transfer,
+    send: &mut SendStream,
+    from: &str,
+) -> bool {
     let Some(skippable) = transfer.skippable() else { return false };
     let skippable = skippable.iter().take(SKIP_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = skippable.map(|range| (range.start, range.end)).collect();
@@ -321,17 +328,23 @@ pub(super) async fn next_chunks(
     Ok(chunks)
 }
 
-/// Receives a snapshot without storing it. The sender verifies each file that it sends, so this
-/// proves that the files which this node is about to discard hold no last copy of a value.
-pub(super) async fn confirm_readable(frames: &mut Frames, bytes: u64) -> Result<(), Error> {
+/// Has the sender verify its snapshot instead of sending it. This proves that the files which this
+/// node is about to discard hold no last copy of a value.
+pub(super) async fn confirm_readable(
+    frames: &mut Frames,
+    send: &mut SendStream,
+    bytes: u64,
+) -> Result<(), Error> {
+    // Ignore errors: the sender may have sent everything already.
+    let _ = send.write_all(&framed(FrameKind::SnapshotSkip, &SnapshotSkip::VERIFY)).await;
     let mut expected = 0;
     while expected < bytes {
         for frame in next_chunks(frames, Instant::now() + CHUNK_TIMEOUT).await? {
             let (got, chunk) = parse_chunk(&frame)?;
-            if got != expected {
+            if !(expected..bytes).contains(&got) {
                 return Err(Error::WrongOffset { got, expected, bytes });
             }
-            expected += chunk.len() as u64;
+            expected = got.saturating_add(chunk.len() as u64);
         }
     }
     Ok(())

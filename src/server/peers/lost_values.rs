@@ -9,9 +9,9 @@ use quinn::Connection;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fetch;
 use super::links::Links;
 use super::snapshots::RATE_MIN;
+use super::{fetch, fetch_snapshot};
 use crate::node::{Node, RequestBody, Response, ValueRepairPass, ValueRepairStep};
 use crate::proto;
 use crate::proto::frame::FrameKind;
@@ -115,7 +115,7 @@ impl PassDriver {
                 return;
             }
             let want = FetchSnapshot { at_least: entry };
-            match fetch::request_snapshot(peer, want, &self.service, self.cluster).await {
+            match fetch_snapshot::request(peer, want, &self.service, self.cluster).await {
                 Ok(Some(index)) => {
                     tracing::warn!(
                         "fetched the snapshot at index {index}, because no node has a lost value \

@@ -1,7 +1,7 @@
 //! Removes the data that this node had before it rejoined its cluster, if it needs the disk space.
 //!
 //! That data may have the last copy of a value. It is therefore removed only after the leader has
-//! proved that it has all values, by sending a complete snapshot.
+//! proved that it has all values, by verifying its whole snapshot.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::fetch;
+use super::fetch_snapshot;
 use crate::datadir;
 use crate::disk::OsDisk;
 use crate::proto::peer::FetchSnapshot;
@@ -61,7 +61,7 @@ async fn superseded_dirs(former: Arc<FormerData>, service: &Service) -> Option<V
         Some((dirs.iter().map(|dir| former.predecessors.snapshot_index(dir)).max()?, dirs))
     };
     let (at_least, dirs) = spawn_blocking(find).await.ok()??;
-    fetch::verify_snapshot(&connection, FetchSnapshot { at_least }).await?;
+    fetch_snapshot::verify(&connection, FetchSnapshot { at_least }).await?;
     Some(dirs)
 }
 

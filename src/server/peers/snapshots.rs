@@ -3,10 +3,11 @@
 //! A snapshot uses a dedicated, rate-limited stream with the lowest priority, so it does not delay
 //! other traffic. The sender identifies the file by its digest. The receiver keeps what arrived
 //! before a connection broke, and requests only the remainder. It also lists the shared files that
-//! it already has, and the sender skips them.
+//! it already has, and the sender skips them. If writes need the space of its files, a transfer
+//! continues with the newest snapshot. It completes if it outpaces the changes to the files.
 //!
-//! The receiver checks for space before any data is sent, and verifies the whole file before it
-//! acknowledges the transfer.
+//! The receiver checks for space once it has the file list, and verifies the whole snapshot before
+//! it acknowledges the transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,18 +101,10 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
         let name = request.name.clone();
         service.monitoring.traffic.set_transfer(to, TransferState::Running);
         let sent = match (connection, request.newest) {
-            (Some(connection), Some(index)) => {
-                let mut source = service.snapshots.clone();
-                if service.activity.is_taking_over() {
-                    // All clients are waiting for this snapshot.
-                    source.rate = 0;
-                }
-                let throttle = source.throttle();
-                tokio::select! {
-                    () = end_of_term(&service, request.term) => Err(Error::NotFromLeader),
-                    sent = send_to(&connection, index, request, &service, throttle) => sent,
-                }
-            }
+            (Some(connection), Some(index)) => tokio::select! {
+                () = end_of_term(&service, request.term) => Err(Error::NotFromLeader),
+                sent = send_newest(&connection, index, &request, &service) => sent,
+            },
             (None, _) => Err(Error::NotConnected),
             (_, None) => Err(snapshot_source::Error::None.into()),
         };
@@ -153,20 +146,44 @@ async fn end_of_term(service: &Service, term: Term) {
     }
 }
 
+/// Sends the snapshot at `index`, or its successors if writes need the space of its files.
+async fn send_newest(
+    connection: &Connection,
+    mut index: Index,
+    request: &SendRequest,
+    service: &Arc<Service>,
+) -> Result<Index, Error> {
+    loop {
+        match send_to(connection, index, request.term, service).await {
+            Err(Error::File(error @ snapshot_source::Error::Evicted)) => {
+                let failures = &service.monitoring.undelivered;
+                failures.on_failure(request.to, Direction::To, &request.name, &error);
+                service.metrics.turns.events.snapshots_failed.add(1);
+                index = Index(service.published().status.snapshot_index);
+            }
+            sent => return sent,
+        }
+    }
+}
+
 async fn send_to(
     connection: &Connection,
     index: Index,
-    request: SendRequest,
+    term: Term,
     service: &Arc<Service>,
-    throttle: Throttle,
 ) -> Result<Index, Error> {
+    let mut source = service.snapshots.clone();
+    if service.activity.is_taking_over() {
+        // All clients are waiting for this snapshot.
+        source.rate = 0;
+    }
     let mut file = SnapshotReader::open(service, index).await?;
     let bytes = file.bytes();
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut stream, response) = connection.open_bi().await.map_err(lost)?;
     streams::deprioritize(&stream);
     let responses = Frames::of(response, FRAME_OVERHEAD_BYTES_MAX);
-    let sent = send_file(&mut file, &mut stream, responses, request.term, throttle).await;
+    let sent = send_file(&mut file, &mut stream, responses, term, source.throttle()).await;
     match sent {
         Err(Error::Refused | Error::Write(_)) if is_out_of_space(&stream).await => {
             Err(Error::NoSpace { bytes })
@@ -200,12 +217,11 @@ async fn send_file(
         return Err(Malformed("snapshot response").into());
     }
     file.offset = offset;
-    let skippable = Mutex::new(Vec::new());
+    let skips = Skips::default();
     let response = async {
         let mut frame = responses.next().await?;
         if frame.kind == FrameKind::SnapshotSkip {
-            let SnapshotSkip { ranges } = proto::decode(&frame.body, "snapshot response")?;
-            *skippable.lock() = ranges;
+            skips.set(&frame)?;
             frame = responses.next().await?;
         }
         done(&frame, index)
@@ -213,12 +229,42 @@ async fn send_file(
     let mut response = std::pin::pin!(response);
     tokio::select! {
         response = &mut response => response,
-        sent = send_chunks(file, stream, &skippable, throttle) => match sent {
+        sent = send_chunks(file, stream, &skips, throttle) => match sent {
             Ok(()) => response.await,
             // The receiver has stopped the stream, and its response gives the reason.
             Err(Error::Write(quinn::WriteError::Stopped(_))) => response.await,
+            Err(error @ Error::File(snapshot_source::Error::Evicted)) => {
+                // The receiver accepts no other snapshot until it has stored the chunks in flight.
+                let _ = stream.finish();
+                match response.await {
+                    Err(Error::Refused) if !is_out_of_space(stream).await => Err(error),
+                    other => other,
+                }
+            }
             Err(error) => Err(error),
         },
+    }
+}
+
+/// The receiver's [`SnapshotSkip`], which arrives while chunks are being sent.
+#[derive(Default)]
+pub(super) struct Skips(Mutex<Option<SnapshotSkip>>);
+
+impl Skips {
+    pub(super) fn set(&self, frame: &Frame) -> Result<(), Malformed> {
+        *self.0.lock() = Some(proto::decode(&frame.body, "snapshot response")?);
+        Ok(())
+    }
+
+    /// The end of the skipped range that contains `offset`.
+    fn end_of(&self, offset: u64) -> Option<u64> {
+        let skip = self.0.lock();
+        let mut ranges = skip.as_ref()?.ranges.iter();
+        ranges.find_map(|&(from, end)| (from..end).contains(&offset).then_some(end))
+    }
+
+    fn is_verification(&self) -> bool {
+        *self.0.lock() == Some(SnapshotSkip::VERIFY)
     }
 }
 
@@ -226,24 +272,27 @@ async fn send_file(
 pub(super) async fn send_chunks(
     file: &mut SnapshotReader,
     stream: &mut SendStream,
-    skippable: &Mutex<Vec<(u64, u64)>>,
+    skips: &Skips,
     mut throttle: Throttle,
 ) -> Result<(), Error> {
     let mut buffer = Vec::new();
     loop {
-        let is_next = |&(from, end): &(u64, u64)| (from..end).contains(&file.offset);
-        let skipped = skippable.lock().iter().copied().find(is_next);
-        file.offset = skipped.map_or(file.offset, |(_, end)| end.min(file.bytes()));
-        let at = file.offset;
+        file.offset = skips.end_of(file.offset).map_or(file.offset, |end| end.min(file.bytes()));
+        let is_verification = skips.is_verification();
+        if is_verification {
+            file.unpin();
+        }
         let chunk = file.chunk().await?;
         if chunk.is_empty() {
             break;
         }
+        let chunk = if is_verification { &chunk[chunk.len() - 1..] } else { &chunk };
+        let at = file.offset - chunk.len() as u64;
         throttle.spend(chunk.len()).await;
         buffer.clear();
         encode_frame(&mut buffer, FrameKind::SnapshotChunk, 0, |body| {
             body.extend_from_slice(&at.to_le_bytes());
-            body.extend_from_slice(&chunk);
+            body.extend_from_slice(chunk);
         });
         stream.write_all(&buffer).await?;
     }

@@ -88,7 +88,9 @@ impl SnapshotReader {
     /// If the snapshot does not exist or cannot be read.
     pub async fn open(service: &Arc<Service>, index: Index) -> Result<SnapshotReader, Error> {
         let dir = service.snapshots.dir.clone();
-        SnapshotReader::open_with(service, move || {
+        SnapshotReader::open_with(service, Destination::Peer, move || {
+            // This transfer must not pin the second copies that the last one had to release.
+            dir.remove_released()?;
             dir.verify_main_file(index)?;
             Outgoing::open(&dir, index)
         })
@@ -107,7 +109,7 @@ impl SnapshotReader {
     ) -> Result<SnapshotReader, Error> {
         let (dir, pace) = (service.snapshots.dir.clone(), Pace::default());
         let _cancel = CancelOnDrop(pace.clone());
-        SnapshotReader::open_with(service, move || {
+        SnapshotReader::open_with(service, Destination::Backup, move || {
             let file = Outgoing::open(&dir, index)?;
             let file = if is_partial { file.map(Outgoing::with_lost_values) } else { file };
             file.map(|file| file.redacted(&dir, &pace)).transpose()
@@ -117,6 +119,7 @@ impl SnapshotReader {
 
     async fn open_with(
         service: &Arc<Service>,
+        destination: Destination,
         open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
     ) -> Result<SnapshotReader, Error> {
         let transfer = service.snapshots.transfers.subscribe();
@@ -125,10 +128,12 @@ impl SnapshotReader {
         let (opened, service) = (Arc::new(opened), Arc::clone(service));
         let file = Arc::downgrade(&opened);
         let owner = spawn(async move {
-            // A few outdated files are tolerated, so that a node with a full disk can be backed up.
-            let tolerated_bytes = (bytes / 8).max(AHEAD_BYTES as u64);
-            while !service.stats().lacks_headroom || opened.obsolete_bytes() <= tolerated_bytes {
+            let tolerated_bytes = destination.tolerated_bytes(bytes);
+            loop {
                 sleep(SPACE_CHECK_INTERVAL).await;
+                if service.stats().lacks_headroom && opened.obsolete_bytes() > tolerated_bytes {
+                    break;
+                }
             }
             drop((opened, transfer));
         });
@@ -147,6 +152,13 @@ impl SnapshotReader {
 
     pub(crate) fn digest(&self) -> [u8; 16] {
         self.digest
+    }
+
+    /// Keeps a verification from being interrupted; see [`Outgoing::unpin`].
+    pub(crate) fn unpin(&self) {
+        if let Some(file) = self.file.upgrade() {
+            file.unpin();
+        }
     }
 
     /// Reads the next chunk, which is empty at the end of the file.
@@ -174,6 +186,24 @@ impl SnapshotReader {
 impl Drop for SnapshotReader {
     fn drop(&mut self) {
         self.owner.abort();
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Destination {
+    Peer,
+    Backup,
+}
+
+impl Destination {
+    /// The size of the outdated files that a transfer may keep on a disk without headroom.
+    fn tolerated_bytes(self, snapshot_bytes: u64) -> u64 {
+        match self {
+            // A peer can resume, whereas a full disk would cause a leader change.
+            Destination::Peer => 0,
+            // A backup starts from the beginning, and must be possible with a full disk.
+            Destination::Backup => (snapshot_bytes / 8).max(AHEAD_BYTES as u64),
+        }
     }
 }
 

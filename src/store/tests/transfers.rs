@@ -61,6 +61,30 @@ fn a_transfer_reuses_files_from_an_interrupted_transfer() {
 }
 
 #[test]
+fn a_verification_skips_replaced_files_but_not_lost_ones() {
+    let mut fixture = Fixture::new();
+    let (info, _) = fixture.save();
+    let outgoing = Outgoing::open(&fixture.dir, info.index).unwrap().unwrap();
+    outgoing.unpin();
+    let verify = || {
+        let mut offset = 0;
+        while offset < outgoing.bytes() {
+            offset += outgoing.read(offset, 1 << 20)?.len() as u64;
+        }
+        Ok::<_, Error>(())
+    };
+    let before = fixture.names();
+    for key in 0..4 {
+        fixture.put(key);
+        fixture.save();
+    }
+    assert!(before.iter().any(|name| !fixture.names().contains(name)), "no file was replaced");
+    verify().unwrap();
+    fixture.names().iter().for_each(|name| fixture.corrupt(name));
+    assert!(verify().unwrap_err().is_lost());
+}
+
+#[test]
 fn existing_files_are_reported_as_skippable_even_if_resent() {
     let mut fixture = Fixture::new();
     let receiver = interrupted(&mut fixture);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parity::{self, Parity};
 use crate::disk;
+use crate::raft::Index;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::format::sections::BLOCK_BYTES;
 use crate::store::{Error, corruption};
@@ -210,6 +211,15 @@ impl FileSource {
             to.copy_from_slice(&recovered);
         }
         Ok(())
+    }
+
+    /// Whether a snapshot that does not list this file has superseded the one at `index`.
+    pub(crate) fn is_replaced(&self, index: Index) -> bool {
+        let Location::External(dir, ..) = &self.location else { return false };
+        let newest = dir.list().unwrap_or_default().into_iter().next();
+        let newest = newest.filter(|(newest, _)| *newest >= index);
+        let list = newest.and_then(|(_, path)| dir.file_list(&path).ok()?);
+        list.is_some_and(|list| !list.files.contains(&self.file_id))
     }
 
     /// Returns a corruption error for the snapshot that depends on this file.

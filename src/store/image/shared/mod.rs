@@ -199,7 +199,7 @@ impl Dir {
 
     /// The disk space of the shared files that [`Dir::available_bytes`] does not count. That
     /// includes unreferenced files, which may belong to a snapshot whose main file is lost.
-    pub(super) fn retained_bytes(&self) -> u64 {
+    pub(crate) fn retained_bytes(&self) -> u64 {
         let size = |name: String| self.disk.open(&self.path.join(name)).ok()?.bytes().ok();
         let all: u64 = self.shared_names().into_iter().flatten().filter_map(size).sum();
         all.saturating_sub(self.older_bytes() + self.key_file_bytes().copies)

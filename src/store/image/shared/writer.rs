@@ -156,14 +156,17 @@ impl SharedWriter {
     }
 
     /// Whether this writer's set has the file. It must have parity if new files do.
+    pub(crate) fn is_in_place(&self, file_id: &FileId) -> bool {
+        // Check the disk too: unpinned files may have been removed to free space on a full disk.
+        self.existing.contains(&file_id.name(self.set))
+            && file_id
+                .open(&self.group.dir, self.set)
+                .is_ok_and(|file| !self.has_parity || file.len == file_id.bytes_with_parity())
+    }
+
     fn is_intact(&self, file_id: &FileId) -> Result<bool, Error> {
         self.group.pace.check()?;
-        let dir = &self.group.dir;
-        // Check the disk too: unpinned files may have been removed to free space on a full disk.
-        let exists = self.existing.contains(&file_id.name(self.set))
-            && file_id
-                .open(dir, self.set)
-                .is_ok_and(|file| !self.has_parity || file.len == file_id.bytes_with_parity());
+        let exists = self.is_in_place(file_id);
         if !exists || !self.verify_all {
             return Ok(exists);
         }

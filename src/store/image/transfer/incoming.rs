@@ -32,6 +32,8 @@ pub struct Incoming {
     /// The stream offset of the next byte.
     offset: u64,
     stage: Stage,
+    /// Pins the files of an interrupted transfer until this one knows which of them it needs.
+    interrupted: Option<SharedWriter>,
 }
 
 enum Stage {
@@ -64,6 +66,8 @@ struct StreamedFile {
     end: u64,
     /// Whether the directory had the file before this transfer.
     is_present: bool,
+    /// Whether the snapshot can use that file without copying it.
+    is_in_place: bool,
 }
 
 impl Incoming {
@@ -85,7 +89,21 @@ impl Incoming {
         dir.create()?;
         let main = TemporaryFile::create(dir, name, Pace::default())?;
         let stage = if dir.pins.is_some() { Stage::Header(Vec::new()) } else { Stage::SingleFile };
-        Ok(Incoming { main, shared_name, offset: 0, stage })
+        Ok(Incoming { main, shared_name, offset: 0, stage, interrupted: None })
+    }
+
+    /// Abandons this transfer for the one that `create` starts, which can reuse its shared files.
+    pub(crate) fn replace(
+        self,
+        create: impl FnOnce() -> Result<Incoming, Error>,
+    ) -> Result<Incoming, Error> {
+        // The temporary files must be removed first, because the new transfer uses their names.
+        let interrupted = self.into_writer();
+        Ok(Incoming { interrupted, ..create()? })
+    }
+
+    fn into_writer(self) -> Option<SharedWriter> {
+        if let Stage::Files(files) = self.stage { Some(files.writer) } else { self.interrupted }
     }
 
     /// Writes the next bytes of the stream.
@@ -135,6 +153,18 @@ impl Incoming {
     pub fn skippable(&self) -> Option<&[Range<u64>]> {
         let Stage::Files(files) = &self.stage else { return None };
         Some(&files.skippable)
+    }
+
+    /// Whether it is known which shared files the snapshot has, if any.
+    pub(crate) fn has_file_list(&self) -> bool {
+        matches!(self.stage, Stage::Files(_) | Stage::SingleFile)
+    }
+
+    /// How many of the remaining bytes are known to need no disk space.
+    pub(crate) fn reused_bytes(&self) -> u64 {
+        let Stage::Files(files) = &self.stage else { return 0 };
+        let reused = files.pending().iter().filter(|file| file.is_in_place);
+        reused.map(|file| u64::from(file.id.bytes).min(file.end - self.offset)).sum()
     }
 
     /// Verifies every byte, makes the files durable, and gives the snapshot its final name.
@@ -218,9 +248,10 @@ impl Incoming {
     fn advance(&mut self) -> Result<(), Error> {
         while self.offset >= self.step_end() {
             match &mut self.stage {
-                Stage::Header(header) => {
-                    self.stage = files_offset(header).map_or(Stage::SingleFile, Stage::Sections);
-                }
+                Stage::Header(header) => match files_offset(header) {
+                    Some(offset) => self.stage = Stage::Sections(offset),
+                    None => (self.stage, self.interrupted) = (Stage::SingleFile, None),
+                },
                 Stage::Sections(_) => self.stage = self.start_files()?,
                 Stage::Files(files) => files.end_file()?,
                 Stage::SingleFile => break,
@@ -244,6 +275,7 @@ impl Incoming {
         let writer =
             SharedWriter::new(&self.main.group, list.set, self.shared_name, level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
+        self.interrupted = None;
         self.main.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
     }
@@ -257,7 +289,8 @@ impl IncomingFiles {
         for id in ids {
             let is_present = writer.has(&id);
             let end = offset + u64::from(id.bytes);
-            all.push(StreamedFile { id, end, is_present });
+            let is_in_place = is_present && writer.is_in_place(&id);
+            all.push(StreamedFile { id, end, is_present, is_in_place });
             if is_present {
                 match skippable.last_mut() {
                     Some(last) if last.end == offset => last.end = end,

@@ -26,13 +26,15 @@ pub struct Outgoing {
 
 /// The shared files of a snapshot, which are sent just before its footer.
 struct OutgoingFiles {
+    index: Index,
     files: Vec<FileSource>,
     /// The end offset of each file, relative to the start of the first file.
     ends: Vec<u64>,
     /// The index and contents of the last file read. Each file is verified whole before it is sent.
     last: Mutex<Option<(usize, Vec<u8>)>>,
     marks_lost_values: bool,
-    pin: PinGuard,
+    /// `None` after [`Outgoing::unpin`].
+    pin: Mutex<Option<PinGuard>>,
 }
 
 impl Outgoing {
@@ -64,11 +66,12 @@ impl Outgoing {
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
         let shared = Some(OutgoingFiles {
+            index,
             files,
             ends,
             last: Mutex::default(),
             marks_lost_values: false,
-            pin: pins,
+            pin: Mutex::new(Some(pins)),
         });
         Ok(Some(Outgoing { file, index, bytes, digest, shared, redaction }))
     }
@@ -106,10 +109,18 @@ impl Outgoing {
     /// The size of the files that would have been removed without this transfer.
     pub fn obsolete_bytes(&self) -> u64 {
         let Some(OutgoingFiles { files, pin, .. }) = &self.shared else { return 0 };
-        let deferred = pin.deferred();
+        let deferred = pin.lock().as_ref().map(PinGuard::deferred).unwrap_or_default();
         let ids = files.iter().map(|file| file.file_id);
         let obsolete = ids.filter(|id| id.names().iter().any(|name| deferred.contains(name)));
         obsolete.map(|id| u64::from(id.bytes)).sum()
+    }
+
+    /// Allows the removal of replaced files, which then read as zeros. Reading the stream still
+    /// proves that no value is lost, because snapshots continue to list the file of a lost value.
+    pub(crate) fn unpin(&self) {
+        if let Some(shared) = &self.shared {
+            *shared.pin.lock() = None;
+        }
     }
 
     /// The digest that identifies the snapshot.
@@ -158,16 +169,21 @@ impl OutgoingFiles {
         let mut last = self.last.lock();
         let file = match last.take().filter(|(known, _)| *known == number) {
             Some((_, file)) => file,
-            None => match self.files[number].bytes() {
-                Err(error) if error.is_lost() && self.marks_lost_values => {
-                    self.files[number].marked_bytes()?
-                }
-                file => file?,
-            },
+            None => self.contents(&self.files[number])?,
         };
         let rest = &file[(offset - start) as usize..];
         let bytes = rest[..bytes_max.min(rest.len())].to_vec();
         *last = Some((number, file));
         Ok(bytes)
+    }
+
+    fn contents(&self, file: &FileSource) -> Result<Vec<u8>, Error> {
+        match file.bytes() {
+            Err(error) if error.is_lost() && self.marks_lost_values => file.marked_bytes(),
+            Err(_) if self.pin.lock().is_none() && file.is_replaced(self.index) => {
+                Ok(vec![0; file.file_id.bytes as usize])
+            }
+            contents => contents,
+        }
     }
 }
