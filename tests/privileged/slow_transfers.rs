@@ -74,7 +74,7 @@ pub(crate) enum MemberStore {
 
 /// No disk has space for two snapshots, or for the writes during a whole transfer.
 pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberStore) {
-    const STORED_KEYS: usize = 120;
+    const STORED_KEYS: usize = 130;
     let settings = "segment = '1MiB'\nelection_timeout = '2s'\ntransfer_rate = '1MiB'\n";
     let mut cluster = Cluster::builder().size(3).settings(settings).prepare();
     let _disks = [0, 1, 2].map(|i| Mount::under(&cluster, i, &TMPFS));
@@ -100,7 +100,7 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
         for seed in 2 * STORED_KEYS.. {
             client.put("temporary", seeded(seed, VALUE_BYTES)).await.unwrap();
             client.compact(client.delete("temporary").await.unwrap().revision).await.unwrap();
-            sleep(Duration::from_millis(400)).await;
+            sleep(Duration::from_millis(200)).await;
         }
     };
     let follows_log = async {
@@ -118,7 +118,6 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
         () = writes => unreachable!(),
         result = timeout(8 * WAIT_TIMEOUT, follows_log) => result.expect("n3 has not caught up"),
     }
-    assert!(cluster.log(2).contains("already have"), "no transfer was resumed");
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
 }

@@ -88,7 +88,7 @@ impl SnapshotReader {
     /// If the snapshot does not exist or cannot be read.
     pub async fn open(service: &Arc<Service>, index: Index) -> Result<SnapshotReader, Error> {
         let dir = service.snapshots.dir.clone();
-        SnapshotReader::open_with(service, Destination::Peer, move || {
+        SnapshotReader::open_with(service, PEER_GRACE, move || {
             // This transfer must not pin the second copies that the last one had to release.
             dir.remove_released()?;
             dir.verify_main_file(index)?;
@@ -109,7 +109,7 @@ impl SnapshotReader {
     ) -> Result<SnapshotReader, Error> {
         let (dir, pace) = (service.snapshots.dir.clone(), Pace::default());
         let _cancel = CancelOnDrop(pace.clone());
-        SnapshotReader::open_with(service, Destination::Backup, move || {
+        SnapshotReader::open_with(service, Duration::MAX, move || {
             let file = Outgoing::open(&dir, index)?;
             let file = if is_partial { file.map(Outgoing::with_lost_values) } else { file };
             file.map(|file| file.redacted(&dir, &pace)).transpose()
@@ -119,7 +119,7 @@ impl SnapshotReader {
 
     async fn open_with(
         service: &Arc<Service>,
-        destination: Destination,
+        grace: Duration,
         open: impl FnOnce() -> Result<Option<Outgoing>, store::Error> + Send + 'static,
     ) -> Result<SnapshotReader, Error> {
         let transfer = service.snapshots.transfers.subscribe();
@@ -128,13 +128,7 @@ impl SnapshotReader {
         let (opened, service) = (Arc::new(opened), Arc::clone(service));
         let file = Arc::downgrade(&opened);
         let owner = spawn(async move {
-            let tolerated_bytes = destination.tolerated_bytes(bytes);
-            loop {
-                sleep(SPACE_CHECK_INTERVAL).await;
-                if service.stats().lacks_headroom && opened.obsolete_bytes() > tolerated_bytes {
-                    break;
-                }
-            }
+            until_space_is_needed(&service, &opened, grace).await;
             drop((opened, transfer));
         });
         Ok(SnapshotReader { file, owner, index, bytes, digest, offset: 0, ahead: (Vec::new(), 0) })
@@ -189,20 +183,20 @@ impl Drop for SnapshotReader {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Destination {
-    Peer,
-    Backup,
-}
-
-impl Destination {
-    /// The size of the outdated files that a transfer may keep on a disk without headroom.
-    fn tolerated_bytes(self, snapshot_bytes: u64) -> u64 {
-        match self {
-            // A peer can resume, whereas a full disk would cause a leader change.
-            Destination::Peer => 0,
-            // A backup starts from the beginning, and must be possible with a full disk.
-            Destination::Backup => (snapshot_bytes / 8).max(AHEAD_BYTES as u64),
+/// Completes when writes need the disk space of the outdated files that `file` pins.
+///
+/// A few such files are tolerated until the disk has lacked headroom for `grace`, because the node
+/// can often free other space, and because a backup must be possible with a full disk.
+async fn until_space_is_needed(service: &Service, file: &Outgoing, grace: Duration) {
+    let few_bytes = (file.bytes() / 8).max(AHEAD_BYTES as u64);
+    let mut had_headroom_at = Instant::now();
+    loop {
+        sleep(SPACE_CHECK_INTERVAL).await;
+        let tolerated_bytes = if had_headroom_at.elapsed() < grace { few_bytes } else { 0 };
+        if !service.stats().lacks_headroom {
+            had_headroom_at = Instant::now();
+        } else if file.obsolete_bytes() > tolerated_bytes {
+            return;
         }
     }
 }
@@ -236,6 +230,8 @@ impl Throttle {
     }
 }
 
+/// A peer can resume its transfer, whereas a disk that counts as full causes a leader change.
+const PEER_GRACE: Duration = Duration::from_secs(1);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of the snapshot file read ahead in each call to a blocking thread.
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
