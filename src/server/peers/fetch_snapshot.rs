@@ -69,7 +69,8 @@ async fn complete(
                 sleep(RETRY_PAUSE).await;
             }
         }
-        if let Ok(Some(offer)) = timeout(RETRY_TIMEOUT, Offer::request(connection, want)).await {
+        let offer = timeout(RETRY_TIMEOUT, Offer::request(connection, want)).await;
+        if let Some(offer) = offer.map_err(|_| Error::Stalled)? {
             transfer = offer.download(Some(transfer), dir).await?;
         }
     }
@@ -173,7 +174,7 @@ async fn send_snapshot(
 }
 
 /// The number of consecutive attempts without progress after which a transfer is abandoned.
-const FAILURES_MAX: u32 = 20;
+const FAILURES_MAX: u32 = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The timeout for an offer from a peer that is known to have a snapshot.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

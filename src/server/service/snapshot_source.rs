@@ -90,7 +90,8 @@ impl SnapshotReader {
         let dir = service.snapshots.dir.clone();
         SnapshotReader::open_with(service, PEER_GRACE, move || {
             // This transfer must not pin the second copies that the last one had to release.
-            dir.remove_released()?;
+            // Ignore the error, which the checkpointer reports.
+            let _ = dir.remove_released();
             dir.verify_main_file(index)?;
             Outgoing::open(&dir, index)
         })

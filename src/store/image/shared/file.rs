@@ -216,10 +216,12 @@ impl FileSource {
     /// Whether a snapshot that does not list this file has superseded the one at `index`.
     pub(crate) fn is_replaced(&self, index: Index) -> bool {
         let Location::External(dir, ..) = &self.location else { return false };
-        let newest = dir.list().unwrap_or_default().into_iter().next();
-        let newest = newest.filter(|(newest, _)| *newest >= index);
-        let list = newest.and_then(|(_, path)| dir.file_list(&path).ok()?);
-        list.is_some_and(|list| !list.files.contains(&self.file_id))
+        let newest_list = || {
+            let (_, path) = dir.list().ok()?.into_iter().next().filter(|it| it.0 >= index)?;
+            dir.file_list(&path).ok()?
+        };
+        // The newest snapshot may be replaced before its list is read.
+        newest_list().or_else(newest_list).is_some_and(|list| !list.files.contains(&self.file_id))
     }
 
     /// Returns a corruption error for the snapshot that depends on this file.
@@ -252,6 +254,10 @@ impl FileSource {
             corrected => return corrected.map(Some),
         }
         match file_id.open(dir, set.other()).and_then(|source| file_id.read(source)) {
+            // An unpinned file is removed together with its snapshot.
+            Ok(contents) if file_id.open(dir, set).is_err() && dir.disk.open(snapshot).is_err() => {
+                Ok(Some(contents))
+            }
             Ok(contents) => {
                 corruption::record();
                 tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
