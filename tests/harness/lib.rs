@@ -25,7 +25,7 @@ pub mod relay;
 pub mod rng;
 pub mod rpc;
 pub mod s3;
-#[cfg(feature = "server")]
+#[cfg(not(feature = "storage-only"))]
 mod servers;
 pub mod suspend;
 pub mod tcp_proxy;
@@ -39,7 +39,7 @@ pub use output::{Printed, until_output};
 pub use poll::until;
 pub use ports::free_ports;
 pub use process::{Process, open_log};
-#[cfg(feature = "server")]
+#[cfg(not(feature = "storage-only"))]
 pub use servers::*;
 
 /// The timeout for any expected event, long enough for a slow and busy machine.
