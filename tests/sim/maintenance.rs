@@ -27,7 +27,9 @@ pub(crate) fn check(variants: usize) -> Result<Coverage> {
             coverage.add(&run.world.coverage);
         }
     }
-    coverage.add(&full_follower()?.world.coverage);
+    for scenario in [full_follower_with_other_files, full_follower_with_the_same_files] {
+        coverage.add(&scenario()?.world.coverage);
+    }
     Ok(coverage)
 }
 
@@ -86,20 +88,29 @@ fn sole_voter_with_one_copy(options: Options) -> Result<Scenario> {
 }
 
 /// The leader's snapshot fits only in the place of the follower's.
-fn full_follower() -> Result<Scenario> {
+fn full_follower_with_other_files() -> Result<Scenario> {
     let mut run = Scenario::start(candidates(3).next().unwrap(), 0)?;
-    run.put_and_save(48)?;
-    // Purging its WAL must not make enough space on the follower.
-    run.put_and_save(1)?;
-    run.pause(6)?;
     let follower = (run.world.leader().unwrap() + 1) % 3;
-    run.world.crash(follower, false);
-    // The leader retains its log for a follower until that follower is overdue.
-    run.pause(3)?;
-    (0..2).try_for_each(|_| run.put_and_save(1))?;
-    run.leave_free(follower, 100 << 10);
-    run.world.start(follower)?;
+    run.put(24)?;
+    // A snapshot ends the current value file.
+    run.request_snapshot(follower);
+    run.pause(2)?;
+    run.put_and_save(24)?;
+    run.leave_behind_with_a_full_disk(follower)?;
     run.expect("snapshot: own files discarded", 30)?;
+    run.expect_recovery(follower).map(|()| run)
+}
+
+/// Only the files that the follower lacks need space.
+fn full_follower_with_the_same_files() -> Result<Scenario> {
+    let mut run = Scenario::start(candidates(3).next().unwrap(), 0)?;
+    let follower = (run.world.leader().unwrap() + 1) % 3;
+    run.put_and_save(48)?;
+    run.leave_behind_with_a_full_disk(follower)?;
+    run.expect("snapshot: installed", 30)?;
+    if run.world.coverage.get("snapshot: own files discarded") > 0 {
+        return Err("a follower has discarded files that the leader's snapshot uses".into());
+    }
     run.expect_recovery(follower).map(|()| run)
 }
 
@@ -194,8 +205,24 @@ impl Scenario {
         self.until("snapshots", 5, |world| all(world, |node| node.status().snapshot_index >= index))
     }
 
+    fn leave_behind_with_a_full_disk(&mut self, follower: usize) -> Result {
+        // Purging its WAL must not make enough space on the follower.
+        self.put_and_save(1)?;
+        self.pause(6)?;
+        self.world.crash(follower, false);
+        // The leader retains its log for a follower until that follower is overdue.
+        self.pause(3)?;
+        (0..2).try_for_each(|_| self.put_and_save(1))?;
+        self.leave_free(follower, 100 << 10);
+        self.world.start(follower)
+    }
+
     fn request_snapshots(&mut self) {
-        for process in self.world.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+        (0..self.world.hosts.len()).for_each(|at| self.request_snapshot(at));
+    }
+
+    fn request_snapshot(&mut self, at: usize) {
+        if let Some(process) = &mut self.world.hosts[at].process {
             let responder = Responder::oneshot().0;
             process.input.requests.push(Request { responder, body: RequestBody::Snapshot });
         }
