@@ -17,6 +17,7 @@ use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{FetchSnapshot, SnapshotHeader};
 use crate::raft::{Index, Term};
 use crate::server::error::Restart;
+use crate::server::service::snapshot_source;
 use crate::server::{Service, SnapshotReader};
 use crate::store::snapshot::Dir;
 use crate::task::spawn_blocking;
@@ -152,7 +153,12 @@ pub(super) async fn receive(
         sent = send_snapshot(index, send, &skips, service) => sent,
     };
     if let Err(error) = sent {
-        tracing::debug!("cannot send the snapshot at index {index} to {from}: {error}");
+        let text = format!("cannot send a snapshot to {from}: {error}");
+        if let Error::File(snapshot_source::Error::Evicted) = error {
+            service.limits.gates.peer.refusals.warn(&text.clone(), text);
+        } else {
+            tracing::debug!("{text}");
+        }
         if error.is_corruption() {
             service.inbox.update(|input| input.snapshot_is_corrupt = true);
         }
