@@ -232,9 +232,11 @@ impl Node {
         let members = self.raft.membership().members().into_iter();
         let peers =
             members.filter(|id| self.settings.replay_bytes.is_some() && *id != self.raft.id());
-        let reported = peers.map(move |id| {
+        // A member under repair sends no reports.
+        let assumed = (!self.maintenance.disk.is_about_to_be_full()).then_some(base);
+        let reported = peers.filter_map(move |id| {
             let member = Claimant::Member { is_running: self.is_running(id) };
-            (self.reported_index(id).unwrap_or(base), member)
+            Some((self.reported_index(id).or(assumed)?, member))
         });
         active.chain(reported).chain(self.archive_needs_after().map(|it| (it, Claimant::Archive)))
     }

@@ -95,6 +95,7 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
     for key in 0..STORED_KEYS {
         replace(&client, key, key).await;
     }
+    let term = client.local_status().await.unwrap().term;
     cluster.spawn(2);
     let writes = async {
         for seed in 2 * STORED_KEYS.. {
@@ -118,7 +119,7 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
         () = writes => unreachable!(),
         result = timeout(8 * WAIT_TIMEOUT, follows_log) => result.expect("n3 has not caught up"),
     }
-    cluster.converge().await;
+    assert_eq!(cluster.converge().await.term, term, "the leader has changed");
     (0..3).for_each(|i| cluster.kill9(i));
 }
 

@@ -126,7 +126,12 @@ impl DiskUsage {
 
     /// A lagging follower loses its log early enough that the disk does not count as full.
     pub(super) fn can_await_follower(&self) -> bool {
-        self.headroom != Headroom::Full && self.throttled_ticks < THROTTLE_TICKS / 2
+        self.headroom != Headroom::Full && !self.is_about_to_be_full()
+    }
+
+    /// Whether writes have been throttled for half of the time after which the disk counts as full.
+    pub(crate) fn is_about_to_be_full(&self) -> bool {
+        self.throttled_ticks >= THROTTLE_TICKS / 2
     }
 
     pub(crate) fn space(&self) -> DiskSpace {

@@ -175,3 +175,19 @@ fn each_state_has_its_reason() {
         assert_eq!(last, has_snapshot.then_some(Job::Snapshot), "row {row}");
     }
 }
+
+#[test]
+fn the_log_for_a_snapshot_receiver_is_released_before_the_disk_counts_as_full() {
+    let (mut planner, mut usage) = settled();
+    (usage.newest_frees_wal, usage.store.reclaim_step) = (true, 8 * MIB);
+    planner.disk = disk(MIB);
+    planner.update_disk_space(&usage);
+    let bytes = |planner: &Maintenance, claimant| planner.retention_bound(&usage, claimant).1;
+    assert_eq!(bytes(&planner, Claimant::SnapshotReceiver), 8 * MIB);
+    while bytes(&planner, Claimant::SnapshotReceiver) > 0 {
+        planner.advance(10);
+        planner.update_disk_space(&usage);
+        assert_eq!(planner.disk.headroom.bytes(), THROTTLED);
+    }
+    assert_eq!(bytes(&planner, Claimant::Follower), 8 * MIB);
+}
