@@ -75,7 +75,7 @@ pub(crate) enum MemberStore {
 /// No disk has space for two snapshots, or for the writes during a whole transfer.
 pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberStore) {
     const STORED_KEYS: usize = 130;
-    let settings = "segment = '1MiB'\nelection_timeout = '2s'\ntransfer_rate = '1MiB'\n";
+    let settings = "segment = '1MiB'\nelection_timeout = '2s'\ntransfer_rate = '1536KiB'\n";
     let mut cluster = Cluster::builder().size(3).settings(settings).prepare();
     let _disks = [0, 1, 2].map(|i| Mount::under(&cluster, i, &TMPFS));
     (0..3).for_each(|i| cluster.spawn(i));
