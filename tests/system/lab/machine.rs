@@ -184,6 +184,12 @@ impl Machine {
         }
     }
 
+    /// Whether the disk has little more free space than a member reserves for its maintenance.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        let space = statvfs(&self.disk.path).unwrap();
+        space.f_bavail < space.f_blocks / 6
+    }
+
     fn set_full(&self, is_full: bool) {
         let dir = self.disk.path.join("other-program");
         if is_full {

@@ -72,8 +72,11 @@ impl Run {
             if error.to_string().contains("space") {
                 return Ok(false);
             }
+            // A member with a full disk asks clients to retry while it is still reclaiming space.
+            let awaits_space = error.to_string().contains("too many requests")
+                && self.deployment.lab[connection.machine].is_nearly_full();
             // An election makes writes fail in etcd too.
-            if must_succeed && term == Some(raft_term(connection).await?) {
+            if must_succeed && !awaits_space && term == Some(raft_term(connection).await?) {
                 let violation = format!("a write fails while fsyncs are slow: {error}");
                 self.clients.report(connection.machine, Err(violation.into()));
             }
