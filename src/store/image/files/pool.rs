@@ -4,6 +4,7 @@
 //!
 //! - All files that are opened through one [`Disk`] handle use at most [`VALUE_DESCRIPTORS_MAX`]
 //!   descriptors. Each file is assigned to a slot, and closes the slot's file before it is opened.
+//!   Only a file that is being reopened briefly has two descriptors.
 //! - Like an open file, a [`PooledFile`] stays readable after [`remove`], which gives it a
 //!   temporary name. Its disk space is freed when it is dropped, or by the start after a crash.
 
@@ -160,11 +161,14 @@ impl PooledFile {
     }
 
     fn reopen(&self, slot: &mut Slot) -> Result<()> {
-        *slot = None;
+        // If another program has deleted this file, its descriptor is the last way to read it.
+        slot.take_if(|(id, _)| *id != self.id);
         let name = self.name.lock();
         let file = loop {
             match self.pool.disk.open(&name.path) {
-                Err(error) if error.is_out_of_descriptors() && self.pool.close_idle() => {}
+                Err(error)
+                    if error.is_out_of_descriptors()
+                        && (self.pool.close_idle() || slot.take().is_some()) => {}
                 opened => break opened?,
             }
         };
@@ -195,3 +199,21 @@ impl Drop for PooledFile {
 
 /// The most descriptors that a node holds for reading values from files.
 pub const VALUE_DESCRIPTORS_MAX: usize = if cfg!(test) { 4 } else { 32 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MemDisk;
+
+    #[test]
+    fn a_deleted_file_stays_readable_after_an_attempt_to_reopen_it() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let path = PathBuf::from("/snapshots/values");
+        disk.create_dir(path.parent().unwrap()).unwrap();
+        disk.create(&path).unwrap().write_at(0, b"value").unwrap();
+        let file = PooledFile::open(&disk, &path).unwrap();
+        disk.remove(&path).unwrap();
+        assert!(PooledFile::open(&disk, &path).is_err_and(|error| error.is_not_found()));
+        assert_eq!(file.with(|file| file.bytes()).unwrap(), 5);
+    }
+}
