@@ -59,8 +59,8 @@ impl Maintenance {
         match claimant {
             Claimant::Follower if self.disk.can_await_follower() => (entries, ample),
             Claimant::SnapshotReceiver if self.disk.has_headroom() => (entries, ample),
-            // Another snapshot from this node reuses the received files. One from the leader that
-            // replaces a node with a full disk would not.
+            // A full disk would cause a leader change, and the receiver would lose its progress,
+            // because each member has different files.
             Claimant::SnapshotReceiver if self.disk.is_about_to_be_full() => (0, 0),
             Claimant::Archive if fits_interval => (entries, ample),
             // A member may stay down for long, so it gets at most half of the available disk space.

@@ -89,7 +89,7 @@ impl SnapshotReader {
     pub async fn open(service: &Arc<Service>, index: Index) -> Result<SnapshotReader, Error> {
         let dir = service.snapshots.dir.clone();
         SnapshotReader::open_with(service, PEER_GRACE, move || {
-            // This transfer must not pin the second copies that the last one had to release.
+            // Remove the files that an interrupted transfer has released, so they are not pinned.
             // Ignore the error, which the checkpointer reports.
             let _ = dir.remove_released();
             dir.verify_main_file(index)?;
