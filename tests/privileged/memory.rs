@@ -37,6 +37,8 @@ const TINY_KEYS_MAX: u64 = 6_000_000;
 const OVERWRITTEN_BYTES_MAX: u64 = 1 << 30;
 /// Loading or transferring a large store takes much longer than other events.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// A deletion that takes this long may fail with a request timeout or a leader change.
+const SLOW_DELETION: Duration = Duration::from_secs(1);
 /// The gRPC status of a response that is rejected for its size.
 const RESOURCE_EXHAUSTED: &str = "8";
 /// The gRPC status of a write whose outcome is unknown.
@@ -324,12 +326,13 @@ impl Torture {
         let mut events = watcher.open_stream("Watch/Watch", &watch).await.unwrap();
         events.next().await.unwrap().expect("the watch is created");
         let request = format!("{ALL} prev_kv: true");
+        let sent = Instant::now();
         let (bytes, code) = drain(self.nodes[0].etcd, "KV/DeleteRange", request).await;
         if code == RESOURCE_EXHAUSTED {
             assert_eq!(self.settle("rejected deletion").await.keys, before.keys);
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
-        } else if code == UNAVAILABLE && before.keys > 1_000_000 {
-            eprintln!("deleting {} keys took longer than the etcd request timeout", before.keys);
+        } else if code == UNAVAILABLE && bytes == 0 && sent.elapsed() >= SLOW_DELETION {
+            eprintln!("deleting {} keys timed out after {:?}", before.keys, sent.elapsed());
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
         } else {
             assert!(code == "0" && bytes > before.store_bytes / 8, "{code}: {bytes}");
