@@ -279,6 +279,8 @@ fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
         let name = text::sanitize_fragment(&seen.member.name);
         let peers = || report.peers.iter().flatten();
         let what = if peers().any(|peer| peer.is_reached) {
+            // A repairing member follows no leader, even if it is connected.
+            seen.active_status()?;
             "has no leader"
         } else {
             "cannot reach any other member"

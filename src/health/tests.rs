@@ -238,6 +238,19 @@ fn a_repairing_node_does_not_vote() {
 }
 
 #[test]
+fn a_connected_node_under_repair_is_not_partitioned() {
+    let is_partitioned = |role| {
+        let facts = healthy(3).with(3, |report| {
+            (report.status.role, report.status.leader) = (role, None);
+            report.leaderless_ms = Some(9000);
+        });
+        render(&facts).contains("cut_off")
+    };
+    assert!(is_partitioned(RoleName::PreCandidate));
+    assert!(!is_partitioned(RoleName::Repairing));
+}
+
+#[test]
 fn a_learner_that_is_down_does_not_block_writes() {
     let mut facts = healthy(3).dies(3);
     facts.members[2].member.kind = MemberKind::Learner;
