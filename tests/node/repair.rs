@@ -444,6 +444,20 @@ fn a_repair_on_a_full_disk_can_be_repeated() {
 }
 
 #[test]
+fn a_discarded_snapshot_is_not_reported_as_corrupt() {
+    let cluster = sharded();
+    lose_shard_of(&cluster, 0, &key(20));
+    let report = repairing(&cluster, 0).corruptions().concat();
+    assert!(report.ends_with("are corrupt"), "{report}");
+
+    for path in files(&cluster, 1, "values") {
+        cluster.cells[1].disk.remove(&path).unwrap();
+    }
+    let report = repairing(&cluster, 1).corruptions().concat();
+    assert!(report.ends_with("has no usable data files"), "{report}");
+}
+
+#[test]
 fn salvage_recovers_the_intact_shards_and_later_writes() {
     let cluster = sharded();
     lose_shard_of(&cluster, 0, &key(20));

@@ -312,8 +312,11 @@ impl Repair {
     pub fn corruptions(&self) -> Vec<String> {
         let corruptions = self.log.iter().flat_map(CorruptLog::corruptions);
         let shards = self.snapshot.iter().map(|snapshot| {
-            let (corrupt, all) = snapshot.shards();
             let index = snapshot.meta().index;
+            if snapshots_dir(&self.options.disk, &self.options.dir).is_discarded() {
+                return format!("the snapshot at index {index} has no usable data files");
+            }
+            let (corrupt, all) = snapshot.shards();
             format!("{corrupt} of {all} shards of the snapshot at index {index} are corrupt")
         });
         let all = self.lost.iter().chain(&self.missing_snapshot).cloned().chain(shards);
