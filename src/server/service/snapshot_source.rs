@@ -49,7 +49,8 @@ pub enum Error {
     /// The reader has lost its files.
     #[error(
         "the transfer was interrupted, because writes need the disk space of its outdated files: \
-         use a faster connection or a higher transfer rate, or enlarge the sending node's disk"
+         use a faster connection or a higher transfer rate, reduce the write rate, or enlarge the \
+         sending node's disk"
     )]
     Evicted,
     /// The node is shutting down.
