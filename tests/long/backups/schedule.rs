@@ -155,7 +155,7 @@ async fn backups_are_enabled_only_to_a_target_that_all_nodes_share(mode: Bootstr
 }
 
 async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes(mode: Bootstrap) {
-    let cluster = Cluster::builder()
+    let mut cluster = Cluster::builder()
         .mode(mode)
         .settings("snapshot_after = \"64KiB\"\nsegment = \"64KiB\"")
         .start()
@@ -210,7 +210,7 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     assert!(error.contains("gap"), "{error}");
 
     // The restored cluster inherits the schedule, and must not write to the target on its own.
-    drop(client);
+    cluster.kill9(0);
     let before = files(&target);
     let restored = restore_in(mode, &target, &[]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"after the gap");
