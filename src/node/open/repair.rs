@@ -544,7 +544,7 @@ impl Repair {
         if let Some(index) = self.received {
             drop(self.snapshot);
             let note = format!(
-                "the corrupt snapshot was replaced with another node's snapshot at index {index}"
+                "the unusable snapshot was replaced with another node's snapshot at index {index}"
             );
             return open_with(self.options, vec![note]);
         }
