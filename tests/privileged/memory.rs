@@ -332,7 +332,7 @@ impl Torture {
             assert_eq!(self.settle("rejected deletion").await.keys, before.keys);
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
         } else if code == UNAVAILABLE && bytes == 0 && sent.elapsed() >= SLOW_DELETION {
-            eprintln!("deleting {} keys timed out after {:?}", before.keys, sent.elapsed());
+            eprintln!("deleting {} keys failed after {:?}", before.keys, sent.elapsed());
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
         } else {
             assert!(code == "0" && bytes > before.store_bytes / 8, "{code}: {bytes}");
