@@ -12,6 +12,7 @@
 //! reclaimed, writes are *throttled* for a limited time. Otherwise the disk is full
 //! ([`DiskSpace::Low`]) until there is headroom again.
 
+use super::reclaim::RELEASE_TICKS;
 use super::{Maintenance, Usage};
 use crate::proto::client::Refusal;
 use crate::store::snapshot::{Copies, Remainder};
@@ -35,6 +36,8 @@ pub(crate) struct DiskUsage {
     /// The headroom before the snapshot in progress was started.
     before_snapshot_bytes: u64,
     throttled_ticks: u32,
+    /// When the space of the purgeable WAL segments will have been released and measured.
+    wal_released_at: u64,
     /// Ticks for which other members may still be reclaiming what this node has reclaimed.
     grace_ticks: u32,
 }
@@ -68,6 +71,7 @@ impl DiskUsage {
             is_tight: false,
             before_snapshot_bytes: u64::MAX,
             throttled_ticks: 0,
+            wal_released_at: 0,
             grace_ticks: 0,
         }
     }
@@ -174,6 +178,9 @@ impl Maintenance {
         let has_space = wal_space == DiskSpace::Available && headroom >= least;
         self.disk.is_tight =
             !has_space || headroom - least < least + usage.store.bytes / TIGHT_DIVISOR;
+        if usage.newest_frees_wal {
+            self.disk.wal_released_at = self.now + RELEASE_TICKS;
+        }
         let was_full = std::mem::replace(&mut self.disk.headroom, Headroom::Full) == Headroom::Full;
         if has_space {
             self.disk.headroom = Headroom::Bytes(headroom);
@@ -184,9 +191,9 @@ impl Maintenance {
 
     /// Whether writes wait for the headroom that has run out, because it is likely to return soon.
     fn may_throttle(&self, usage: &Usage) -> bool {
-        let retains_log = !self.disk.is_wal_full() && usage.newest_frees_wal;
+        let awaits_purge = !self.disk.is_wal_full() && self.now < self.disk.wal_released_at;
         self.disk.throttled_ticks < THROTTLE_TICKS
-            && (retains_log || self.disk.files.is_pinned || self.is_reclaiming(usage))
+            && (awaits_purge || self.disk.files.is_pinned || self.is_reclaiming(usage))
     }
 
     /// The response to a write for which the disks have no space at present.

@@ -174,8 +174,7 @@ impl Maintenance {
             let most = if self.disk.has_headroom() { STALLED_READER_TICKS } else { READER_TICKS };
             *held_ticks = held_ticks.saturating_add(ticks).min(most);
         } else if std::mem::take(held_ticks) > SETTLE_TICKS && !self.disk.has_headroom() {
-            // An idle sync thread measures the free space once per second.
-            *settled_at = self.now + u64::from(SETTLE_TICKS) + 100;
+            *settled_at = self.now + RELEASE_TICKS;
         }
     }
 
@@ -229,6 +228,8 @@ impl Maintenance {
 
 /// Covers the purge of the WAL and the sync thread's next measurement, which follows within 0.1 s.
 pub(crate) const SETTLE_TICKS: u32 = 15;
+/// Covers a release of space in the background, which an idle sync thread measures within 1 s.
+pub(super) const RELEASE_TICKS: u64 = SETTLE_TICKS as u64 + 100;
 /// Less garbage than a step is reclaimed at most once per 30 seconds.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 const GARBAGE_TICKS: u64 = 3000;

@@ -191,3 +191,17 @@ fn the_log_for_a_snapshot_receiver_is_released_before_the_disk_counts_as_full() 
     }
     assert_eq!(bytes(&planner, Claimant::Follower), 8 * MIB);
 }
+
+#[test]
+fn a_disk_is_not_full_before_the_space_of_a_purge_has_been_measured() {
+    let (mut planner, mut usage) = settled();
+    (usage.newest_frees_wal, usage.store.reclaim_step) = (true, 8 * MIB);
+    planner.disk = disk(MIB);
+    planner.update_disk_space(&usage);
+    usage.newest_frees_wal = false;
+    for (ticks, headroom) in [(0, THROTTLED), (100, THROTTLED), (100, 0)] {
+        planner.advance(ticks);
+        planner.update_disk_space(&usage);
+        assert_eq!(planner.disk.headroom.bytes(), headroom);
+    }
+}
