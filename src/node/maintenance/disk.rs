@@ -36,8 +36,8 @@ pub(crate) struct DiskUsage {
     /// The headroom before the snapshot in progress was started.
     before_snapshot_bytes: u64,
     throttled_ticks: u32,
-    /// When the space of the purgeable WAL segments will have been released and measured.
-    wal_released_at: u64,
+    /// Ticks until the space of purged segments and of unpinned files will have been measured.
+    release_ticks: u64,
     /// Ticks for which other members may still be reclaiming what this node has reclaimed.
     grace_ticks: u32,
 }
@@ -71,7 +71,7 @@ impl DiskUsage {
             is_tight: false,
             before_snapshot_bytes: u64::MAX,
             throttled_ticks: 0,
-            wal_released_at: 0,
+            release_ticks: 0,
             grace_ticks: 0,
         }
     }
@@ -82,6 +82,7 @@ impl DiskUsage {
         } else {
             THROTTLE_TICKS
         };
+        self.release_ticks = self.release_ticks.saturating_sub(ticks.into());
         let is_throttled = self.headroom == Headroom::Throttled;
         self.throttled_ticks = if is_throttled { self.throttled_ticks + ticks } else { 0 };
     }
@@ -178,8 +179,8 @@ impl Maintenance {
         let has_space = wal_space == DiskSpace::Available && headroom >= least;
         self.disk.is_tight =
             !has_space || headroom - least < least + usage.store.bytes / TIGHT_DIVISOR;
-        if usage.newest_frees_wal {
-            self.disk.wal_released_at = self.now + RELEASE_TICKS;
+        if self.disk.files.is_pinned || (usage.newest_frees_wal && !self.disk.is_wal_full()) {
+            self.disk.release_ticks = RELEASE_TICKS;
         }
         let was_full = std::mem::replace(&mut self.disk.headroom, Headroom::Full) == Headroom::Full;
         if has_space {
@@ -191,9 +192,8 @@ impl Maintenance {
 
     /// Whether writes wait for the headroom that has run out, because it is likely to return soon.
     fn may_throttle(&self, usage: &Usage) -> bool {
-        let awaits_purge = !self.disk.is_wal_full() && self.now < self.disk.wal_released_at;
         self.disk.throttled_ticks < THROTTLE_TICKS
-            && (awaits_purge || self.disk.files.is_pinned || self.is_reclaiming(usage))
+            && (self.disk.release_ticks > 0 || self.is_reclaiming(usage))
     }
 
     /// The response to a write for which the disks have no space at present.

@@ -193,15 +193,30 @@ fn the_log_for_a_snapshot_receiver_is_released_before_the_disk_counts_as_full() 
 }
 
 #[test]
-fn a_disk_is_not_full_before_the_space_of_a_purge_has_been_measured() {
-    let (mut planner, mut usage) = settled();
-    (usage.newest_frees_wal, usage.store.reclaim_step) = (true, 8 * MIB);
-    planner.disk = disk(MIB);
-    planner.update_disk_space(&usage);
-    usage.newest_frees_wal = false;
-    for (ticks, headroom) in [(0, THROTTLED), (100, THROTTLED), (100, 0)] {
-        planner.advance(ticks);
+fn a_disk_is_not_full_before_released_space_has_been_measured() {
+    for (is_purge, is_pinned) in [(true, false), (false, true)] {
+        let (mut planner, mut usage) = settled();
+        (planner.disk, usage.store.reclaim_step) = (disk(MIB), 8 * MIB);
+        (usage.newest_frees_wal, planner.disk.files.is_pinned) = (is_purge, is_pinned);
         planner.update_disk_space(&usage);
-        assert_eq!(planner.disk.headroom.bytes(), headroom);
+        (usage.newest_frees_wal, planner.disk.files.is_pinned) = (false, false);
+        for (ticks, headroom) in [(0, THROTTLED), (100, THROTTLED), (100, 0)] {
+            planner.advance(ticks);
+            planner.update_disk_space(&usage);
+            assert_eq!(planner.disk.headroom.bytes(), headroom, "pinned: {is_pinned}");
+        }
     }
+}
+
+#[test]
+fn an_installed_snapshot_does_not_prolong_the_wait_for_released_space() {
+    let (mut planner, mut usage) = settled();
+    planner.advance(10_000);
+    (planner.disk, usage.store.reclaim_step) = (disk(MIB), 8 * MIB);
+    planner.update_disk_space(&Usage { newest_frees_wal: true, ..usage });
+    assert_eq!(planner.disk.headroom.bytes(), THROTTLED);
+    planner.on_installed(&usage, SnapshotAt { index: usage.applied, term: Term(1) });
+    planner.advance(200);
+    planner.update_disk_space(&usage);
+    assert_eq!(planner.disk.headroom.bytes(), 0);
 }
