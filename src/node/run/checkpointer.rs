@@ -81,9 +81,10 @@ impl Checkpointer {
         Checkpointer { dir, cluster, pace, file_check, scrubber, has_pinned_files, has_changed }
     }
 
-    /// The time until [`Checkpointer::step`] has work.
-    pub(super) fn due_in(&self, now_ns: u64) -> Duration {
-        self.file_check.due_in(now_ns).min(self.scrubber.due_in(now_ns))
+    /// The time until [`Checkpointer::step`] or [`Checkpointer::remainder`] may have work.
+    pub(crate) fn due_in(&self, now_ns: u64) -> Duration {
+        let step = self.file_check.due_in(now_ns).min(self.scrubber.due_in(now_ns));
+        if self.has_pinned_files { step.min(PIN_CHECK_INTERVAL) } else { step }
     }
 
     /// Makes one missing second copy, or else checks the files, if that is due.
@@ -102,11 +103,11 @@ impl Checkpointer {
 
     /// Removes the files that are no longer pinned. Returns what is left, if that may have changed.
     pub fn remainder(&mut self) -> Option<Remainder> {
-        if !std::mem::take(&mut self.has_changed) && !self.has_pinned_files {
-            return None;
-        }
         if let Err(error) = self.dir.remove_released() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
+        }
+        if !std::mem::take(&mut self.has_changed) && self.has_pinned_files == self.dir.is_pinned() {
+            return None;
         }
         let remainder = self.dir.remainder();
         self.has_pinned_files = remainder.is_pinned;
@@ -221,6 +222,8 @@ impl Checkpointer {
     }
 }
 
+/// Throttled writes may be waiting for the space of files that are no longer pinned.
+const PIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The key copies for which a snapshot or a shutdown waits. The rest follow later.
 const KEY_COPY_BYTES_MAX: u32 = 64 << 20;
 /// The newest snapshot may be corrupt, so the previous one and the log after it are kept.

@@ -7,6 +7,7 @@ use super::history::{compact, compact_round, compacted, rows};
 use super::shared_files::{Fixture, dir_on};
 use super::{Client, OPTIONS, newest};
 use crate::disk::MemDisk;
+use crate::node::run::{Checkpointer, Positions};
 use crate::proto::command::{Op, Revision};
 use crate::proto::txn::Sort;
 use crate::store::keys::extents::EXTENT_BYTES;
@@ -196,9 +197,11 @@ fn files_that_a_transfer_has_pinned_are_removed_when_it_ends() {
     save(&mut fixture);
     fixture.dir.retain(1).unwrap();
     let used = fixture.disk.used_bytes();
-    fixture.dir.remove_released().unwrap();
-    assert!(fixture.dir.remainder().is_pinned && fixture.disk.used_bytes() == used);
+    let mut checkpointer = Checkpointer::new(fixture.dir.clone(), [0; 16], Pace::default(), 0);
+    while checkpointer.step(Positions::default(), 0).is_some() {}
+    assert!(checkpointer.remainder().unwrap().is_pinned && checkpointer.remainder().is_none());
+    assert!(fixture.disk.used_bytes() >= used && checkpointer.due_in(0).as_millis() < 1000);
     drop(outgoing);
-    fixture.dir.remove_released().unwrap();
-    assert!(!fixture.dir.remainder().is_pinned && fixture.disk.used_bytes() < used);
+    assert!(!checkpointer.remainder().unwrap().is_pinned && fixture.disk.used_bytes() < used);
+    assert!(checkpointer.due_in(0).as_millis() >= 1000);
 }
