@@ -71,5 +71,6 @@ impl FreeSpace {
 
 /// The measurement is accurate to the segment size divided by this.
 const PRECISION: u64 = 16;
-/// The maximum number of fsyncs between two measurements.
-const SYNCS: u64 = 32;
+/// The maximum number of fsyncs between two measurements. The sync thread also measures after 0.1 s
+/// without writes, so a measurement follows within about a second at any rate.
+const SYNCS: u64 = 8;

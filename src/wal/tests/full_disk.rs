@@ -40,6 +40,20 @@ impl Rig {
 }
 
 #[test]
+fn released_space_is_measured_within_ten_small_writes() {
+    let (disk, mut rig) = Rig::memory(LogIo::Map);
+    for free_bytes in [10 << 20, 20 << 20, 30 << 20] {
+        set_free_bytes(&disk, free_bytes);
+        let is_measured = (0..10).any(|_| {
+            rig.append(1, 1, 1);
+            let report = rig.writer.write_and_sync(rig.log.take_pending()).unwrap();
+            report.free.for_data.abs_diff(free_bytes) < 1 << 20
+        });
+        assert!(is_measured, "{free_bytes} bytes are free");
+    }
+}
+
+#[test]
 fn an_overwrite_that_needs_space_waits_for_it() {
     for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
