@@ -103,11 +103,11 @@ impl Checkpointer {
 
     /// Removes the files that are no longer pinned. Returns what is left, if that may have changed.
     pub fn remainder(&mut self) -> Option<Remainder> {
+        if !std::mem::take(&mut self.has_changed) && !self.has_pinned_files {
+            return None;
+        }
         if let Err(error) = self.dir.remove_released() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
-        }
-        if !std::mem::take(&mut self.has_changed) && self.has_pinned_files == self.dir.is_pinned() {
-            return None;
         }
         let remainder = self.dir.remainder();
         self.has_pinned_files = remainder.is_pinned;

@@ -196,11 +196,11 @@ fn files_that_a_transfer_has_pinned_are_removed_when_it_ends() {
     let outgoing = crate::store::Outgoing::open(&fixture.dir, index).unwrap();
     save(&mut fixture);
     fixture.dir.retain(1).unwrap();
-    let used = fixture.disk.used_bytes();
     let mut checkpointer = Checkpointer::new(fixture.dir.clone(), [0; 16], Pace::default(), 0);
     while checkpointer.step(Positions::default(), 0).is_some() {}
-    assert!(checkpointer.remainder().unwrap().is_pinned && checkpointer.remainder().is_none());
-    assert!(fixture.disk.used_bytes() >= used && checkpointer.due_in(0).as_millis() < 1000);
+    let used = fixture.disk.used_bytes();
+    assert!(checkpointer.remainder().unwrap().is_pinned && fixture.disk.used_bytes() == used);
+    assert!(checkpointer.due_in(0).as_millis() < 1000);
     drop(outgoing);
     assert!(!checkpointer.remainder().unwrap().is_pinned && fixture.disk.used_bytes() < used);
     assert!(checkpointer.due_in(0).as_millis() >= 1000);

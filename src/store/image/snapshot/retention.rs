@@ -19,13 +19,8 @@ pub struct Remainder {
 
 impl Dir {
     pub fn remainder(&self) -> Remainder {
-        let is_pinned = self.is_pinned();
+        let is_pinned = self.pins.as_ref().is_some_and(|pins| pins.has_deferred());
         Remainder { older_bytes: self.older_bytes(), is_pinned, key_files: self.key_file_bytes() }
-    }
-
-    /// See [`Remainder::is_pinned`].
-    pub(crate) fn is_pinned(&self) -> bool {
-        self.pins.as_ref().is_some_and(|pins| pins.has_deferred())
     }
 
     /// Removes the unused files that a backup or a transfer has released.
