@@ -56,7 +56,10 @@ pub fn finish_restore(dir: &Path) -> disk::Result<()> {
 /// # Errors
 /// I/O errors.
 pub fn reserve_for_restore(dir: &Path) -> disk::Result<()> {
-    start_restore(dir, "")
+    files::create_dir(dir)?;
+    // An empty file appears atomically, without waiting for an fsync or for disk space.
+    OsDisk.create(&dir.join(RESTORING))?.sync()?;
+    OsDisk.sync_dir(dir)
 }
 
 /// Removes the record of an unfinished restore, and up to `levels` directories that only held it.
@@ -103,4 +106,19 @@ pub fn allow_forcing(node_dir: &Path) -> disk::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_needs_no_temporary_file_and_clears_the_arguments() {
+        let dir = tempfile::tempdir().unwrap();
+        start_restore(dir.path(), "--restore backup").unwrap();
+        fs::create_dir(dir.path().join(RESTORING).with_extension("new")).unwrap();
+        reserve_for_restore(dir.path()).unwrap();
+        let reserved = RestoreRecord { arguments: String::new(), is_complete: false };
+        assert_eq!(restore_record(dir.path()).unwrap(), Some(reserved));
+    }
 }
