@@ -216,6 +216,7 @@ fn an_installed_snapshot_does_not_prolong_the_wait_for_released_space() {
     planner.update_disk_space(&Usage { newest_frees_wal: true, ..usage });
     assert_eq!(planner.disk.headroom.bytes(), THROTTLED);
     planner.on_installed(&usage, SnapshotAt { index: usage.applied, term: Term(1) });
+    planner.reclaim.has_unused_files = false;
     planner.advance(200);
     planner.update_disk_space(&usage);
     assert_eq!(planner.disk.headroom.bytes(), 0);
