@@ -58,7 +58,8 @@ impl Run {
             self.at(id, "grants a lease", abandon_lease).await?;
             self.at(id, "revokes a lease", async |it| self.clients.revoke_lease(it).await).await?;
             self.check_fsync_precedes_response(id).await?;
-            self.check_watches(id, impaired - self.state.with_bad_disk()).await?;
+            let full = self.state.with_bad_disk() - self.state.under(Condition::HungDisk);
+            self.check_watches(id, impaired - full).await?;
             self.check_native_client().await?;
         }
         for id in serving.iter() {
@@ -132,8 +133,8 @@ impl Run {
         Ok(())
     }
 
-    /// As in etcd, the watches at `leaderless` members may wait for a leader.
-    async fn check_watches(&self, via: MachineId, leaderless: MachineSet) -> Result {
+    /// As in etcd, the watches at `blocked` members may wait for a leader or for a hung disk.
+    async fn check_watches(&self, via: MachineId, blocked: MachineSet) -> Result {
         let write_both = async |connection: &Connection| {
             let revision = self.clients.put(connection, QUIET_KEY, 0).await?;
             self.clients.probe(connection).await.map(|_| revision)
@@ -141,7 +142,7 @@ impl Run {
         let target = self.at(via, "commits a write", write_both).await?;
         eventually("every watch sees a change or an error", async || {
             self.watches.iter().try_for_each(|stream| match stream.machine.get() {
-                Some(id) if leaderless.contains(id) => Ok(()),
+                Some(id) if blocked.contains(id) => Ok(()),
                 _ => stream.check_progress(&self.clients, target),
             })
         })
