@@ -127,8 +127,12 @@ impl Run {
 
     /// Starts compacting the history of an epoch, whose first revision is `first`.
     fn start_compactor(&mut self, first: Revision) {
+        self.clients.compactions.replace(Compactions::starting_at(first));
+        self.resume_compactor();
+    }
+
+    fn resume_compactor(&mut self) {
         let clients = &self.clients;
-        clients.compactions.replace(Compactions::starting_at(first));
         clients.spawn(&mut self.compactor, &clients.admin, MachineId(0), Clients::keep_compacting);
     }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::Run;
-use crate::clients::Clients;
 use crate::plan::machine_set::{MachineId, MachineSet};
 use crate::plan::script::{Compaction, Phase, Shutdown};
 use crate::plan::state::State;
@@ -91,8 +90,7 @@ impl Run {
 
     async fn finish_rollout(&mut self, next: &State) -> Result {
         self.wait_for_takeover(next).await?;
-        let clients = &self.clients;
-        clients.spawn(&mut self.compactor, &clients.admin, MachineId(0), Clients::keep_compacting);
+        self.resume_compactor();
         Ok(())
     }
 

@@ -211,8 +211,11 @@ impl Run {
 
     async fn go_back(&mut self) -> Result {
         let members = self.state.members;
+        // The conversion refuses a member that has stopped in the middle of a compaction.
+        self.compactor.shutdown().await;
         self.check(members).await?;
         self.shut_down(Shutdown::Stop, members).await?;
+        self.resume_compactor();
         for id in members.iter() {
             self.deployment.offline(id, &format!("migrate to-etcd {DATA}")).await?;
         }
