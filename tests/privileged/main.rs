@@ -33,7 +33,7 @@ use harness::mounts::{
     BTRFS, EXT4, EXT4_METADATA_SIZE, EXT4_PACKED, FileSystem, LARGE_BLOCKS, Mount, TMPFS, XFS,
     fill, run,
 };
-use harness::storage::SMALL_CACHE;
+use harness::storage::{SMALL_CACHE, SMALL_CACHE_BYTES, has_compressed_in_files};
 use harness::values::incompressible;
 use harness::workload::{self, Workload};
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
@@ -151,6 +151,13 @@ fn trial(
 async fn start_evicting_load(cluster: &Cluster) -> Workload {
     cluster.add_dictionary().await;
     let load = Workload::start(cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
+    // The next snapshot is due after an amount of log, which can take minutes on a busy machine.
+    for i in 0..cluster.len() {
+        let data = cluster.path(&format!("data/n{}", i + 1));
+        while !has_compressed_in_files(&data, SMALL_CACHE_BYTES) && load.acknowledged() < 10_000 {
+            load.wait_for_total(load.acknowledged() + 200).await;
+        }
+    }
     cluster.until_evicted().await;
     load
 }

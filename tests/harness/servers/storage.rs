@@ -63,7 +63,7 @@ impl Cluster {
 /// Waits until a node's snapshot has compressed values beyond its cache, and its process reads
 /// values from files.
 pub async fn until_evicted(pid: u32, data: &Path, cache_bytes: u64) {
-    let is_stored = || compressed_in_files(data, cache_bytes).filter(|keys| *keys >= KEYS_MIN);
+    let is_stored = || has_compressed_in_files(data, cache_bytes).then_some(());
     until("compressed values in files", async || is_stored()).await;
     // Writing or verifying a snapshot opens the files too, but only briefly.
     let mut before = BTreeSet::new();
@@ -81,6 +81,11 @@ pub fn open_value_files(pid: u32) -> BTreeSet<PathBuf> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
     let files = descriptors.filter_map(|it| fs::read_link(it.path()).ok());
     files.filter(|path| path.extension().is_some_and(|it| it == "values")).collect()
+}
+
+/// Whether [`compressed_in_files`] finds more than the samples for a dictionary.
+pub fn has_compressed_in_files(data: &Path, cache_bytes: u64) -> bool {
+    compressed_in_files(data, cache_bytes).is_some_and(|keys| keys >= KEYS_MIN)
 }
 
 /// The number of keys in the newest snapshot whose value is compressed, and stays in its file with
