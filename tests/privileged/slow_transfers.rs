@@ -9,6 +9,7 @@ use harness::mounts::{Mount, TMPFS};
 use harness::values::seeded;
 use harness::{Cluster, WAIT_TIMEOUT, binary, until};
 use quicraft::client::{Client, EtcdCredentials, Manage};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::small_followers::make_leader;
@@ -23,14 +24,23 @@ pub(crate) async fn writes_interrupt_a_download() {
     let reader = cluster.client().await;
     let mut backup = reader.snapshot().await.unwrap();
     backup.header().await.unwrap();
-    write(&writer, 1).await;
-    write(&writer, 2).await;
-    let error = loop {
-        match backup.next().await {
-            Ok(chunk) => assert!(chunk.is_some(), "the backup has kept its files"),
-            Err(error) => break error.to_string(),
+    let (written, mut is_written) = watch::channel(false);
+    let writes = async {
+        write(&writer, 1).await;
+        write(&writer, 2).await;
+        written.send_replace(true);
+    };
+    let download = async {
+        loop {
+            // During the writes, read just often enough that the stream does not time out.
+            _ = timeout(Duration::from_secs(5), is_written.wait_for(|it| *it)).await;
+            match backup.next().await {
+                Ok(chunk) => assert!(chunk.is_some(), "the backup has kept its files"),
+                Err(error) => break error.to_string(),
+            }
         }
     };
+    let ((), error) = tokio::join!(writes, download);
     assert!(error.contains(INTERRUPTED), "{error}");
     cluster.kill9(0);
 }
