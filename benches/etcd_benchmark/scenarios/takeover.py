@@ -60,9 +60,12 @@ class Clients:
             await stream.send([{1: LEASE}])
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 ttl = (await stream.receive())[3]
-            # etcd's client also gives up a lease that it could not renew within the TTL.
-            if ttl == 0 or monotonic() - self.renewals[-1] > TTL_S:
+            if ttl == 0:
                 raise RuntimeError("the lease was lost")
+            # etcd's client gives up a lease that it could not renew within the TTL. With a single
+            # member, etcd's own restart can take that long.
+            if len(self.cluster.members) > 1 and monotonic() - self.renewals[-1] > TTL_S:
+                raise RuntimeError("the lease was not renewed within its TTL")
             self.renewals.append(monotonic())
             await asyncio.sleep(TTL_S / 3)
 
