@@ -40,8 +40,7 @@ impl Site {
         assert!(
             run(&bin, &format!("chmod 755 * && cd .. && mkdir 1 2 3 4 && chown -R {USER} .")).0
         );
-        let (page, _) = PAGE.split_once("## Using the packages").unwrap();
-        let fenced = page.split("```").skip(1).step_by(2);
+        let fenced = PAGE.split("```").skip(1).step_by(2);
         let blocks = fenced.map(|block| block.split_once('\n').unwrap().1).collect();
         let mut site = Site { nodes: Vec::new(), machines, blocks };
         assert_eq!(site.ok(WORKSTATION, "id -u").trim(), USER.to_string());

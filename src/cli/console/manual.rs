@@ -38,6 +38,10 @@ const MOVED: &[(&str, &str)] = &[
     ("restore.md#restore-members-with-etcds-flags", "drop-in.md"),
     ("restore.md#restoring-an-etcd-snapshot", "etcd.md"),
     ("commands.md#checking-an-etcd-member", "migrate-reference.md#takeover-checks"),
+    ("install.md#the-systemd-service", "packages.md"),
+    ("machines.md#using-the-packages", "packages.md#deploy-with-join-tokens"),
+    ("operate.md#using-the-packages", "packages.md#deploy-with-configuration-files"),
+    ("recover.md#commands-for-package-installations", "packages.md"),
 ];
 /// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
 /// `build.rs` generates, so that editing a page does not recompile the library.
@@ -200,9 +204,9 @@ mod tests {
 
     #[test]
     fn a_section_includes_its_subsections_and_ends_at_the_next_section() {
-        let section = look_up("install.md#deb-and-rpm-packages").unwrap();
-        assert!(section.starts_with("## deb and rpm packages\n"), "{section}");
-        assert!(section.contains("\n### The systemd service\n"), "{section}");
+        let section = look_up("migrate.md#live-migration").unwrap();
+        assert!(section.starts_with("## Live migration\n"), "{section}");
+        assert!(section.contains("\n### Cut over\n"), "{section}");
         assert!(!section.contains("\n## "), "{section}");
         assert_eq!(look_up("install.md#no-such-section"), None);
     }
