@@ -11,6 +11,7 @@ use harness::machines::{Machines, Node, voters};
 
 const PAGE: &str = include_str!("../../docs/operate.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
+const RESTORE: &str = include_str!("../../docs/restore.md");
 const NODES: [usize; 3] = [1, 2, 3];
 const WORKSTATION: usize = 4;
 const USER: u32 = 65534;
@@ -40,7 +41,9 @@ impl Site {
         assert!(
             run(&bin, &format!("chmod 755 * && cd .. && mkdir 1 2 3 4 && chown -R {USER} .")).0
         );
-        let fenced = PAGE.split("```").skip(1).step_by(2);
+        let restore = RESTORE.split("\n## ").find(|it| it.starts_with("Restore the existing"));
+        let sections = [PAGE, restore.unwrap()].into_iter();
+        let fenced = sections.flat_map(|text| text.split("```").skip(1).step_by(2));
         let blocks = fenced.map(|block| block.split_once('\n').unwrap().1).collect();
         let mut site = Site { nodes: Vec::new(), machines, blocks };
         assert_eq!(site.ok(WORKSTATION, "id -u").trim(), USER.to_string());
@@ -169,6 +172,7 @@ pub(crate) fn the_page_works_as_written() {
     site.run_block(&NODES);
     site.start_block(&NODES);
     site.until_healthy();
+    site.run_block(&NODES);
     site.ok(WORKSTATION, "quicraft put greeting again --name app");
     assert!(site.blocks.is_empty(), "not run: {:?}", site.blocks);
 }

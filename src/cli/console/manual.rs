@@ -31,6 +31,11 @@ const MOVED: &[(&str, &str)] = &[
     ("backup.md", "restore.md"),
     ("operate.md", "membership.md"),
     ("operate.md#take-a-first-backup", "operate.md#take-a-backup"),
+    ("operate.md#restore-the-cluster", "restore.md#restore-the-existing-nodes"),
+    (
+        "restore.md#restore-with-your-own-configuration-files",
+        "restore.md#restore-the-existing-nodes",
+    ),
     ("audit.md", "security.md#auditing"),
     ("unsafe.md", "guarantees.md#unsafe-operations"),
     ("members.md", "membership-rules.md"),

@@ -12,6 +12,7 @@ use harness::{Process, free_ports};
 
 const OPERATE: &str = include_str!("../../../docs/operate.md");
 const MEMBERSHIP: &str = include_str!("../../../docs/membership.md");
+const RESTORE: &str = include_str!("../../../docs/restore.md");
 const RECOVER: &str = include_str!("../../../docs/recover.md");
 
 /// Returns the first line in the page's `sh` blocks that starts with `start`.
@@ -129,7 +130,7 @@ fn three_machines_are_set_up_as_documented() {
     fs::create_dir(&new).unwrap();
     fs::write(new.join("node.toml"), config.join("\n")).unwrap();
     fs::copy(dir.join("cluster.snap"), new.join("cluster.snap")).unwrap();
-    let restore = line(OPERATE, "quicraft snapshot restore");
+    let restore = line(RESTORE, "quicraft snapshot restore");
     for line in ["quicraft cert init", "quicraft cert node n1", restore] {
         let (ok, output) = run(&new, line);
         assert!(ok, "{line}: {output}");
