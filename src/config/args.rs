@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{Config, Error};
+use super::file::toml;
+use super::{Config, Error, KEYS};
 
 /// The files and flags that a command line gives. Environment variables apply too.
 #[derive(Clone, Debug)]
@@ -45,6 +46,19 @@ impl ConfigArgs {
             ));
         }
         Ok(config)
+    }
+
+    /// The TOML lines of the settings that a start without these flags would not have.
+    pub(crate) fn unsaved_settings(&self) -> Vec<String> {
+        let Ok(given) = self.load() else { return Vec::new() };
+        let saved = ConfigArgs { flags: Vec::new(), ..self.clone() }.load();
+        let keys = KEYS.iter().filter(|key| self.flags.iter().any(|(name, _)| *name == key.name));
+        let lines = keys.filter_map(|key| {
+            let value = key.field.show(&given);
+            let is_saved = saved.as_ref().is_ok_and(|saved| key.field.show(saved) == value);
+            (!is_saved).then(|| format!("{} = {}", key.name, toml(&value)))
+        });
+        lines.collect()
     }
 }
 

@@ -209,11 +209,14 @@ impl Config {
                 text.push_str(&format!("{} = {}\n", key.name, toml(&value)));
             }
         }
-        for member in members {
-            text.push_str(&format!("\n[[members]]\n{}\n", keys_of(member)));
-        }
-        text
+        text + &members_toml(members)
     }
+}
+
+/// The `[[members]]` tables of these members, each preceded by an empty line.
+pub(crate) fn members_toml(members: &[Member]) -> String {
+    let tables = members.iter().map(|member| format!("\n[[members]]\n{}\n", keys_of(member)));
+    tables.collect::<Vec<_>>().concat()
 }
 
 /// The TOML lines of one member.

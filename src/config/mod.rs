@@ -48,6 +48,7 @@ use crate::tls::{ExternalFiles, TlsPolicy};
 use crate::{diagnostics, disk};
 
 pub use args::ConfigArgs;
+pub(crate) use file::members_toml;
 pub use forms::{
     BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
     TOP_INTERVAL, VALUE_SIZE, ValueFormat, count, size,

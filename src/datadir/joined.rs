@@ -1,4 +1,5 @@
-//! The `joined.toml` file in the data directory of a node that joined a running cluster.
+//! The `joined.toml` file in the data directory of a node that joined a running cluster, or that
+//! was restored with the members of a backup.
 //!
 //! It stores the data directory ID, so that the cluster recognizes a join request retried after a
 //! crash. It also stores the assigned member ID, and the nodes to query for the membership until
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::files::{read_toml, write_toml};
+use super::files::{read_toml, remove, write_toml};
 use super::{Error, JOINED};
 use crate::disk::Disk;
 use crate::raft::Contact;
@@ -42,6 +43,11 @@ impl Joined {
     pub fn write(&self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
         disk.create_dir(data)?;
         write_toml(disk, &data.join(JOINED), "quicraft node --join", self)
+    }
+
+    /// Removes the file, if it exists.
+    pub fn remove(data: &Path) -> Result<(), Error> {
+        Ok(remove(&data.join(JOINED))?)
     }
 }
 

@@ -82,6 +82,9 @@ pub(super) fn node_state(dir: &Path) -> Result<NodeState, Error> {
     let is_being_created = has_log || restore.is_some();
     let is_trace =
         |name: &String| implies_wal(dir, name) && !(name == SNAPSHOTS && is_being_created);
+    // A restore records the member ID before it creates the WAL.
+    let is_restoring = restore.as_ref().is_some_and(|record| !record.is_complete);
+    let joined = if is_restoring { None } else { joined };
     Ok(if names.iter().any(is_trace) || joined.as_ref().is_some_and(|it| it.id.is_some()) {
         NodeState::LostWal
     } else if joined.is_some() {

@@ -117,8 +117,8 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
         } else {
             set_aside(&OsDisk, node_dir)?;
             mark_forced(node_dir)?;
+            remove(&node_dir.join(JOINED))?;
         }
-        remove(&node_dir.join(JOINED))?;
         remove(&node_dir.join(MEMBERSHIP))?;
         rename(&snapshots_dir(&staging), &snapshots_dir(node_dir))?;
     }

@@ -120,8 +120,9 @@ impl Node {
     fn peer(&self, id: NodeId) -> Option<Peer> {
         let membership = self.raft.roster().membership_of(id)?;
         let name = membership.name_of(id)?;
+        let recorded = self.logged_contact(id).or(self.settings.seeds.get(name));
         // The configuration comes first: it may specify a route that only this node needs.
-        let known = [self.settings.configured.get(name), self.contact(id), self.logged_contact(id)];
+        let known = [self.settings.configured.get(name), self.contact(id), recorded];
         let mut addresses = Vec::new();
         for contact in known.into_iter().flatten().chain(self.announcements.of(id)) {
             if !addresses.contains(&contact.peer_address) {

@@ -6,6 +6,7 @@
 
 mod certificates;
 pub(super) mod etcd_member;
+mod members;
 pub(super) mod reservation;
 mod same_ca;
 
@@ -22,12 +23,14 @@ use super::first_start::{self, write_first_files};
 use super::plan::{Action, Intent};
 use super::successor::{OldNodes, plan_successor, unix_us};
 use crate::config::ConfigArgs;
-use crate::datadir;
+use crate::datadir::{self, Joined};
+use crate::disk::OsDisk;
 use crate::migration::ImportSummary;
 use crate::node::{self, State};
 use crate::proto::command::Revision;
 use crate::proto::revision_clock::{first_revision, is_long};
-use crate::server::{self, Settings};
+use crate::raft::Contact;
+use crate::server::{self, Member, Settings};
 use crate::store::snapshot::Preview;
 use crate::store::{Rebase, Recovery};
 
@@ -75,7 +78,7 @@ pub struct NodeRestore {
 
 impl NodeRestore {
     /// Plans [`Intent::Restore`]. Returns `None` if the same command has already restored the data.
-    pub async fn plan(
+    pub fn plan(
         flags: &ConfigArgs,
         host: Option<&str>,
         ca_from: Option<&Path>,
@@ -97,11 +100,16 @@ impl NodeRestore {
             }
             return Ok(None);
         }
-        if exists {
-            same_ca::check_no_quorum(&settings).await?;
-        }
         let old_ca = certificates::find_ca(&settings, ca_from, is_interrupted(&settings.data)?)?;
         Ok(Some(NodeRestore { settings, limits, new_config, arguments, old_ca }))
+    }
+
+    /// Fails if an existing node would be restored next to its running cluster.
+    pub async fn check_stopped(&self, backup: &Backup) -> Result {
+        if self.new_config.is_some() {
+            return Ok(());
+        }
+        same_ca::check_stopped(&self.settings, &backup.members(&self.settings)).await
     }
 
     /// Creates the node's certificates, data and configuration.
@@ -126,17 +134,47 @@ impl NodeRestore {
 }
 
 /// Performs [`Intent::InitFromBackup`] with a backup from `file`. Returns the first revision.
+/// With `members_from_backup`, the initial members are the backup's voters.
 pub async fn init_from_backup(
     settings: &Settings,
     backup: Backup,
     file: &Path,
     gap: RevisionGap,
+    members_from_backup: bool,
 ) -> Result<Revision> {
     let _lock = datadir::lock(&settings.data)?;
     decide(&settings.data, &Intent::InitFromBackup)?;
-    same_ca::check(settings, &backup.about, file).await?;
+    let saved = backup.members(settings);
+    let mut initial = settings.clone();
+    if members_from_backup {
+        initial.members = saved.initial_members(settings)?;
+    }
+    same_ca::check(settings, &initial.members, &backup.about, &saved).await?;
     let arguments = format!("snapshot restore {}", file.display());
-    recorded(&settings.data, &arguments, || into_member(settings, backup, gap))
+    recorded(&settings.data, &arguments, || {
+        if members_from_backup && initial.members.len() > 1 {
+            record_members(&initial)?;
+        }
+        into_member(&initial, backup, gap)
+    })
+}
+
+/// Stores the member's ID and its peers' addresses as a join does, so that the node depends on its
+/// configured member list only for its own addresses.
+fn record_members(initial: &Settings) -> Result {
+    let contact = |Member { name, peer_address, client_address, .. }| Contact {
+        name,
+        peer_address,
+        client_address,
+    };
+    let reachable = initial.members.iter().filter(|member| !member.peer_address.is_empty());
+    let joined = Joined {
+        data: server::generate_data_id()?.0,
+        id: Some(server::own_member(initial)?.id),
+        replaces: false,
+        members: reachable.cloned().map(contact).collect(),
+    };
+    Ok(joined.write(&OsDisk, &initial.data)?)
 }
 
 /// Creates the data of one initial member, independently of the other members.
@@ -191,7 +229,11 @@ fn is_interrupted(dir: &Path) -> Result<bool> {
 fn recorded<T>(dir: &Path, arguments: &str, restore: impl FnOnce() -> Result<T>) -> Result<T> {
     let was_reserved = datadir::restore_record(dir)?.is_some();
     datadir::start_restore(dir, arguments)?;
+    // An interrupted restore may have had other members.
+    Joined::remove(dir)?;
     let restored = restore().inspect_err(|_| {
+        // Ignore an error: a leftover file keeps nodes from starting.
+        let _ = Joined::remove(dir);
         if was_reserved {
             // Ignore an error: the current record also keeps nodes from starting.
             let _ = datadir::reserve_for_restore(dir);

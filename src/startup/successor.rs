@@ -43,7 +43,7 @@ pub(super) fn plan_successor(
     let mut new = NewCluster {
         members: BTreeMap::new(),
         origin: origin.to_le_bytes(),
-        last_member_id: old.last_member_id,
+        last_member_id: old.membership.last_id,
         rebase: Rebase { now_ms: Some(now_ms), ..Rebase::to(first_revision(old.revision, now_us)) },
     };
     let mut revocations = Revocations::new();

@@ -24,11 +24,6 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// The highest member ID that the cluster had assigned; 0 if it is unknown.
-    pub fn last_member_id(&self) -> u64 {
-        self.decoded_membership().map_or(0, |membership| membership.last_id)
-    }
-
     /// Whether this can be a later snapshot of the same cluster. A cluster never reuses a member
     /// ID, and binds each one to a single data directory, which has a random ID.
     pub fn may_follow(&self, earlier: &SnapshotMeta) -> bool {
@@ -39,7 +34,8 @@ impl SnapshotMeta {
         })
     }
 
-    fn decoded_membership(&self) -> Option<Membership> {
+    /// The membership, unless it is missing or invalid.
+    pub fn decoded_membership(&self) -> Option<Membership> {
         proto::decode(&self.membership, "membership").ok().filter(Membership::is_sane)
     }
 }

@@ -201,7 +201,7 @@ fn each_restore_skips_the_member_ids_of_the_cluster_before_it() {
     let mut state = State::Store { store: Box::new(store_with_credentials()), cluster: [9; 16] };
     for expected in [100, 200] {
         let old = state.preview().unwrap();
-        let (last_member_id, rebase) = (old.last_member_id, Rebase::to(old.revision));
+        let (last_member_id, rebase) = (old.membership.last_id, Rebase::to(old.revision));
         let new =
             NewCluster { members: bootstrap(1).members, origin: [3; 16], last_member_id, rebase };
         let options = options(&MemDisk::new());

@@ -100,8 +100,8 @@ pub(crate) fn a_token_cluster_is_restored_in_its_old_directories() {
     drop(nodes);
     (1..=2).for_each(|number| fs::remove_dir_all(machines.machine(number).join("data")).unwrap());
     let (ok, advice) = run(&admin, &on_first("quicraft snapshot restore backup"));
-    assert!(!ok, "{advice}");
-    let _nodes = bootstrap(advice.split('`').nth(1).unwrap());
+    assert!(!ok && advice.contains("with --members-from-backup"), "{advice}");
+    let _nodes = bootstrap("quicraft node --new --restore backup");
     run_until(&admin, &on_first("quicraft get greeting"), |value| value == "hello");
 }
 

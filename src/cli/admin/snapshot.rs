@@ -4,6 +4,7 @@
 //! leaves no data behind unless the whole file is intact. The file format is defined in `store`.
 
 mod etcd;
+mod members;
 mod partial;
 mod sources;
 mod target;
@@ -19,6 +20,7 @@ use clap::{Arg, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+pub(crate) use self::members::members_note;
 pub(crate) use self::sources::PointFlags;
 use self::sources::dir_of;
 use super::health;
@@ -36,7 +38,7 @@ use crate::node;
 use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::command::Revision;
 use crate::proto::level;
-use crate::server::{self, Settings};
+use crate::server::{self, Member, Settings};
 use crate::startup::{self, Backup, Reservation, RevisionGap};
 use crate::store::Scratch;
 use crate::store::snapshot::{Description, Dir, Label, Preview};
@@ -77,10 +79,11 @@ pub(crate) enum SnapshotCommand {
     /// With --data-dir, creates the data directory of a member that starts with etcd's flags. Run
     /// it for each member, with that member's --name and otherwise the same arguments.
     ///
-    /// To restore a cluster that uses join tokens, use `quicraft node --new --restore`.
+    /// To restore onto empty machines, use `quicraft node --new --restore` on one of them.
     ///
-    /// Without --data-dir, node.toml must list all members. Run this command instead of `quicraft
-    /// node --init`, once on each node and with the same file. The nodes can keep their
+    /// Without --data-dir, run this command instead of `quicraft node --init`, once on each node
+    /// and with the same file. Add --members-from-backup, or list all members in node.toml; any
+    /// difference from the backup's members is reported. The nodes can keep their
     /// certificates if the old cluster is stopped. The new cluster's revisions start above the
     /// old cluster's, and older revisions cannot be read. FILE can also be a backup target, an etcd
     /// snapshot (`etcdctl snapshot save`), or the data directory of a stopped node.
@@ -119,6 +122,9 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
     pub(crate) skip_revisions: u64,
+    /// Restore the voters that the backup records, instead of the members in node.toml
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(crate) members_from_backup: bool,
     #[command(flatten)]
     pub(crate) point: PointFlags,
     #[command(flatten)]
@@ -291,8 +297,8 @@ impl RestoreArgs {
     }
 
     /// Whether the cluster may continue at the first revision of another member.
-    pub(crate) fn is_proposal(&self, settings: &Settings) -> bool {
-        matches!(self.gap(), RevisionGap::AtLeast(_)) && settings.members.len() > 1
+    pub(crate) fn is_proposal(&self, members: &[Member]) -> bool {
+        matches!(self.gap(), RevisionGap::AtLeast(_)) && members.len() > 1
     }
 }
 
@@ -303,9 +309,11 @@ fn restore(args: &RestoreArgs) -> Result {
     let settings = config.settings;
     let reserve = || Reservation::of_node(&settings.data);
     let runtime = runtime()?;
-    let init =
-        |backup, gap| runtime.block_on(startup::init_from_backup(&settings, backup, file, gap));
-    let explain = |error| restore_failure(error, file, &settings);
+    let init = |backup, gap| {
+        let from_backup = args.members_from_backup;
+        runtime.block_on(startup::init_from_backup(&settings, backup, file, gap, from_backup))
+    };
+    let explain = |error| restore_failure(error, args, &settings);
     let first = restore_member(args, &settings, &settings.data, reserve, init, explain)?.end;
     let text = format!(
         "initialized {} from {} at revision {first}; start the node with `quicraft node`",
@@ -329,26 +337,32 @@ pub(crate) fn restore_member(
     let owner = DirOwner::of(data);
     let reservation = reserve();
     let restored = open(&args.file, &args.point, settings, &reservation).and_then(|backup| {
+        members::print_differences(&backup, settings, args.members_from_backup);
+        let voters = backup.members(settings).voters;
+        let members = if args.members_from_backup { &voters } else { &settings.members };
+        let note = members_note(&backup, settings, members);
         let (about, status) = (backup.about.clone(), || format!("restoring {}", data.display()));
         let first = with_progress(status, || init(backup, gap));
-        Ok((about, first.inspect_err(|error| reservation.on_error(error)).map_err(explain)?))
+        let first = first.inspect_err(|error| reservation.on_error(error)).map_err(explain)?;
+        Ok((about, first, note, args.is_proposal(members)))
     });
     // A failed restore also creates files.
     let given = owner.map(DirOwner::give_files).transpose();
-    let (about, first) = restored?;
+    let (about, first, note, is_proposal) = restored?;
     if let Err(error) = given {
         eprint_line(format_args!(
             "warning: {error}. If the member does not run as root, change the owner of its files"
         ));
     }
     eprint_line(restored_note(&about));
+    eprint_line(note);
     if matches!(gap, RevisionGap::Exactly(1..)) {
         eprint_line(format_args!(
             "warning: if the old cluster or an earlier restore has reached revision {first}, open \
              watches will miss writes. To avoid this, restore without --skip-revisions"
         ));
     }
-    if args.is_proposal(settings) {
+    if is_proposal {
         eprint_line(
             "Each member proposes the time of its restore as the first revision. The members \
              agree on one proposal when they start.",
@@ -376,19 +390,29 @@ pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
     ))
 }
 
-/// Points to the one-step restore if the node has no CA.
-fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> Failure {
+/// Adds advice if the node has no CA.
+fn restore_failure(error: startup::Error, args: &RestoreArgs, settings: &Settings) -> Failure {
     let startup::Error::Server(error) = &error else { return error.into() };
-    let command = format!("quicraft node --new --host HOST --restore {}", file.display());
+    let command = format!("quicraft node --new --host HOST --restore {}", args.file.display());
     let certs = settings.certs.display();
     match error {
         server::Error::Credentials(pki::Error::Missing { path, .. })
             if path.ends_with(CA_CERT_FILE) =>
         {
-            Failure::usage(format!(
-                "{certs} has no certificates. To restore in one step, run `{command}`, and add \
-                 --ca-from DIR to keep the old cluster's CA"
-            ))
+            let (_, has_config) = args.node.config_args().file();
+            let advice = if has_config || settings.members.len() > 1 {
+                let name = &settings.name;
+                format!(
+                    "Copy ca.crt, {name}.crt and {name}.key there, or see \
+                     `quicraft manual restore.md`"
+                )
+            } else {
+                format!(
+                    "If no node has been restored yet, run `{command}` on one machine only, and \
+                     add --ca-from DIR to keep the old cluster's CA. The other nodes then join"
+                )
+            };
+            Failure::usage(format!("{certs} has no certificates. {advice}"))
         }
         error => Failure::init_failed(error),
     }

@@ -3,9 +3,9 @@
 use std::path::{self, Path};
 
 use super::failure::{Exit, Failure};
-use crate::datadir::EtcdDir;
+use crate::datadir::{self, EtcdDir};
 use crate::startup::{Error, Intent, Obstacle};
-use crate::{node, text};
+use crate::{node, text, wal};
 
 /// How the operator of `quicraft etcd` replaces a member.
 pub(crate) const ADD_AGAIN: &str = "remove the member with `etcdctl member remove`, add it again \
@@ -16,7 +16,11 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Plan { dir, intent, obstacle } => {
-                Failure::new(exit_code(&intent, &obstacle), explain(&dir, &intent, &obstacle))
+                let text = match unused_restore(&dir, &intent) {
+                    Some(text) if obstacle == Obstacle::HasData => text,
+                    Some(_) | None => explain(&dir, &intent, &obstacle),
+                };
+                Failure::new(exit_code(&intent, &obstacle), text)
             }
             Error::Server(error) => error.into(),
             Error::Invalid(text) => Failure::usage(text),
@@ -54,6 +58,27 @@ fn exit_code(intent: &Intent, obstacle: &Obstacle) -> Exit {
 /// Whether etcd's files are kept next to the node directory `member/quicraft`.
 fn has_outdated_etcd(dir: &Path) -> bool {
     dir.ancestors().nth(2).is_some_and(|data_dir| EtcdDir::new(data_dir).has_outdated_etcd())
+}
+
+/// Describes a complete restore on which no node has run. Its command may have been killed before
+/// it reported success.
+fn unused_restore(dir: &Path, intent: &Intent) -> Option<String> {
+    let start = match intent {
+        Intent::InitFromBackup => "Start that node with `quicraft node`",
+        Intent::InitEtcdFromBackup => "Start the member with its usual flags",
+        _ => return None,
+    };
+    let node_dir = datadir::node_dir(dir);
+    let record = datadir::restore_record(&node_dir).ok()??;
+    if record.arguments.is_empty() || wal::membership_path(&datadir::wal_dir(&node_dir)).exists() {
+        return None;
+    }
+    Some(format!(
+        "{} has already been restored completely ({}); nothing was changed. {start}. To restore \
+         another backup or other members, first move the directory away",
+        dir.display(),
+        record.arguments
+    ))
 }
 
 fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {

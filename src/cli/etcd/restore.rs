@@ -39,7 +39,7 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         |backup, gap| startup::init_etcd_from_backup(&dir, member, &settings, backup, file, gap);
     let Range { start: restored, end: first } =
         snapshot::restore_member(args, &settings, data_dir, reserve, init, Failure::from)?;
-    let caveat = if args.is_proposal(&settings) {
+    let caveat = if args.is_proposal(&settings.members) {
         ". The members may agree on another member's revision instead"
     } else {
         ""

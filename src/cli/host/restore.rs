@@ -12,7 +12,7 @@ use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progre
 use crate::config::ConfigArgs;
 use crate::datadir;
 use crate::pki::has_signer;
-use crate::server::Settings;
+use crate::server::{Settings, own_member};
 use crate::startup::{self, Backup, NodeRestore, Reservation, Restored};
 use crate::store::snapshot::Preview;
 
@@ -104,10 +104,16 @@ pub(super) async fn restore_node(
     request: &Request<'_>,
 ) -> Result<bool> {
     let (_, has_config) = flags.file();
-    let planned = NodeRestore::plan(flags, host, ca_from, request.arguments()).await?;
+    let planned = NodeRestore::plan(flags, host, ca_from, request.arguments())?;
     let Some(restore) = planned else { return Ok(!has_config) };
     let reservation = Reservation::of_node(&restore.settings.data);
     let backup = request.open(&restore.limits, &reservation)?;
+    restore.check_stopped(&backup).await.inspect_err(|error| reservation.on_error(error))?;
+    let members = std::slice::from_ref(own_member(&restore.settings)?);
+    eprint_line(snapshot::members_note(&backup, &restore.settings, members));
+    if has_config {
+        warn_of_unsaved_flags(flags);
+    }
     reported(std::slice::from_ref(&restore.settings), backup, |backup| {
         restore.run(backup).inspect_err(|error| reservation.on_error(error))
     })?;
@@ -116,6 +122,19 @@ pub(super) async fn restore_node(
         eprint_line(how_to_add_nodes(&restore.settings));
     }
     Ok(has_tokens)
+}
+
+/// Lists the flags that a first start would have saved, but that the existing file lacks.
+fn warn_of_unsaved_flags(flags: &ConfigArgs) {
+    let unsaved = flags.unsaved_settings();
+    if !unsaved.is_empty() {
+        eprint_line(format_args!(
+            "warning: the existing {} is kept, so flags are not saved and apply only to this \
+             start. To keep their values, put these lines above the first [[members]]:\n{}",
+            flags.file().0.display(),
+            unsaved.join("\n")
+        ));
+    }
 }
 
 /// Runs a restore into the data directories of `nodes`, and reports its progress and its result.

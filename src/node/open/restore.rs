@@ -202,7 +202,7 @@ fn restore_member(
     let revocations = if keeps_ca { other_nodes(&found, &members) } else { Revocations::new() };
     let recovery = Some(Recovery::restore(found.revision.0));
     let rebase = Rebase { keeps_ca, revocations, recovery, ..Rebase::to(first) };
-    let new = NewCluster { members, origin, last_member_id: found.last_member_id, rebase };
+    let new = NewCluster { members, origin, last_member_id: found.membership.last_id, rebase };
     restore_state(options, &mut state, &new)
 }
 

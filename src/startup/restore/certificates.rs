@@ -54,7 +54,7 @@ fn check_ca_files(certs: &Path, is_resumed: bool) -> Result<bool> {
     if !has_certificate && !is_resumed && (certs.join(CA_KEY_FILE).exists() || has_signer(certs)) {
         return Err(Error::Invalid(format!(
             "{} has a CA key but no ca.crt: copy ca.crt from any client of the old cluster, or \
-             empty the directory to create a new CA",
+             use another directory with --certs to create a new CA",
             certs.display()
         )));
     }

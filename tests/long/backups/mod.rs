@@ -2,6 +2,8 @@
 
 mod disaster_recovery;
 mod export_import;
+mod file_cluster;
+mod members;
 mod point_in_time;
 mod restore;
 mod schedule;

@@ -169,7 +169,6 @@ fn from_directory(path: &Path) -> Result<Backup> {
         return Err(refused(&corruption));
     }
     let mut backup = Backup::of_store(found.store, identity.cluster);
-    let membership = node::known_membership(&disk, path, identity);
-    backup.about.last_member_id = membership.map_or(0, |membership| membership.last_id);
+    backup.about.membership = node::known_membership(&disk, path, identity).unwrap_or_default();
     Ok(backup)
 }

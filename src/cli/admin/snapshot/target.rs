@@ -81,7 +81,7 @@ pub(super) fn recover(
     withdrawals.iter().for_each(print_withdrawal);
     recovered.warnings.iter().for_each(|text| eprint_line(format_args!("warning: {text}")));
     let mut backup = Backup::of_store(recovered.store, recovered.meta.cluster);
-    backup.about.last_member_id = recovered.meta.last_member_id();
+    backup.about.membership = recovered.meta.decoded_membership().unwrap_or_default();
     let cluster = recovered.backup.timeline.cluster;
     backup.about.label = Some(Label { taken_ms: recovered.time_ms, cluster });
     Ok(Backup { highest_revision: recovered.highest_revision, ..backup })

@@ -39,7 +39,7 @@ use super::shared::file::FileSource;
 pub use super::shared::key_copies::KeyFileBytes;
 pub use super::shared::scrub::{Scrub, ScrubStep};
 use crate::proto::command::{Level, Revision};
-use crate::raft::{Index, Term};
+use crate::raft::{Index, Membership, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};
 use crate::store::{ClusterMetadata, Error, Options, Store};
 
@@ -100,8 +100,8 @@ pub struct Preview {
     pub evictable_bytes: u64,
     /// The replicated time in Unix milliseconds; 0 if it is unknown.
     pub time_ms: u64,
-    /// The highest member ID that the cluster had assigned; 0 if it is unknown.
-    pub last_member_id: u64,
+    /// The cluster's members; empty if they are unknown.
+    pub membership: Membership,
     pub label: Option<Label>,
     pub metadata: Arc<ClusterMetadata>,
 }

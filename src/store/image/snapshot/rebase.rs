@@ -12,7 +12,7 @@ use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::users::{ALL_NODES, Revocations};
 use crate::proto::{level, revision_clock};
-use crate::raft::{Index, Term};
+use crate::raft::{Index, Membership, Term};
 use crate::store::image::files::{Dir, Pace, TemporaryFile, in_parallel};
 use crate::store::image::format::header::Header;
 use crate::store::image::format::sections::{Sections, Tag, encode};
@@ -155,7 +155,7 @@ impl Store {
             bytes: self.bytes(),
             evictable_bytes: if self.level >= level::PARITY { self.space.extent_bytes } else { 0 },
             time_ms: self.time_ms(),
-            last_member_id: 0,
+            membership: Membership::default(),
             label: None,
             metadata: Arc::clone(&self.metadata),
         }
@@ -182,7 +182,7 @@ impl Dir {
             evictable_bytes: if can_evict { value_file_bytes(&header, &mut input)? } else { 0 },
             keys: header.counts.keys,
             bytes: header.file_bytes().expect("the header was validated"),
-            last_member_id: header.meta.last_member_id(),
+            membership: header.meta.decoded_membership().unwrap_or_default(),
             label: input.label,
             ..store.preview(header.meta.cluster)
         })
