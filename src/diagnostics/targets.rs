@@ -34,5 +34,11 @@ const MOVED: &[(&str, &str)] = &[
     ("quicraft::startup::native_peers", "quicraft::cli::machine::join"),
     ("quicraft::startup::retry", "quicraft::server::peers::start"),
     ("quicraft::startup::run", "quicraft::cli::machine::node"),
-    ("quicraft::startup::takeover", "quicraft::cli::etcd::takeover"),
+    ("quicraft::startup::takeover::etcd_check::copy", "quicraft::startup::etcd_check::copy"),
+    ("quicraft::startup::takeover::import", "quicraft::cli::etcd::takeover"),
+    ("quicraft::startup::takeover::rollout", "quicraft::startup::rollout"),
+    ("quicraft::startup::takeover::rollout::checks", "quicraft::startup::rollout::checks"),
+    ("quicraft::startup::takeover::standby", "quicraft::startup::standby"),
+    ("quicraft::startup::takeover::standby::checks", "quicraft::startup::standby::checks"),
+    ("quicraft::startup::takeover::standby::successor", "quicraft::startup::standby::successor"),
 ];

@@ -12,7 +12,7 @@ use super::force::{self, Forced};
 use super::local_member::known_membership;
 use super::ownership::ownership_advice;
 use super::plan::{Action, Intent, Obstacle};
-use super::takeover::{Takeover, create_in};
+use super::takeover::{Standby, Takeover, create_in};
 use super::{bootstrap, existing_cluster, join};
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
@@ -64,7 +64,7 @@ impl EtcdStart {
 
     /// The state of the etcd member whose data is about to be taken over.
     pub fn etcd_state(&self) -> Option<&MemberState> {
-        self.takeover.as_ref().map(|takeover| &takeover.files.state)
+        self.takeover.as_ref().map(Takeover::state)
     }
 
     /// The member that the directory holds. Without one, call [`EtcdStart::define_member`].
@@ -114,7 +114,7 @@ impl EtcdStart {
     pub fn take_standby(&mut self, is_supervised: bool) -> Option<super::run::RunStandby> {
         let (takeover, is_forced) = (self.takeover.take()?.into(), self.forces);
         let file = self.new_member.take().expect("the member has been defined");
-        let standby = super::standby::Standby { takeover, file, is_forced, is_supervised };
+        let standby = Standby { takeover, file, is_forced, is_supervised };
         Some(Box::new(|settings, overview| {
             Box::pin(async move { standby.run(&settings, &overview).await })
         }))

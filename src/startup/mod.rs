@@ -1,9 +1,9 @@
 //! Starts a node: decides what to do with its data directory, does it, and runs the server.
 //!
 //! A command states its [`Intent`], and [`plan()`] combines that with the state of the directory.
-//! `bootstrap`, `join`, `restore`, `force`, `takeover` and `standby` perform the actions, which
-//! `native` and `etcd` dispatch for the two kinds of credentials. `first_start` and `enroll` create
-//! certificates and `node.toml`. Nothing here parses flags, prints, or chooses an exit code.
+//! `bootstrap`, `join`, `restore`, `force` and `takeover` perform the actions, which `native` and
+//! `etcd` dispatch for the two kinds of credentials. `first_start` and `enroll` create certificates
+//! and `node.toml`. Nothing here parses flags, prints, or chooses an exit code.
 //!
 //! # Invariants
 //!
@@ -16,7 +16,6 @@ mod directory;
 mod enroll;
 mod error;
 mod etcd;
-pub mod etcd_check;
 mod etcd_peer_port;
 mod etcd_peers;
 mod existing_cluster;
@@ -32,11 +31,9 @@ mod ownership;
 mod plan;
 mod restore;
 mod retry;
-mod rollout;
 mod run;
-mod standby;
 mod successor;
-mod takeover;
+pub mod takeover;
 
 pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
@@ -58,6 +55,4 @@ pub use self::restore::reservation::Reservation;
 pub use self::restore::{
     Backup, NodeRestore, Restored, RevisionGap, init_from_backup, restore_local_cluster,
 };
-pub(crate) use self::rollout::{Inspector, Rollout};
 pub use self::run::{Launch, Prepare, RunStandby, run};
-pub use self::standby::{Step, next_step};

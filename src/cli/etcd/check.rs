@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::datadir::EtcdDir;
 use crate::migration::{Imported, MemberState};
 use crate::server::Settings;
-use crate::startup::etcd_check;
+use crate::startup::takeover::etcd_check;
 use crate::text::human_bytes;
 
 /// Why a member is checked.

@@ -32,7 +32,7 @@ pub(super) fn translate(
     let known = KEYS.iter().map(|key| key.variable()).chain(CLIENT_VARIABLES.map(str::to_owned));
     let known = known.chain([BINARY_VARIABLE, STAGE_VARIABLE].map(str::to_owned));
     let help = "quicraft manual drop-in.md";
-    let known = known.chain([crate::startup::etcd_check::VERSION_VARIABLE.to_owned()]);
+    let known = known.chain([crate::startup::takeover::etcd_check::VERSION_VARIABLE.to_owned()]);
     let warnings =
         check_names(&known.collect(), help, environment.iter().cloned()).map_err(Failure::usage)?;
     let mut translation = Translation { warnings, ..Translation::default() };

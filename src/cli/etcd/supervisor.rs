@@ -36,7 +36,8 @@ use crate::datadir::{self, DirState, EtcdDir};
 use crate::diagnostics::{self, EtcdLogging, NodeInfo};
 use crate::migration::MemberState;
 use crate::server::Phase;
-use crate::startup::{Inspector, Rollout, RunStandby, etcd_check};
+use crate::startup::RunStandby;
+use crate::startup::takeover::{Inspector, Rollout, etcd_check};
 
 /// What the process does with a directory that etcd can use. `failures` counts earlier attempts.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

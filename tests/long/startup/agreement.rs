@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{Hash, Hasher};
 
 use quicraft::proto::standby::{StandbyReport, StandbyStage as Stage};
-use quicraft::startup::{Step, next_step};
+use quicraft::startup::takeover::{Step, next_step};
 
 /// A set of members, one bit each.
 type Set = u8;

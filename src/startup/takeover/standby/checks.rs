@@ -13,10 +13,10 @@ use crate::proto::peer::StartResponse;
 use crate::proto::standby::{StandbyContent, StandbyReport, StandbyStage};
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
-use crate::startup::etcd_check::check_disk;
-use crate::startup::etcd_check::checksum::sequential;
-use crate::startup::etcd_check::copy::MemberData;
-use crate::startup::etcd_check::survey::{Findings, LocalMember, Survey};
+use crate::startup::takeover::etcd_check::check_disk;
+use crate::startup::takeover::etcd_check::checksum::sequential;
+use crate::startup::takeover::etcd_check::copy::MemberData;
+use crate::startup::takeover::etcd_check::survey::{Findings, LocalMember, Survey};
 
 pub(super) struct Checks {
     pub(super) data: Box<MemberData>,

@@ -20,10 +20,10 @@ use crate::proto::{self, level};
 use crate::raft::{Bootstrap, Contact, DataId, INDEX_MAX, Learner, Membership, NodeId};
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
-use crate::startup::etcd_check::checksum::Checksum;
-use crate::startup::etcd_check::copy::MemberData;
-use crate::startup::etcd_check::load_options;
-use crate::startup::takeover::{FIRST_ID_MAX, Takeover, memberships, refusal};
+use crate::startup::takeover::etcd_check::checksum::Checksum;
+use crate::startup::takeover::etcd_check::copy::MemberData;
+use crate::startup::takeover::etcd_check::load_options;
+use crate::startup::takeover::import::{FIRST_ID_MAX, Takeover, memberships, refusal};
 use crate::store::{Scratch, Store};
 
 /// Durably records this fenced member's offer, or reproduces the one that it has recorded.

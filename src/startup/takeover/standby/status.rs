@@ -5,7 +5,7 @@ use super::peers::{ABSENT, Responses};
 use crate::migration::MemberState;
 use crate::proto::peer::StartResponse;
 use crate::proto::standby::{NOT_SUCCESSOR, StandbyReport, StandbyStage, StandbyStatus};
-use crate::startup::takeover::memberships;
+use crate::startup::takeover::import::memberships;
 use crate::text;
 
 pub(super) fn describe(

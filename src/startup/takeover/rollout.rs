@@ -25,14 +25,14 @@ use tracing::{info, warn};
 
 use self::checks::Checks;
 pub(crate) use self::checks::Inspector;
-use super::error::Result;
-use super::takeover::memberships;
+use super::import::memberships;
 use crate::lock::Mutex;
 use crate::migration::{EtcdMember, MemberState};
 use crate::pki::{Credentials, Identity};
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::proto::standby::{Readiness, StandbyQuery, StandbyStage};
 use crate::server::{self, Settings, StandbyPort, StartClient};
+use crate::startup::error::Result;
 use crate::text;
 
 /// One supervisor's part in the rollout.

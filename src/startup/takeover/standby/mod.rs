@@ -37,11 +37,9 @@ pub use self::agreement::{Step, next_step};
 use self::checks::Checks;
 use self::comparison::Verdict;
 use self::peers::{Peers, Responses, report_in};
-use super::error::{Error, Result};
 use super::etcd_check::copy::MemberData;
 use super::etcd_check::{hashes, query_version, rollout_warning, survey};
-use super::existing_cluster;
-use super::takeover::{Takeover, memberships, refusal};
+use super::import::{Takeover, memberships, refusal};
 use crate::api::standby::{OwnMember, Proxy};
 use crate::datadir::MemberFile;
 use crate::migration::{EtcdMember, MemberState};
@@ -52,17 +50,19 @@ use crate::proto::standby::{
 };
 use crate::raft::NodeId;
 use crate::server::{self, Overview, Phase, Settings};
+use crate::startup::error::{Error, Result};
+use crate::startup::existing_cluster;
 use crate::store::Store;
 use crate::{task, text};
 
 /// A takeover, during which the member responds to probes.
-pub(super) struct Standby {
-    pub(super) takeover: Arc<Takeover>,
+pub(crate) struct Standby {
+    pub(crate) takeover: Arc<Takeover>,
     /// The member as its flags define it.
-    pub(super) file: MemberFile,
-    pub(super) is_forced: bool,
+    pub(crate) file: MemberFile,
+    pub(crate) is_forced: bool,
     /// Whether this process has just stopped etcd, and may have left a copy of the data.
-    pub(super) is_supervised: bool,
+    pub(crate) is_supervised: bool,
 }
 
 /// How a standby becomes a member.
@@ -74,7 +74,7 @@ enum Outcome {
 impl Standby {
     /// Runs until the directory holds a member of the new cluster. Returns the settings of its
     /// node, whose ports are free again.
-    pub(super) async fn run(self, settings: &Settings, overview: &Overview) -> Result<Settings> {
+    pub(crate) async fn run(self, settings: &Settings, overview: &Overview) -> Result<Settings> {
         server::check_writable(settings)?;
         if !self.is_supervised {
             self.takeover.dir.abandon_takeover()?;

@@ -14,7 +14,7 @@ use crate::proto::standby::{Offer, Successor};
 use crate::raft::{Contact, DataId, NodeId, Term};
 use crate::server::{self, Member, Settings};
 use crate::startup::error::Result;
-use crate::startup::takeover::{Takeover, create_in};
+use crate::startup::takeover::import::{Takeover, create_in};
 use crate::store::Store;
 
 /// Creates the member `id` with the offered state, and returns the settings of its node.

@@ -18,7 +18,6 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use self::survey::{LocalMember, Survey};
-use super::etcd_peer_port::fetch;
 use crate::api;
 use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
@@ -27,6 +26,7 @@ use crate::pki::{Credentials, Identity};
 use crate::proto::size::PlainBytes;
 use crate::quic::EtcdPeers;
 use crate::server::{self, Settings};
+use crate::startup::etcd_peer_port::fetch;
 use crate::store::{self, Scratch, Store};
 use crate::text::human_bytes;
 

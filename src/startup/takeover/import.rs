@@ -13,8 +13,6 @@ use std::time::Duration;
 
 use tracing::info;
 
-use super::bootstrap::initial_members;
-use super::error::{Error, Result};
 use super::etcd_check::copy::{self, MemberData};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
@@ -25,11 +23,13 @@ use crate::proto::command::Level;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Bootstrap, Membership, Term};
 use crate::server::{self, Settings};
+use crate::startup::bootstrap::initial_members;
+use crate::startup::error::{Error, Result};
 use crate::store::{Pace, Rebase, Store};
 use crate::text::counted;
 
 /// The import of etcd's data.
-pub(super) struct Takeover {
+pub(crate) struct Takeover {
     pub(super) dir: EtcdDir,
     /// Whether other members may have later writes.
     pub(super) needs_agreement: bool,
@@ -40,7 +40,7 @@ pub(super) struct Takeover {
 
 impl Takeover {
     /// Checks that etcd's data can be taken over, and changes nothing unless it is fenced.
-    pub(super) fn open(dir: &EtcdDir, is_forced: bool) -> Result<Takeover> {
+    pub(crate) fn open(dir: &EtcdDir, is_forced: bool) -> Result<Takeover> {
         let (root, [path, wal]) = (dir.root(), dir.etcd_files()?);
         if !path.exists() {
             let why = "it has a directory named member, but no member/snap/db. Move member away, \
@@ -60,7 +60,7 @@ impl Takeover {
         Ok(Takeover { dir: dir.clone(), needs_agreement, files: Arc::new(files), _lock: lock })
     }
 
-    pub(super) fn state(&self) -> &MemberState {
+    pub(crate) fn state(&self) -> &MemberState {
         &self.files.state
     }
 
@@ -141,7 +141,7 @@ impl Takeover {
 }
 
 /// Writes the member's file to `dir`, and returns the settings for a node in that directory.
-pub(super) fn create_in(dir: &Path, file: &MemberFile, settings: &Settings) -> Result<Settings> {
+pub(crate) fn create_in(dir: &Path, file: &MemberFile, settings: &Settings) -> Result<Settings> {
     file.write(dir)?;
     let mut settings = Settings { data: dir.to_owned(), ..settings.clone() };
     settings.etcd_member.iter_mut().for_each(|member| member.dir = dir.to_owned());

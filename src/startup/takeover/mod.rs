@@ -1,0 +1,11 @@
+//! Replaces etcd in its own data directory, and returns that directory to etcd.
+
+pub mod etcd_check;
+mod import;
+mod rollout;
+mod standby;
+
+pub(super) use self::import::{Takeover, create_in};
+pub(crate) use self::rollout::{Inspector, Rollout};
+pub(super) use self::standby::Standby;
+pub use self::standby::{Step, next_step};
