@@ -81,6 +81,11 @@ impl<'f> Database<'f> {
         Ok(Database { is_live: true, ..Database::open(u64::MAX, read)? })
     }
 
+    /// Whether the file may change while it is read.
+    pub fn is_live(&self) -> bool {
+        self.is_live
+    }
+
     /// Calls `visit` with each row of a bucket, in key order. A missing bucket is treated as empty.
     ///
     /// # Errors

@@ -81,7 +81,7 @@ impl EtcdDatabase {
         let mut known =
             KnownVersions { hasher: RandomState::new(), hashes: Vec::new(), next: revision + 1 };
         self.bolt()?.rows(KEYS.as_bytes(), |row| {
-            let revision = position(row)?.revision.0;
+            let revision = RevisionKey::of(row)?.revision.0;
             if revision <= known.next {
                 known.hashes.push(known.hasher.hash_one((&version(row)?.key[..], revision)));
             }
@@ -106,7 +106,7 @@ impl EtcdDatabase {
         let oldest = self.oldest()?;
         let after = batch.after;
         database.rows(KEYS.as_bytes(), |row| {
-            let RevisionKey { revision, is_tombstone, .. } = position(row)?;
+            let RevisionKey { revision, is_tombstone, .. } = RevisionKey::of(row)?;
             if revision.0 <= after {
                 return Ok::<_, Error>(());
             }
@@ -132,10 +132,6 @@ impl EtcdDatabase {
         batch.push(&Record::Loading(false));
         Ok(send(batch)?)
     }
-}
-
-fn position(row: Row<'_>) -> Result<RevisionKey, Error> {
-    RevisionKey::decode(row.key).ok_or_else(|| Error::corrupt(row, "invalid revision key"))
 }
 
 fn version(row: Row<'_>) -> Result<KeyValue, Error> {

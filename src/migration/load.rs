@@ -9,7 +9,8 @@ use prost::Message;
 use super::builder::{Builder, Change};
 use super::error::Error;
 use super::metadata::EmbeddedMetadata;
-use super::records::{ALARMS, KEYS, KeyValue, LEASES, Lease, MEMBERS, META, OLDEST, RevisionKey};
+use super::records::{ALARMS, KeyValue, LEASES, Lease, MEMBERS, META, OLDEST, RevisionKey};
+use super::tombstones::Tombstones;
 use super::users::Accounts;
 use crate::bolt::{Database, Row, is_database};
 use crate::disk::{Disk, File};
@@ -138,12 +139,6 @@ pub(super) fn compacted(database: &Database<'_>) -> Result<Option<Revision>, Err
     compaction_in(database, &OLDEST)
 }
 
-/// Reads the revision of the last compaction that has deleted all of its rows.
-pub(super) fn finished_compaction(database: &Database<'_>) -> Result<Option<Revision>, Error> {
-    let [finished, _scheduled] = OLDEST;
-    compaction_in(database, &[finished])
-}
-
 fn compaction_in(database: &Database<'_>, keys: &[&str]) -> Result<Option<Revision>, Error> {
     let mut oldest = None;
     database.rows(META.as_bytes(), |row| {
@@ -159,18 +154,25 @@ fn compaction_in(database: &Database<'_>, keys: &[&str]) -> Result<Option<Revisi
     Ok(oldest)
 }
 
-/// Imports the revisions that follow `after`.
+/// Imports the revisions that follow `after`. Returns the highest compaction revision with which
+/// the result is exact, given that the builder has the revisions up to `after`.
 pub(super) fn keys(
     database: &Database<'_>,
     after: Option<Revision>,
     builder: &mut Builder,
-) -> Result<(), Error> {
-    let (mut current, mut changes) = (Revision::default(), Vec::new());
-    // The prefix of a revision's rows sorts before all of them.
-    let prefix = after.map(|it| it.next().0.to_be_bytes().to_vec());
-    database.rows_after(KEYS.as_bytes(), prefix, |row| {
-        let RevisionKey { revision, is_tombstone, .. } = RevisionKey::decode(row.key)
-            .ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
+) -> Result<Option<Revision>, Error> {
+    let scheduled = compacted(database)?;
+    let tombstones = if database.is_live() && after.is_none() {
+        let [finished, _] = OLDEST;
+        Tombstones::read(database, compaction_in(database, &[finished])?, builder.bytes_max)?
+    } else {
+        Tombstones::default()
+    };
+    let harmless_compaction = after.or(scheduled.max(tombstones.revision));
+    let mut current = Revision::default();
+    let mut changes = Vec::new();
+    tombstones.merge(database, after, |row| {
+        let RevisionKey { revision, is_tombstone, .. } = RevisionKey::of(row)?;
         let record = KeyValue::decode(row.value);
         let record = record.map_err(|_| Error::corrupt(row, "a value cannot be decoded"))?;
         let offset = Some(row.offset);
@@ -185,7 +187,8 @@ pub(super) fn keys(
         changes.push(Change { record, is_tombstone, offset });
         Ok(())
     })?;
-    builder.add(current, &mut changes)
+    builder.add(current, &mut changes)?;
+    Ok(harmless_compaction)
 }
 
 fn count(database: &Database<'_>, bucket: &str) -> Result<u64, Error> {

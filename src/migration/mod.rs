@@ -49,6 +49,7 @@ mod short_revisions;
 #[cfg(test)]
 mod tests;
 mod to_etcd;
+mod tombstones;
 mod users;
 
 pub use batch::{Batch, Oversized};

@@ -1,5 +1,7 @@
 //! The records stored in etcd's bbolt buckets.
 
+use super::error::Error;
+use crate::bolt::Row;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 
@@ -119,6 +121,11 @@ impl RevisionKey {
         bytes.extend(self.sub.to_be_bytes());
         bytes.extend(self.is_tombstone.then_some(b't'));
         bytes
+    }
+
+    /// The position of a row of the `key` bucket.
+    pub(super) fn of(row: Row<'_>) -> Result<RevisionKey, Error> {
+        RevisionKey::decode(row.key).ok_or_else(|| Error::corrupt(row, "invalid revision key"))
     }
 
     /// Decodes a revision key. `None` if it is malformed.

@@ -1,5 +1,6 @@
 //! Round trips of a store through etcd's snapshot format, and import of a real etcd snapshot.
 
+mod concurrent_compaction;
 mod random;
 
 use std::io::{self, ErrorKind};

@@ -16,6 +16,7 @@ use crate::datadir::EtcdDir;
 use crate::migration::{Imported, MemberState};
 use crate::server::Settings;
 use crate::startup::takeover::etcd_check;
+use crate::startup::takeover::etcd_check::copy::CopyState;
 use crate::text::human_bytes;
 
 /// Why a member is checked.
@@ -33,8 +34,7 @@ pub(super) enum Purpose {
 pub(super) struct Checked {
     pub(super) state: MemberState,
     pub(super) warnings: Vec<String>,
-    /// Whether the check has only read the changes since an earlier copy.
-    pub(super) is_incremental: bool,
+    pub(super) copy: CopyState,
     summary: String,
     keys: u64,
     bytes: u64,
@@ -108,11 +108,10 @@ pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Check
     let runtime = runtime()?;
     config.warnings.extend(runtime.block_on(etcd_check::query_version(&files, &config.settings)));
     let started = Instant::now();
-    let (imported, is_incremental) = if purpose == Purpose::Copy {
-        let data = etcd_check::copy::update(&files, &dir, &config.settings).map_err(refused)?;
-        (data.imported, data.copied.is_some())
+    let (imported, copy) = if purpose == Purpose::Copy {
+        etcd_check::copy::update(&files, &dir, &config.settings).map_err(refused)?
     } else {
-        (etcd_check::check(&files, &config.settings).map_err(refused)?, false)
+        (etcd_check::check(&files, &config.settings).map_err(refused)?, CopyState::Missing)
     };
     let estimate = Estimate::new(&imported, &config.settings, open_time, started.elapsed());
     // A node raises its limit on open files in the same way.
@@ -141,15 +140,7 @@ pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Check
         human_bytes(store.counted_bytes()),
         human_bytes(config.settings.store_bytes_max)
     );
-    Ok(Checked {
-        state: files.state.clone(),
-        warnings,
-        is_incremental,
-        summary,
-        keys,
-        bytes,
-        estimate,
-    })
+    Ok(Checked { state: files.state.clone(), warnings, copy, summary, keys, bytes, estimate })
 }
 
 /// The time to stop etcd, to agree, and to elect a leader.

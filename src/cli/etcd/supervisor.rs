@@ -37,6 +37,7 @@ use crate::diagnostics::{self, EtcdLogging, NodeInfo};
 use crate::migration::MemberState;
 use crate::server::Phase;
 use crate::startup::RunStandby;
+use crate::startup::takeover::etcd_check::copy::CopyState;
 use crate::startup::takeover::{Inspector, Rollout, etcd_check};
 
 /// What the process does with a directory that etcd can use. `failures` counts earlier attempts.
@@ -178,7 +179,9 @@ fn finish(outcome: Outcome, failures: u32) -> ! {
     info!("etcd has exited ({status})");
     diagnostics::finish();
     let signal = status.signal().and_then(Signal::from_named_raw);
-    signal.into_iter().for_each(terminate_by);
+    if let Some(signal) = signal {
+        terminate_by(signal);
+    }
     // As the first process of a container, etcd exits with 0 after a graceful shutdown.
     let is_graceful = signal.is_some_and(|it| it == Signal::TERM || it == Signal::INT);
     process::exit(status.code().unwrap_or(i32::from(!is_graceful)))
@@ -254,14 +257,14 @@ impl Inspector for Member {
         etcd_check::inspect(&self.dir, self.wal_dir.as_deref(), false).ok().map(|files| files.state)
     }
 
-    fn validate(&self, copies: bool) -> Result<(MemberState, Vec<String>, bool), String> {
+    fn validate(&self, copies: bool) -> Result<(MemberState, Vec<String>, CopyState), String> {
         if !copies {
             // A copy that waits would accumulate the history that etcd compacts.
             self.dir.abandon_takeover().map_err(|error| error.to_string())?;
         }
         let purpose = if copies { check::Purpose::Copy } else { check::Purpose::Wait };
         let checked = check::validate(&self.arguments, purpose).map_err(|it| it.to_string())?;
-        Ok((checked.state, checked.warnings, checked.is_incremental))
+        Ok((checked.state, checked.warnings, checked.copy))
     }
 }
 

@@ -21,7 +21,6 @@ use self::log::Log;
 use self::wal::Tail;
 use super::database::EtcdDatabase;
 use super::error::Error;
-use super::load;
 use super::raft_records::{CONF_CHANGE, HardState, Metadata};
 use super::records::{
     AUTH, CONSISTENT_INDEX, KEYS, LEASES, META, METADATA, OLDEST, QUICRAFT, ROLES, USERS,
@@ -232,17 +231,8 @@ impl EtcdFiles {
         let EtcdFiles { state, backend, log, .. } = self;
         assert!(through <= state.last_index, "the log has no entry {through}");
         let minor_version = state.minor_version.unwrap_or(MINOR_VERSION_MAX);
-        let read = || {
-            let database = backend.database.bolt()?;
-            let harmless_compaction = match &copy {
-                Some(copy) => Some(copy.revision()),
-                None if self.is_live() => load::finished_compaction(&database)?,
-                None => load::compacted(&database)?,
-            };
-            let replay = Replay::new(&backend.database, copy, minor_version, options)?;
-            Ok::<_, Error>((replay, load::compacted(&database)? <= harmless_compaction))
-        };
-        let (mut replay, is_exact) = read().map_err(|error| error.in_file(&backend.path))?;
+        let mut replay = Replay::new(&backend.database, copy, minor_version, options)
+            .map_err(|error| error.in_file(&backend.path))?;
         replay.patch_version = self.patch_version.get().copied();
         let database_revision = replay.revision().cast_unsigned();
         let mut committed_revision = database_revision;
@@ -264,7 +254,7 @@ impl EtcdFiles {
         if self.has_v2_keys {
             imported.warnings.push("the keys of etcd's v2 API are not taken over".to_owned());
         }
-        Ok(Imported { database_revision, committed_revision, is_exact, ..imported })
+        Ok(Imported { database_revision, committed_revision, ..imported })
     }
 
     /// The entries that may change the data after `end`. Returns `None` unless the log that ends

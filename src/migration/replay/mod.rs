@@ -76,7 +76,7 @@ pub struct Imported {
     pub has_corrupt_alarm: bool,
     pub has_space_alarm: bool,
     pub warnings: Vec<String>,
-    /// False if a compaction may have deleted key versions before they were read.
+    /// False if a compaction may have deleted a tombstone before it was read.
     pub is_exact: bool,
     pub(super) replay: Replay<()>,
 }
@@ -114,6 +114,8 @@ pub(super) struct Replay<B = Builder> {
     alarms: BTreeSet<(i32, u64)>,
     /// The compaction revision; -1 before the first compaction.
     compacted: i64,
+    /// See [`Imported::is_exact`].
+    is_exact: bool,
     minor_version: u64,
     pub(super) patch_version: Option<u64>,
     /// The first entry that was applied, although the unknown patch release may have rejected it.
@@ -123,7 +125,7 @@ pub(super) struct Replay<B = Builder> {
 
 impl<B> Replay<B> {
     fn with_builder<C>(self, builder: C) -> (Replay<C>, B) {
-        let Replay { accounts, embedded, alarms, compacted, ambiguous, .. } = self;
+        let Replay { accounts, embedded, alarms, compacted, is_exact, ambiguous, .. } = self;
         let Replay { minor_version, patch_version, ttl_s_min, .. } = self;
         let replay = Replay {
             builder,
@@ -131,6 +133,7 @@ impl<B> Replay<B> {
             embedded,
             alarms,
             compacted,
+            is_exact,
             minor_version,
             patch_version,
             ambiguous,
@@ -148,14 +151,15 @@ impl Replay {
         minor_version: u64,
         options: &LoadOptions,
     ) -> Result<Replay, Error> {
-        let (database, copied) = (file.bolt()?, copy.as_ref().map(Store::revision));
+        let database = file.bolt()?;
+        let copied = copy.as_ref().map(Store::revision);
         let mut builder = options.builder(match copy {
             Some(copy) => Import::resume(copy, options.store()),
             None => Import::new(options.store())?,
         });
         let embedded = EmbeddedMetadata::read(&database, &mut builder.import)?;
         builder.import.replace_leases(|import| load::leases(&database, import))?;
-        load::keys(&database, copied, &mut builder)?;
+        let harmless_compaction = load::keys(&database, copied, &mut builder)?;
         let oldest = load::compacted(&database)?;
         let revision = builder.import.revision().max(oldest.unwrap_or_default());
         builder.import.skip_to(revision).expect("both revisions are valid");
@@ -171,6 +175,7 @@ impl Replay {
             embedded,
             alarms,
             compacted: oldest.map_or(-1, |oldest| oldest.0.cast_signed()),
+            is_exact: oldest <= harmless_compaction,
             minor_version,
             patch_version: None,
             ambiguous: None,
@@ -290,7 +295,7 @@ impl Replay {
             has_corrupt_alarm,
             has_space_alarm,
             warnings,
-            is_exact: true,
+            is_exact: replay.is_exact,
             replay,
         }
     }

@@ -25,6 +25,7 @@ use tracing::{info, warn};
 
 use self::checks::Checks;
 pub(crate) use self::checks::Inspector;
+use super::etcd_check::survey::name_of;
 use super::import::memberships;
 use crate::lock::Mutex;
 use crate::migration::{EtcdMember, MemberState};
@@ -80,7 +81,8 @@ impl Rollout {
         backoff: Duration,
     ) -> Rollout {
         let checks = Checks::new(inspector, state);
-        let (started, reason) = (Instant::now(), watch::Sender::new(CHECKING.to_owned()));
+        let started = Instant::now();
+        let reason = watch::Sender::new(CHECKING.to_owned());
         Rollout { settings, checks, started, backoff, logged: String::new(), reason }
     }
 
@@ -98,7 +100,7 @@ impl Rollout {
                     Ok(()) => return,
                     Err(error) => self.log(&format!("cannot open the peer port: {error}")),
                 },
-                None => self.log(&describe(&self.checks.readiness(), &Round(Vec::new()))),
+                None => self.explain(&self.checks.readiness(), &Round(Vec::new())),
             }
             sleep(ABSENT_INTERVAL).await;
         }
@@ -150,7 +152,7 @@ impl Rollout {
                 server.shutdown().await;
                 return Ok(());
             }
-            self.log(&describe(&own, &round));
+            self.explain(&own, &round);
             *report.lock() = Report::Waiting(own);
             let is_present = round.has_enough(&state, |it| !matches!(it, PeerState::Absent(_)));
             sleep(if is_present { PRESENT_INTERVAL } else { ABSENT_INTERVAL }).await;
@@ -181,9 +183,23 @@ impl Rollout {
         self.checks.readiness()
     }
 
+    /// Logs what prevents the takeover. Checks that are still running appear only in the status.
+    fn explain(&mut self, own: &Readiness, round: &Round) {
+        let obstacle = match own {
+            Readiness::Blocked(why) => Some(why.clone()),
+            _ => self.checks.copy_obstacle(),
+        };
+        let reasons = describe(obstacle, round);
+        if reasons.is_empty() {
+            self.reason.send_replace(describe_checks(round));
+        } else {
+            self.log(&reasons);
+        }
+    }
+
     fn log(&mut self, why: &str) {
-        self.reason.send_replace(if why.is_empty() { CHECKING } else { why }.to_owned());
-        if !why.is_empty() && why != self.logged {
+        self.reason.send_replace(why.to_owned());
+        if why != self.logged {
             warn!("etcd keeps running, and the takeover is waiting: {why}");
             why.clone_into(&mut self.logged);
         }
@@ -308,13 +324,13 @@ impl Round {
 }
 
 /// Lists what prevents the takeover, except for checks that are still running.
-fn describe(own: &Readiness, round: &Round) -> String {
+fn describe(own_obstacle: Option<String>, round: &Round) -> String {
     let mut reasons = Vec::new();
-    if let Readiness::Blocked(why) = own {
+    if let Some(why) = own_obstacle {
         reasons.push(format!("this member: {why}"));
     }
-    for (EtcdMember { id, name, .. }, state) in &round.0 {
-        let name = if name.is_empty() { format!("{id:x}") } else { name.clone() };
+    for (member, state) in &round.0 {
+        let name = name_of(member);
         reasons.push(text::sanitize_line(&match state {
             PeerState::Blocked(why) => format!("{name}: {why}"),
             PeerState::Absent(why) => {
@@ -325,6 +341,13 @@ fn describe(own: &Readiness, round: &Round) -> String {
         }));
     }
     reasons.join("; ")
+}
+
+/// Lists the other members that are checking, because only their own status has any details.
+fn describe_checks(round: &Round) -> String {
+    let checking = round.0.iter().filter(|(_, state)| *state == PeerState::Checking);
+    let names = Vec::from_iter(checking.map(|(member, _)| name_of(member))).join(", ");
+    if names.is_empty() { CHECKING.to_owned() } else { format!("{CHECKING} (not ready: {names})") }
 }
 
 /// The certificate for peer URLs without etcd's certificates, which nobody verifies.

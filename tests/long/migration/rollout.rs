@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::TcpStream;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -125,6 +126,57 @@ async fn the_changes_after_the_copy_are_taken_over_despite_compaction_and_defrag
         member.logs("took over etcd's data at revision 9").await;
         assert!(member.log().contains(line), "{}", member.log());
         assert!(state(&member, compacted).await == expected);
+    }
+}
+
+/// Starts an etcd with 30 keys and 360 later revisions that put and delete other keys. A compaction
+/// visits one of the 36,000 rows per 10 ms, so it outlasts the test.
+async fn start_etcd_with_slow_compactions() -> DropIn {
+    let [mut member] = DropIn::cluster();
+    let help = Command::new(etcd_binary()).arg("--help").output().unwrap();
+    let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
+    let limit = if help.contains("--compaction-batch-limit") {
+        "ETCD_COMPACTION_BATCH_LIMIT"
+    } else {
+        "ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT"
+    };
+    member.env.extend([(BINARY, etcd_binary()), (limit, "1".to_owned())]);
+    member.start(etcd_binary());
+    for number in 0..30 {
+        put(&member, &format!("kept/{number}")).await;
+    }
+    let key = |number: u8| BASE64_STANDARD.encode([b'x', number]);
+    let puts = Vec::from_iter((0..100).map(|it| json!({"request_put": {"key": key(it)}})));
+    for _ in 0..180 {
+        member.call("kv/txn", json!({"success": puts})).await;
+        member.call("kv/deleterange", json!({"key": key(0), "range_end": key(90)})).await;
+    }
+    member
+}
+
+#[tokio::test]
+async fn the_copy_is_used_despite_unfinished_and_repeated_compactions() {
+    for is_repeated in [false, true] {
+        let mut member = start_etcd_with_slow_compactions().await;
+        member.call("kv/compaction", json!({"revision": 200})).await;
+        let expected = state(&member, 390).await;
+        restart(&mut member);
+        let compact = async {
+            let last = if is_repeated { 390 } else { 200 };
+            for revision in 201..=last {
+                // The request fails while the member starts, and during the takeover.
+                drop(member.try_call("kv/compaction", &json!({"revision": revision})).await);
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            _ = member.logs("took over etcd's data") => {}
+            () = compact => {}
+        }
+        let log = member.log();
+        assert!(log.contains("since the copy") && !log.contains("discarding the copy"), "{log}");
+        assert!(state(&member, 390).await == expected);
     }
 }
 

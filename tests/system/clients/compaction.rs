@@ -31,11 +31,17 @@ impl Compactions {
 
 impl Clients {
     /// Like Kubernetes, compacts up to the revision that was the latest one interval earlier.
-    pub(crate) async fn keep_compacting(&self, connection: &Connection) -> Result {
+    pub(crate) async fn keep_compacting(
+        &self,
+        connection: &Connection,
+        is_suspended: impl Fn() -> bool,
+    ) -> Result {
         loop {
             let revision = self.latest();
             sleep(INTERVAL).await;
-            self.compact(connection, revision).await?;
+            if !is_suspended() {
+                self.compact(connection, revision).await?;
+            }
         }
     }
 

@@ -133,7 +133,18 @@ impl Run {
 
     fn resume_compactor(&mut self) {
         let clients = &self.clients;
-        clients.spawn(&mut self.compactor, &clients.admin, MachineId(0), Clients::keep_compacting);
+        let lab = &self.deployment.lab;
+        let dirs = Vec::from_iter(MachineSet::ALL.iter().map(|id| lab[id].dir.clone()));
+        clients.spawn(
+            &mut self.compactor,
+            &clients.admin,
+            MachineId(0),
+            async move |clients, it| {
+                clients
+                    .keep_compacting(it, || dirs.iter().any(|dir| rollout::lacks_copy(dir)))
+                    .await
+            },
+        );
     }
 
     /// Starts the clients, unless they are running.

@@ -2,15 +2,28 @@
 //! because it would invalidate each copy of etcd's data.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
 use super::Run;
+use crate::lab::machine::DATA;
 use crate::plan::machine_set::{MachineId, MachineSet};
 use crate::plan::script::{Compaction, Phase, Shutdown};
 use crate::plan::state::State;
 use crate::{Result, ensure, eventually, wait};
+
+/// Whether the supervisor of the machine in `dir` has reported that it cannot keep a copy. The
+/// manual then tells the operator to suspend the compactions.
+pub(super) fn lacks_copy(dir: &Path) -> bool {
+    if dir.join(DATA).join("member/quicraft").exists() {
+        return false;
+    }
+    let log = fs::read_to_string(dir.with_extension("log")).unwrap_or_default();
+    let later = log.rsplit_once("its copy is discarded repeatedly");
+    later.is_some_and(|(_, later)| !later.contains("stopping etcd"))
+}
 
 impl Run {
     pub(super) async fn fail_at(&mut self, phase: Phase, how: Shutdown, next: &State) -> Result {

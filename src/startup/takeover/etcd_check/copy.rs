@@ -11,8 +11,8 @@
 //! - etcd commits whole revisions in order, never modifies one, and deletes versions only at or
 //!   below its compaction revision, which it records first. A defragmentation, or a snapshot from
 //!   the leader, preserves the revisions. A load has therefore missed nothing if, at its end, the
-//!   compaction revision has not passed the point from which it started to read
-//!   ([`Imported::is_exact`]). Otherwise the copy is discarded.
+//!   compaction revision has not passed the copy or, without a copy, the revision that etcd had
+//!   when the load started ([`Imported::is_exact`]). Otherwise the copy is discarded.
 //! - A copy is used only by the process that wrote it, which has had etcd as its child since. Any
 //!   other start removes it, so it cannot outlive a restore of the database.
 //!
@@ -42,6 +42,21 @@ pub(crate) struct MemberData {
     pub(crate) checksum: Checksum,
     /// The revision of the copy from which the load has continued.
     pub(crate) copied: Option<Revision>,
+    /// Why the load could not continue from an existing copy.
+    discarded: Option<String>,
+}
+
+/// The state of the copy after a check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CopyState {
+    /// The check was not asked to keep a copy, or has failed.
+    Missing,
+    /// The check has loaded all data, so the copy lacks the writes made in the meantime.
+    Behind,
+    /// The check has read only the changes since the previous check.
+    Current,
+    /// The check has loaded all data, and its result or the previous copy was unusable.
+    Discarded(String),
 }
 
 /// Loads and checks the log up to the index `through`, starting from the copy if possible.
@@ -56,18 +71,22 @@ pub(crate) fn load(
         let copied = copy.as_ref().map(Store::revision);
         let imported = check_from(copy, files, through, settings, &scratch)?;
         if copied.is_some() && !imported.is_exact {
-            return Err("etcd has compacted later revisions".to_owned());
+            return Err(OVERTAKEN.to_owned());
         }
         if files.state.has_run && files.state.has_peers() && imported.is_exact {
             let store = &imported.store;
             checksum = checksum.at(&store.reader(), store.revision().0).map_err(text)?;
         }
-        Ok(MemberData { imported, checksum, copied })
+        Ok(MemberData { imported, checksum, copied, discarded: None })
     };
+    let mut discarded = None;
     if let Some(copy) = read(&files.state, dir, settings).transpose() {
         match copy.and_then(|(store, checksum)| load_from(Some(store), checksum)) {
             Ok(data) => return Ok(data),
-            Err(why) => info!("discarding the copy of etcd's data: {why}"),
+            Err(why) => {
+                info!("discarding the copy of etcd's data: {why}");
+                discarded = Some(why);
+            }
         }
     }
     dir.abandon_takeover().map_err(text)?;
@@ -78,7 +97,7 @@ pub(crate) fn load(
     if (files.is_live() || !files.state.has_run) && check_disk(file_bytes, 0, settings).is_err() {
         check(files, settings)?;
     }
-    load_from(None, Checksum::default())
+    Ok(MemberData { discarded, ..load_from(None, Checksum::default())? })
 }
 
 /// Creates or extends the copy from the files of a running etcd.
@@ -86,7 +105,7 @@ pub(crate) fn update(
     files: &EtcdFiles,
     dir: &EtcdDir,
     settings: &Settings,
-) -> Result<MemberData, String> {
+) -> Result<(Imported, CopyState), String> {
     assert!(files.is_live(), "only a live read detects concurrent commits");
     if !dir.staged_node().exists() {
         info!("copying etcd's data, because all members run Quicraft");
@@ -94,14 +113,21 @@ pub(crate) fn update(
     let mut data = load(files, files.state.applied_index, dir, settings)?;
     let revision = data.imported.store.revision();
     if !data.imported.is_exact {
-        info!("cannot copy etcd's data in advance, because etcd was compacting its history");
-    } else if data.copied != Some(revision) {
+        info!("discarding the copy of etcd's data: {OVERTAKEN}");
+        return Ok((data.imported, CopyState::Discarded(OVERTAKEN.to_owned())));
+    }
+    if data.copied != Some(revision) {
         write(&mut data, &files.state, dir).inspect_err(|_| drop(dir.abandon_takeover()))?;
         if data.copied.is_none() {
             info!("copied etcd's data up to revision {revision}");
         }
     }
-    Ok(data)
+    let state = match data.discarded {
+        Some(why) => CopyState::Discarded(why),
+        None if data.copied.is_some() => CopyState::Current,
+        None => CopyState::Behind,
+    };
+    Ok((data.imported, state))
 }
 
 fn read(
@@ -149,3 +175,5 @@ fn owner(state: &MemberState) -> [u8; 16] {
 fn text(error: impl Display) -> String {
     error.to_string()
 }
+
+const OVERTAKEN: &str = "etcd has compacted revisions before they were copied";
