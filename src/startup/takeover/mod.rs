@@ -8,4 +8,4 @@ mod standby;
 pub(super) use self::import::{Takeover, create_in};
 pub(crate) use self::rollout::{Inspector, Rollout};
 pub(super) use self::standby::Standby;
-pub use self::standby::{Step, next_step};
+pub use self::standby::{NewCluster, Step, View, next_step};

@@ -58,25 +58,84 @@ use std::collections::BTreeSet;
 
 use crate::proto::standby::{StandbyReport as Report, StandbyStage as Stage};
 
+/// What a standby knows. Reports and offers may be missing, or arbitrarily old.
+#[derive(Clone, Copy, Debug)]
+pub struct View<'a> {
+    pub own: &'a Report,
+    /// Whether the standby has recorded an offer, possibly before a restart.
+    pub has_offered: bool,
+    /// Whether it has loaded data from which it may make or apply an offer.
+    pub has_data: bool,
+    /// At most one report of each other member.
+    pub others: &'a [&'a Report],
+    /// Those of `others` with which it may take over, according to a comparison of their data.
+    pub partners: &'a [&'a Report],
+    /// The sources of the offers that it has, including its own once that is published.
+    pub offers: &'a [&'a Report],
+    pub cluster: NewCluster,
+}
+
+/// What the nodes of the new cluster have responded to a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewCluster {
+    Unknown,
+    /// The member is already bound to a data directory. An offer binds its source.
+    HasBound,
+    /// The member may join. `source` is known if the standby has the cluster's offer.
+    Admits {
+        source: Option<u64>,
+    },
+}
+
 /// What a standby does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Wait,
     /// Record this stage durably, and then report it.
     Enter(Stage),
-    /// Become the source.
-    TakeOver,
+    /// Record an offer durably, or reproduce the recorded one, and then publish it.
+    Offer,
+    /// Start a node from the offer of this source.
+    Start(u64),
+    /// Start a node without data, which receives a snapshot from the new cluster.
+    Join,
 }
 
-/// Decides from at most one report of each other member. The reports may be arbitrarily old.
-pub fn next_step(own: &Report, others: &[&Report]) -> Step {
-    if has_voted(own) {
+/// Makes every decision of the agreement. The caller may delay any step.
+pub fn next_step(view: &View<'_>) -> Step {
+    let &View { own, has_offered, has_data, partners, .. } = view;
+    if has_data && has_offered && !view.offers.iter().any(|it| it.member == own.member) {
+        return Step::Offer;
+    }
+    if has_data && let Some(source) = view.offers.iter().find(|it| is_chosen(it, view)) {
+        return Step::Start(source.member);
+    }
+    if let NewCluster::Admits { .. } = view.cluster {
+        return Step::Join;
+    }
+    if has_offered || has_voted(own) {
         return Step::Wait;
     }
-    let is_fenced = own.stage == Stage::Fenced;
-    if is_fenced && has_votes(own, others) {
-        return Step::TakeOver;
+    if own.stage == Stage::Fenced && (has_votes(own, partners) || is_unopposed(own, partners)) {
+        return if has_data { Step::Offer } else { Step::Wait };
     }
+    support_best(own, partners)
+}
+
+/// Whether the new cluster starts from the offer of `source`.
+fn is_chosen(source: &Report, view: &View<'_>) -> bool {
+    match view.cluster {
+        NewCluster::Admits { source: chosen } => chosen == Some(source.member),
+        NewCluster::HasBound if source.member == view.own.member => true,
+        NewCluster::HasBound | NewCluster::Unknown => {
+            has_votes(source, &[view.others, &[view.own]].concat())
+        }
+    }
+}
+
+/// Steps 1 and 2, for a standby that has neither voted nor offered.
+fn support_best(own: &Report, others: &[&Report]) -> Step {
+    let is_fenced = own.stage == Stage::Fenced;
     let all = || others.iter().copied().chain([own]);
     let can_win = |candidate: &&Report| {
         let lower = all().filter(|it| rank(it) <= rank(candidate));
@@ -96,7 +155,7 @@ pub fn next_step(own: &Report, others: &[&Report]) -> Step {
 }
 
 /// Whether a fenced standby is the source, provided that it has not voted.
-pub(super) fn has_votes(candidate: &Report, others: &[&Report]) -> bool {
+fn has_votes(candidate: &Report, others: &[&Report]) -> bool {
     is_quorum(candidate, &supporters(candidate, others))
 }
 
@@ -106,12 +165,11 @@ pub(super) fn has_all_voters(own: &Report, others: &[&Report]) -> bool {
     own.voter_sets.iter().flatten().all(is_present)
 }
 
-/// Whether all voters are fenced, and this one is the highest.
-pub(super) fn is_unopposed(own: &Report, others: &[&Report]) -> bool {
+/// Whether all other voters are fenced, and this one is the highest.
+fn is_unopposed(own: &Report, others: &[&Report]) -> bool {
     let is_voter = |it: &&Report| it.voter_sets.iter().any(|all| all.contains(&it.member));
     let voters = Vec::from_iter(others.iter().copied().filter(is_voter));
-    own.stage == Stage::Fenced
-        && is_voter(&own)
+    is_voter(&own)
         && has_all_voters(own, others)
         && voters.iter().all(|it| it.stage != Stage::Unfenced && rank(it) < rank(own))
 }

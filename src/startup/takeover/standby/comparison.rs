@@ -4,7 +4,7 @@
 //! equal, they also compare leases, users and roles. A standby then ignores each member that
 //! differs, or that cannot reach it. Ignoring a report is safe for the agreement, like losing it.
 
-use super::agreement::{Step, next_step, rank};
+use super::agreement::rank;
 use crate::migration::Imported;
 use crate::proto;
 use crate::proto::lease::LeaseId;
@@ -90,11 +90,11 @@ fn matching<'a>(
     others.iter().filter(|it| accepts(it.1)).map(|it| it.0).collect()
 }
 
-/// The next step of the agreement among the standbys that do not differ from this one.
+/// The standbys with which this one may take over.
 ///
 /// A standby that stopped early can be equal to two standbys that differ later. After a mismatch, a
 /// takeover therefore starts only with a quorum that confirms the disputed data.
-pub(super) fn decide(own: &Report, others: &[(&Report, Verdict)]) -> Step {
+pub(super) fn partners<'a>(own: &Report, others: &[(&'a Report, Verdict)]) -> Vec<&'a Report> {
     let trusted = trusted(others);
     let has_started = own.stage != StandbyStage::Unfenced
         || trusted.iter().any(|it| it.stage == StandbyStage::Fenced && rank(it) > rank(own));
@@ -102,11 +102,10 @@ pub(super) fn decide(own: &Report, others: &[(&Report, Verdict)]) -> Step {
         Verdict::Different(coverage) => Some(*coverage),
         _ => None,
     });
-    match disputed.max().filter(|_| !has_started) {
-        Some(disputed) => {
-            let confirms = |it| matches!(it, Verdict::Equal(same) if same >= disputed);
-            next_step(own, &matching(others, confirms))
+    match disputed.max() {
+        Some(disputed) if !has_started => {
+            matching(others, |it| matches!(it, Verdict::Equal(same) if same >= disputed))
         }
-        None => next_step(own, &trusted),
+        Some(_) | None => trusted,
     }
 }

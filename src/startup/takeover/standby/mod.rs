@@ -33,10 +33,10 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-pub use self::agreement::{Step, next_step};
+pub use self::agreement::{NewCluster, Step, View, next_step};
 use self::checks::Checks;
 use self::comparison::Verdict;
-use self::peers::{Peers, Responses, report_in};
+use self::peers::{Offers, Peers, Responses, report_in};
 use super::etcd_check::copy::MemberData;
 use super::etcd_check::{hashes, query_version, rollout_warning, survey};
 use super::import::{Takeover, memberships, refusal};
@@ -150,46 +150,46 @@ impl Standby {
         };
         let others = state.members_at(state.last_index).iter().filter(|it| it.id != own.member);
         proxy.forward_to(state.cluster_id, others.flat_map(survey::client_urls));
-        let (mut logged, mut entered) = (String::new(), Instant::now());
+        let mut logged = String::new();
+        let mut entered = Instant::now();
         loop {
             let responses = peers.responses();
-            let comparing = checks.as_mut().filter(|_| !agreement::has_voted(&own));
+            let comparing = if agreement::has_voted(&own) { None } else { checks.as_mut() };
             let others = exchange(&own, comparing, settings, peers, &responses).await?;
-            let trusted = comparison::trusted(&others);
-            let has_fault = checks.as_ref().is_some_and(|it| it.fault.is_some());
-            let step = if has_fault { Step::Wait } else { comparison::decide(&own, &others) };
-            let has_offer = self.has_offered()?
-                || step == Step::TakeOver
-                || agreement::is_unopposed(&own, &trusted);
-            if let Some(checks) = checks.as_ref().filter(|_| has_offer)
-                && !peers.offers().contains_key(&own.member)
-            {
-                let all = Vec::from_iter(others.iter().map(|it| it.0));
-                peers.add_offer(offer::create(&self.takeover, &checks.data, &own, &all)?);
-                info!("offering this member's log to the other members");
-            }
-            if let Some(outcome) =
-                self.outcome(&own, &mut checks, settings, peers, &responses).await?
-            {
-                return Ok(outcome);
-            }
-            if let Step::Enter(stage) = step
-                && !has_offer
-                && entered.elapsed() >= self.delay(stage, &own, &trusted, peers, &responses)
-            {
-                self.record(stage, peers).await?;
-                (own.stage, entered) = (stage, Instant::now());
-                continue;
+            let offers = peers.offers();
+            match self.decide(&own, checks.as_ref(), &others, &offers, &responses)? {
+                Step::Wait => {}
+                Step::Enter(stage) => {
+                    if entered.elapsed() >= self.delay(stage, &own, &others, &offers, &responses) {
+                        self.record(stage, peers).await?;
+                        own.stage = stage;
+                        entered = Instant::now();
+                        continue;
+                    }
+                }
+                Step::Offer => {
+                    let data = &checks.as_ref().expect("the step requires data").data;
+                    let all = Vec::from_iter(others.iter().map(|it| it.0));
+                    peers.add_offer(offer::create(&self.takeover, data, &own, &all)?);
+                    info!("offering this member's log to the other members");
+                    continue;
+                }
+                Step::Start(source) => {
+                    let data = checks.take().expect("the step requires data").data;
+                    match self.apply(Arc::clone(&offers[&source]), data, &own, settings).await {
+                        // The member keeps reporting its vote, and waits for a node.
+                        Err(why) if source != own.member => warn!("{NEEDS_SNAPSHOT}: {why}"),
+                        outcome => return outcome,
+                    }
+                    continue;
+                }
+                Step::Join => {
+                    let successor = self.successor(&responses)?;
+                    return Ok(Outcome::Join(successor.expect("the step requires a cluster")));
+                }
             }
             overview.activity().enter(Phase::Standby);
-            let mut obstacles = status::conflicts(state, &others, &responses);
-            obstacles.extend(checks.iter().flat_map(Checks::obstacles));
-            proxy
-                .set_checks_passed(checks.iter().all(Checks::has_surveyed) && obstacles.is_empty());
-            let status =
-                status::describe(state, &own, &others, &responses, &obstacles, self.is_supervised);
-            let line = status::log_line(&status);
-            proxy.set_status(status);
+            let line = self.show_status(&own, checks.as_ref(), &others, &responses, proxy);
             // The intermediate states of a takeover need no action by the operator, but a
             // recovery from the loss of the source needs the position of each voter.
             let is_first = logged.is_empty() && agreement::has_voted(&own);
@@ -201,73 +201,103 @@ impl Standby {
         }
     }
 
+    /// Passes what this member knows to the agreement.
+    fn decide(
+        &self,
+        own: &StandbyReport,
+        checks: Option<&Checks>,
+        others: &[(&StandbyReport, Verdict)],
+        offers: &Offers,
+        responses: &Responses,
+    ) -> Result<Step> {
+        let cluster = match self.successor(responses)? {
+            Some(successor) => {
+                let offer = offers.values().find(|it| it.cluster_name() == successor.cluster);
+                NewCluster::Admits { source: offer.map(|it| it.source.member) }
+            }
+            None if responses.values().any(is_bound) => NewCluster::HasBound,
+            None => NewCluster::Unknown,
+        };
+        let has_fault = checks.is_some_and(|it| it.fault.is_some());
+        let step = next_step(&View {
+            own,
+            has_offered: self.has_offered()?,
+            has_data: checks.is_some() && !has_fault,
+            others: &Vec::from_iter(others.iter().map(|it| it.0)),
+            partners: &comparison::partners(own, others),
+            offers: &Vec::from_iter(offers.values().map(|it| &it.source)),
+            cluster,
+        });
+        // A member that fails its check must remain able to return to etcd.
+        Ok(if has_fault && step != Step::Join { Step::Wait } else { step })
+    }
+
     /// How long to wait before `stage`, so that each member can keep its data, and none is needed.
     fn delay(
         &self,
         stage: StandbyStage,
         own: &StandbyReport,
-        trusted: &[&StandbyReport],
-        peers: &Peers,
+        others: &[(&StandbyReport, Verdict)],
+        offers: &Offers,
         responses: &Responses,
     ) -> Duration {
+        let trusted = comparison::trusted(others);
         let will_offer = |id| {
             let can_offer = |it: &StartResponse| match it {
                 StartResponse::StandbyContent(it, content) => it.member == id && content.has_sums(),
                 _ => false,
             };
-            agreement::has_all_voters(own, trusted) && responses.values().any(can_offer)
+            agreement::has_all_voters(own, &trusted) && responses.values().any(can_offer)
         };
         let expects_more = self.is_supervised && trusted.len() + 1 < own.peer_urls.len();
         match stage {
             StandbyStage::Fenced if expects_more => ARRIVAL_TIMEOUT,
-            StandbyStage::Voted(id) if will_offer(id) && !peers.offers().contains_key(&id) => {
-                OFFER_TIMEOUT
-            }
+            StandbyStage::Voted(id) if will_offer(id) && !offers.contains_key(&id) => OFFER_TIMEOUT,
             _ => Duration::ZERO,
         }
     }
 
-    /// How this member enters the new cluster, once that is known. The chosen offer consumes the
-    /// data in `checks`. If the data does not fit, the member keeps reporting its vote, and waits
-    /// for a node.
-    async fn outcome(
+    /// Derives the new cluster's initial state from this member's data.
+    async fn apply(
+        &self,
+        offer: Arc<Offer>,
+        data: Box<MemberData>,
+        own: &StandbyReport,
+        settings: &Settings,
+    ) -> Result<Outcome> {
+        let stage = own.stage;
+        let takeover = Arc::clone(&self.takeover);
+        let settings = settings.clone();
+        let apply = move || {
+            if let StandbyStage::Voted(member) = stage
+                && offer::recorded(&takeover.dir).as_ref() != Some(&*offer)
+            {
+                offer::record_vote(&takeover.dir, member, Some(&offer))?;
+            }
+            let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
+            Ok(Outcome::Create(offer, id, Box::new(store)))
+        };
+        run_step(apply).await
+    }
+
+    /// Updates what probes and `quicraft status` see, and returns it as a line for the log.
+    fn show_status(
         &self,
         own: &StandbyReport,
-        checks: &mut Option<Checks>,
-        settings: &Settings,
-        peers: &Peers,
+        checks: Option<&Checks>,
+        others: &[(&StandbyReport, Verdict)],
         responses: &Responses,
-    ) -> Result<Option<Outcome>> {
-        let successor = self.successor(responses)?;
-        let reports = Vec::from_iter(responses.values().filter_map(report_in).chain([own]));
-        let is_chosen = |offer: &Arc<Offer>| match &successor {
-            Some(successor) => successor.cluster == offer.cluster_name(),
-            None => {
-                agreement::has_votes(&offer.source, &reports)
-                    || offer.source.member == own.member && responses.values().any(is_bound)
-            }
-        };
-        if let Some(offer) = peers.offers().into_values().find(is_chosen)
-            && let Some(Checks { data, .. }) = checks.take_if(|it| it.fault.is_none())
-        {
-            let is_own = offer.source.member == own.member;
-            let stage = own.stage;
-            let (takeover, settings) = (Arc::clone(&self.takeover), settings.clone());
-            let applied = run_step(move || {
-                if let StandbyStage::Voted(member) = stage
-                    && offer::recorded(&takeover.dir).as_ref() != Some(&*offer)
-                {
-                    offer::record_vote(&takeover.dir, member, Some(&offer))?;
-                }
-                let (id, store) = offer::apply(&takeover, *data, &offer, &settings)?;
-                Ok(Outcome::Create(offer, id, Box::new(store)))
-            });
-            match applied.await {
-                Err(why) if !is_own => warn!("{NEEDS_SNAPSHOT}: {why}"),
-                applied => return applied.map(Some),
-            }
-        }
-        Ok(successor.map(Outcome::Join))
+        proxy: &mut Proxy,
+    ) -> String {
+        let state = self.takeover.state();
+        let mut obstacles = status::conflicts(state, others, responses);
+        obstacles.extend(checks.into_iter().flat_map(Checks::obstacles));
+        proxy.set_checks_passed(checks.is_none_or(Checks::has_surveyed) && obstacles.is_empty());
+        let status =
+            status::describe(state, own, others, responses, &obstacles, self.is_supervised);
+        let line = status::log_line(&status);
+        proxy.set_status(status);
+        line
     }
 
     fn has_offered(&self) -> Result<bool> {
@@ -399,8 +429,7 @@ impl Standby {
     }
 }
 
-/// Whether a node has bound this member. An offer binds its source, so this response tells the
-/// source that other members have started its cluster.
+/// Whether a node has bound this member to a data directory.
 fn is_bound(response: &StartResponse) -> bool {
     matches!(response, StartResponse::Rejected(why) if why == ALREADY_BOUND)
 }

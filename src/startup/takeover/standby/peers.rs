@@ -22,6 +22,9 @@ use crate::startup::error::Result;
 /// The result of the latest query to each member ID and its peer URLs.
 pub(super) type Responses = BTreeMap<(u64, String), StartResponse>;
 
+/// Offers by the member ID of their source.
+pub(super) type Offers = BTreeMap<u64, Arc<Offer>>;
+
 /// The tasks that talk to the other members.
 pub(super) struct Peers {
     shared: Arc<Shared>,
@@ -36,7 +39,7 @@ struct Shared {
     /// The response to other standbys; `None` until the data has been checked.
     report: Mutex<Option<StartResponse>>,
     /// The latest offer of each member, including this one.
-    offers: Mutex<BTreeMap<u64, Arc<Offer>>>,
+    offers: Mutex<Offers>,
     /// How often each member has requested the report since the report or the offer has changed.
     queries: Mutex<BTreeMap<u64, usize>>,
     responses: watch::Sender<Responses>,
@@ -93,7 +96,7 @@ impl Peers {
         self.shared.queries.lock().clear();
     }
 
-    pub(super) fn offers(&self) -> BTreeMap<u64, Arc<Offer>> {
+    pub(super) fn offers(&self) -> Offers {
         self.shared.offers.lock().clone()
     }
 
