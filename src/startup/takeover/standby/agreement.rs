@@ -15,8 +15,8 @@
 //!
 //! The source first records and publishes an **offer**, which defines the new cluster's initial
 //! state, and rules out a vote. A standby that sees an offer, and the votes of step 3 for it, can
-//! start that cluster without the source (`successor`). If all voters are fenced, the highest has
-//! nobody to vote for, so it makes its offer before step 2, and the voters wait for that offer.
+//! start that cluster without the source (`successor`). If all of an odd number of voters are
+//! fenced, the highest makes an *early* offer before step 2, and the voters wait for that offer.
 //! They record it with their votes.
 //!
 //! Each step is durable before another member can see it. Only `migrate to-etcd` undoes the steps,
@@ -159,18 +159,21 @@ fn has_votes(candidate: &Report, others: &[&Report]) -> bool {
     is_quorum(candidate, &supporters(candidate, others))
 }
 
-/// Whether `others` includes every other voter.
-pub(super) fn has_all_voters(own: &Report, others: &[&Report]) -> bool {
+/// Whether the number of voters is odd, and `others` includes every other voter.
+///
+/// A standby that is being added or removed may outrank all voters, unseen by the highest. If it
+/// received exactly half of the votes, it would need the vote that an early offer rules out.
+pub(super) fn allows_early_offer(own: &Report, others: &[&Report]) -> bool {
     let is_present = |id: &u64| *id == own.member || others.iter().any(|it| it.member == *id);
-    own.voter_sets.iter().flatten().all(is_present)
+    own.voter_sets.iter().all(|voters| voters.len() % 2 == 1 && voters.iter().all(is_present))
 }
 
-/// Whether all other voters are fenced, and this one is the highest.
+/// Whether this fenced standby makes an early offer, as the highest of all voters.
 fn is_unopposed(own: &Report, others: &[&Report]) -> bool {
     let is_voter = |it: &&Report| it.voter_sets.iter().any(|all| all.contains(&it.member));
     let voters = Vec::from_iter(others.iter().copied().filter(is_voter));
     is_voter(&own)
-        && has_all_voters(own, others)
+        && allows_early_offer(own, others)
         && voters.iter().all(|it| it.stage != Stage::Unfenced && rank(it) < rank(own))
 }
 

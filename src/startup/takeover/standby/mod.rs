@@ -247,7 +247,7 @@ impl Standby {
                 StartResponse::StandbyContent(it, content) => it.member == id && content.has_sums(),
                 _ => false,
             };
-            agreement::has_all_voters(own, &trusted) && responses.values().any(can_offer)
+            agreement::allows_early_offer(own, &trusted) && responses.values().any(can_offer)
         };
         let expects_more = self.is_supervised && trusted.len() + 1 < own.peer_urls.len();
         match stage {
