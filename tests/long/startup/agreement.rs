@@ -4,15 +4,15 @@
 //! member. Every interleaving of etcd, rollbacks and the agreement is therefore equivalent to a run
 //! of etcd followed by the agreement on the final logs, with outdated reports of unfenced members.
 //! The model enumerates both. Commits by leftover etcd members are part of etcd's run. A kill loses
-//! only reports, and each step may see any subset of all earlier reports.
+//! only what is in memory, and each step may see any subset of all earlier reports and offers.
 //!
 //! Modes: etcd's flags only.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{Hash, Hasher};
 
 use quicraft::proto::standby::{StandbyReport, StandbyStage as Stage};
-use quicraft::startup::takeover::{Step, next_step};
+use quicraft::startup::takeover::{NewCluster, Step, View, next_step};
 
 /// A set of members, one bit each.
 type Set = u8;
@@ -218,53 +218,136 @@ fn digit(report: &StandbyReport) -> usize {
     stage << (3 * report.member)
 }
 
-/// Explores the agreement, and returns the members that can become the source. All members start
-/// fenced, because stale reports can cause a fence at any time.
-fn sources(members: &[Member]) -> Set {
-    let first = vec![Stage::Fenced; members.len()];
-    let (mut seen, mut queue, mut all) = (BTreeSet::from([first.clone()]), vec![first], 0);
-    let is_stuck = (0..members.len()).any(|id| is_removed_but_needed(members, id));
-    assert!(is_stuck || completes(members, vec![Stage::Unfenced; members.len()]), "{members:?}");
-    // Most views recur in later states.
-    let mut steps = vec![None; members.len() << (3 * members.len())];
-    let mut decide = |own: &StandbyReport, view: &[&StandbyReport]| {
-        let key = view.iter().fold(digit(own), |key, it| key | digit(it));
-        *steps[key * members.len() + own.member as usize]
-            .get_or_insert_with(|| next_step(own, view))
-    };
-    while let Some(stages) = queue.pop() {
-        let history = |id: usize| {
-            let old = StandbyReport {
-                last_term: 0,
-                last_index: 0,
-                ..report(members, id, Stage::Unfenced)
-            };
-            let fenced = BTreeSet::from([Stage::Fenced, stages[id]]).into_iter();
-            fenced.map(|stage| report(members, id, stage)).chain([old]).collect()
-        };
-        // A source takes no further step, so it could still take over in each later state.
-        let mut sources: Set = 0;
-        let histories: Vec<Vec<_>> = (0..members.len()).map(history).collect();
-        for id in 0..members.len() {
-            let own = report(members, id, stages[id]);
-            let others = (0..members.len()).filter(|it| *it != id);
-            let choices: Vec<_> = others.map(|it| &histories[it][..]).collect();
-            views(&choices, &mut Vec::new(), &mut |view| match decide(&own, view) {
-                Step::Wait => {}
-                Step::TakeOver => sources |= 1 << id,
-                Step::Enter(stage) => {
-                    assert!(own.stage == Stage::Fenced && stage > own.stage);
-                    let mut next = stages.clone();
-                    next[id] = stage;
-                    queue.extend(seen.insert(next.clone()).then_some(next));
-                }
-            });
+/// What the standbys have recorded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Disks {
+    stages: Vec<Stage>,
+    offered: Set,
+}
+
+impl Disks {
+    fn at(stage: Stage, count: usize) -> Disks {
+        Disks { stages: vec![stage; count], offered: 0 }
+    }
+
+    /// The view of a member that has its data, and has not heard of a new cluster.
+    fn view<'a>(
+        &self,
+        own: &'a StandbyReport,
+        others: &'a [&'a StandbyReport],
+        offers: &'a [&'a StandbyReport],
+    ) -> View<'a> {
+        let has_offered = self.offered >> own.member & 1 == 1;
+        let cluster = NewCluster::Unknown;
+        View { own, has_offered, has_data: true, others, partners: others, offers, cluster }
+    }
+
+    fn record(&mut self, id: usize, step: Step) {
+        match (step, self.stages[id]) {
+            (Step::Wait | Step::Start(_), _) => {}
+            (Step::Offer, Stage::Fenced) => self.offered |= 1 << id,
+            (Step::Enter(stage @ Stage::Fenced), Stage::Unfenced)
+            | (Step::Enter(stage @ Stage::Voted(_)), Stage::Fenced) => self.stages[id] = stage,
+            skipped => panic!("{skipped:?}"),
         }
-        assert!(sources.count_ones() <= 1, "two sources: {stages:?} {members:?}");
-        assert!(is_stuck || completes(members, stages.clone()), "deadlock: {stages:?} {members:?}");
+    }
+}
+
+fn subsets(set: Set) -> impl Iterator<Item = Set> {
+    (0..=set).filter(move |it| it & !set == 0)
+}
+
+fn offers(members: &[Member], sources: Set) -> Vec<StandbyReport> {
+    ids(sources).map(|id| report(members, id, Stage::Fenced)).collect()
+}
+
+/// The step for each member, its own offer, its known offers and the digits of its reports. Most
+/// views recur in later states.
+type StepCache = HashMap<(usize, Set, Set), Vec<Option<Step>>>;
+
+/// The steps that a member can take with any selection of the earlier reports and offers.
+fn steps(members: &[Member], disks: &Disks, id: usize, cache: &mut StepCache) -> Vec<Step> {
+    let history = |id: usize| {
+        let old =
+            StandbyReport { last_term: 0, last_index: 0, ..report(members, id, Stage::Unfenced) };
+        let fenced = BTreeSet::from([Stage::Fenced, disks.stages[id]]).into_iter();
+        Vec::from_iter(fenced.map(|stage| report(members, id, stage)).chain([old]))
+    };
+    let histories = Vec::from_iter((0..members.len()).filter(|it| *it != id).map(history));
+    let choices = Vec::from_iter(histories.iter().map(Vec::as_slice));
+    let own = report(members, id, disks.stages[id]);
+    let mut found = Vec::new();
+    for known in subsets(disks.offered) {
+        let offers = offers(members, known);
+        let offers = Vec::from_iter(&offers);
+        let cached = cache.entry((id, disks.offered & 1 << id, known)).or_default();
+        cached.resize(1 << (3 * members.len()), None);
+        views(&choices, &mut Vec::new(), &mut |others| {
+            let key = others.iter().fold(digit(&own), |key, it| key | digit(it));
+            let decide = || next_step(&disks.view(&own, others, &offers));
+            let step = *cached[key].get_or_insert_with(decide);
+            if !found.contains(&step) {
+                found.push(step);
+            }
+        });
+    }
+    found
+}
+
+/// Explores the agreement, and returns the members from whose offers a cluster can start. All
+/// members start fenced, because stale reports can cause a fence at any time.
+fn sources(members: &[Member]) -> Set {
+    let is_stuck = (0..members.len()).any(|id| is_removed_but_needed(members, id));
+    let unfenced = Disks::at(Stage::Unfenced, members.len());
+    assert!(is_stuck || completes(members, unfenced), "{members:?}");
+    let mut queue = vec![Disks::at(Stage::Fenced, members.len())];
+    let mut seen = BTreeSet::from_iter(queue.clone());
+    let mut cache = StepCache::new();
+    let mut all = 0;
+    while let Some(disks) = queue.pop() {
+        // A member that has started takes no further step, so it could start in each later state.
+        let mut sources: Set = 0;
+        for id in 0..members.len() {
+            for step in steps(members, &disks, id, &mut cache) {
+                if let Step::Start(source) = step {
+                    sources |= 1 << source;
+                }
+                let mut next = disks.clone();
+                next.record(id, step);
+                queue.extend(seen.insert(next.clone()).then_some(next));
+            }
+        }
+        assert!(sources.count_ones() <= 1, "members start from two offers: {disks:?} {members:?}");
+        ids(sources).for_each(|source| check_late_members(members, &disks, source));
+        assert!(is_stuck || completes(members, disks.clone()), "deadlock: {disks:?} {members:?}");
         all |= sources;
     }
     all
+}
+
+/// Checks that each member enters the running cluster of `source`, whichever offers it has, even
+/// though no standby reports its vote any more.
+fn check_late_members(members: &[Member], disks: &Disks, source: usize) {
+    let start = Step::Start(source as u64);
+    for id in 0..members.len() {
+        let own = report(members, id, disks.stages[id]);
+        for known in subsets(disks.offered).map(|it| it | disks.offered & 1 << id) {
+            let (cluster, expected) = if id == source {
+                (NewCluster::HasBound, start)
+            } else if known >> source & 1 == 1 {
+                (NewCluster::Admits { source: Some(source as u64) }, start)
+            } else {
+                (NewCluster::Admits { source: None }, Step::Join)
+            };
+            let offers = offers(members, known);
+            let offers = Vec::from_iter(&offers);
+            let view = View { cluster, ..disks.view(&own, &[], &offers) };
+            assert_eq!(next_step(&view), expected, "{view:?}");
+            if id != source {
+                assert_eq!(next_step(&View { has_data: false, ..view }), Step::Join, "{view:?}");
+            }
+        }
+    }
 }
 
 /// Whether a member has applied its own removal, which another member does not know to be
@@ -276,18 +359,16 @@ fn is_removed_but_needed(members: &[Member], id: usize) -> bool {
         && members.iter().any(|other| is_in(&other.voter_sets()))
 }
 
-/// Whether the first `stages.len()` members choose a source if they see each other's reports.
-fn completes(members: &[Member], stages: Vec<Stage>) -> bool {
-    let mut reports: Vec<_> =
-        stages.into_iter().enumerate().map(|(id, stage)| report(members, id, stage)).collect();
-    for id in (0..reports.len()).cycle().take(5 * reports.len()) {
-        let others: Vec<_> = reports.iter().filter(|it| it.member != id as u64).collect();
-        match (next_step(&reports[id], &others), reports[id].stage) {
-            (Step::Wait, _) => {}
-            (Step::TakeOver, Stage::Fenced) => return true,
-            (Step::Enter(stage @ Stage::Fenced), Stage::Unfenced)
-            | (Step::Enter(stage @ Stage::Voted(_)), Stage::Fenced) => reports[id].stage = stage,
-            skipped => panic!("{skipped:?}"),
+/// Whether the members in `disks` start a cluster if they see each other's reports and offers.
+fn completes(members: &[Member], mut disks: Disks) -> bool {
+    let count = disks.stages.len();
+    for id in (0..count).cycle().take(6 * count) {
+        let reports = Vec::from_iter((0..count).map(|it| report(members, it, disks.stages[it])));
+        let others = Vec::from_iter(reports.iter().filter(|it| it.member != id as u64));
+        let offers = offers(members, disks.offered);
+        match next_step(&disks.view(&reports[id], &others, &Vec::from_iter(&offers))) {
+            Step::Start(_) => return true,
+            step => disks.record(id, step),
         }
     }
     false
@@ -305,12 +386,16 @@ fn one_source_has_all_committed_entries_despite_membership_changes() {
     // Two removals leave a quorum that does not intersect each of the first voter set.
     Bounds { members: 3, voters: 0b111, changing: 0b110, terms: 1, entries: 3 }.check();
     Bounds { members: 4, voters: 0b0111, changing: 0b1000, terms: 1, entries: 2 }.check();
+    // A removed member outranks the three voters that remain, which allow an early offer.
+    Bounds { members: 4, voters: 0b1111, changing: 0b1000, terms: 1, entries: 2 }.check();
 }
 
 #[test]
 fn a_majority_takes_over_and_a_minority_changes_nothing() {
     let members = [Member { voters: [0b11111, 0, 0, 0], ..Member::default() }; 5];
-    assert!(completes(&members, vec![Stage::Unfenced; 3]));
+    assert!(completes(&members, Disks::at(Stage::Unfenced, 3)));
     let [a, b] = [0, 1].map(|id| report(&members, id, Stage::Unfenced));
-    assert_eq!([next_step(&a, &[&b]), next_step(&b, &[&a])], [Step::Wait; 2]);
+    for (own, other) in [(&a, &b), (&b, &a)] {
+        assert_eq!(next_step(&Disks::at(Stage::Unfenced, 2).view(own, &[other], &[])), Step::Wait);
+    }
 }
