@@ -1,4 +1,4 @@
-//! Prepares the data directory of `quicraft etcd`, and converts it back to etcd's format.
+//! Prepares the data directory of `quicraft etcd`.
 //!
 //! As in etcd, the `--initial-*` flags apply only to a directory without a member. The settings
 //! therefore depend on the plan, which is made before the node logs or binds its ports.
@@ -11,11 +11,10 @@ use super::error::{Error, Result};
 use super::force::{self, Forced};
 use super::local_member::known_membership;
 use super::ownership::ownership_advice;
-use super::plan::{Action, Intent, Obstacle};
+use super::plan::{Action, Intent};
 use super::takeover::{Standby, Takeover, create_in};
 use super::{bootstrap, existing_cluster, join};
 use crate::datadir::{self, EtcdDir, MemberFile};
-use crate::disk::ReadDisk;
 use crate::migration::MemberState;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::Contact;
@@ -166,38 +165,4 @@ impl EtcdStart {
         overview.activity().enter(Phase::Joining);
         join::join_by_urls(settings, &create_in(&self.dir.joining_dir())?, others).await
     }
-}
-
-/// The result of [`to_etcd`].
-pub enum Rollback<T> {
-    /// The directory already had etcd's format.
-    Unchanged,
-    /// The member had not completed the takeover, and has etcd's own files again.
-    Cancelled,
-    Converted(T),
-}
-
-/// Replaces the data of a stopped member with the same data in etcd's format. `build` durably
-/// writes the content of etcd's `member` directory to its second argument, or returns `None` to
-/// cancel the takeover.
-pub fn to_etcd<T>(
-    data: &Path,
-    build: impl FnOnce(&EtcdDir, &Path) -> Result<Option<T>>,
-) -> Result<Rollback<T>> {
-    let dir = EtcdDir::new(data);
-    let _lock = datadir::lock(data)?;
-    dir.finish_moving_wal()?;
-    let cancel = || Ok(dir.unfence().map(|()| Rollback::Cancelled)?);
-    match decide(data, &Intent::ToEtcd) {
-        Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => {
-            let missing = Error::Refused(format!("{} is missing", dir.database().display()));
-            return dir.database().exists().then_some(Rollback::Unchanged).ok_or(missing);
-        }
-        Ok(Action::Unfence) => return cancel(),
-        planned => planned?,
-    };
-    let _stopped = datadir::lock_wal(&ReadDisk::default(), &dir.node_dir())?;
-    let Some(built) = build(&dir, &dir.stage_etcd()?)? else { return cancel() };
-    dir.install_etcd()?;
-    Ok(Rollback::Converted(built))
 }

@@ -39,7 +39,7 @@ pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
 pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
 pub use self::error::{Error, Result};
-pub use self::etcd::{EtcdStart, Rollback, to_etcd};
+pub use self::etcd::EtcdStart;
 pub use self::first_start::{
     CLUSTER_NAME, certificate_hosts, create_first_node, host_conflict, with_port,
 };

@@ -2,6 +2,7 @@
 
 pub mod etcd_check;
 mod import;
+pub mod rollback;
 mod rollout;
 mod standby;
 

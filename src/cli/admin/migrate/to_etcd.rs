@@ -1,31 +1,12 @@
 //! `quicraft migrate to-etcd`: converts the data directory of a stopped member to etcd's format.
-//!
-//! A member that stopped during its takeover can get etcd's own files back instead. Such members
-//! must never be a quorum beside a converted member, whose log would contradict their later writes.
-//! As in a two-phase commit, the entry that confirms the takeover decides:
-//!
-//! | The member's log | Result |
-//! |---|---|
-//! | Lacks the entry | Cancelled |
-//! | Shows that the entry is committed, and therefore on a majority | Converted |
-//! | Has the entry, which may or may not be committed | Undecided: follows the other members |
 
-use std::fmt::Display;
 use std::path::Path;
-use std::sync::Arc;
 
 use serde_json::json;
 
 use crate::cli::console::{Failure, Output, Result, counted, eprint_line, human_bytes};
-use crate::datadir::{EtcdDir, MemberFile};
-use crate::disk::{Disk, ReadDisk};
-use crate::migration::{self, EtcdCluster, EtcdMember, MemberWriter};
-use crate::node::StoppedNode;
-use crate::pki;
-use crate::proto::etcd_ids::EtcdIds;
-use crate::proto::standby::TakeoverOrigin;
-use crate::raft::{Membership, NodeId};
-use crate::startup::{self, Rollback};
+use crate::datadir::EtcdDir;
+use crate::startup::takeover::rollback::{self, Conversion, Resolution, Rollback};
 use crate::store::ClusterMetadata;
 
 /// The operator's decision for an undecided member.
@@ -37,21 +18,13 @@ pub(crate) enum Decision {
     Cancel,
 }
 
-/// The state of a converted member after its last entry.
-struct Summary {
-    revision: u64,
-    keys: u64,
-    members: usize,
-    /// The size of the data as etcd counts it.
-    bytes: u64,
-    metadata: Arc<ClusterMetadata>,
-}
-
 pub(super) fn run(data: &Path, undecided: Option<Decision>, output: &Output) -> Result {
     let name = data.display();
-    let refused = |why| startup::Error::Refused(format!("cannot convert {name}: {why}"));
-    let result =
-        startup::to_etcd(data, |dir, staging| convert(dir, staging, undecided).map_err(refused));
+    let resolution = undecided.map(|decision| match decision {
+        Decision::Convert => Resolution::Convert,
+        Decision::Cancel => Resolution::Cancel,
+    });
+    let result = rollback::to_etcd(data, resolution);
     // A refused conversion also creates files.
     let restored = EtcdDir::new(data).restore_owner();
     let rollback = result?;
@@ -63,7 +36,11 @@ pub(super) fn run(data: &Path, undecided: Option<Decision>, output: &Output) -> 
             "cancelled the takeover of {name}, which has etcd's own files again. Run this command \
              on the other members too, then start etcd with the same flags"
         ),
-        Rollback::Converted(Summary { revision, keys, members, bytes, metadata }) => {
+        Rollback::Converted(conversion) => {
+            let Conversion { revision, keys, members, bytes, metadata, .. } = conversion;
+            if conversion.needs_start_order {
+                eprint_line(format_args!("warning: {START_ORDER}"));
+            }
             let quota = (bytes + bytes / 2).next_multiple_of(QUOTA_STEP_BYTES);
             eprint_line(format_args!(
                 "etcd counts this data as {}. Unless its quota is higher (the default is 2 GiB), \
@@ -107,129 +84,6 @@ fn unenforced(metadata: &ClusterMetadata) -> impl Iterator<Item = &'static str> 
     all.into_iter().flatten()
 }
 
-/// Writes the node's data to `staging` as the content of etcd's `member` directory. Returns `None`
-/// if etcd must continue with its own files instead.
-fn convert(
-    dir: &EtcdDir,
-    staging: &Path,
-    undecided: Option<Decision>,
-) -> Result<Option<Summary>, String> {
-    let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
-    let file = MemberFile::read(&dir.node_dir()).map_err(|error| error.to_string())?;
-    let read = || StoppedNode::read(&disk, &dir.node_dir()).map_err(with_advice);
-    let mut node = read()?;
-    let ids = node.store.metadata().etcd_ids.as_deref().or(file.etcd_ids.as_ref()).cloned();
-    let ids = ids.unwrap_or_else(|| EtcdIds::derived(pki::cluster_id(&file.cluster)));
-    let is_takeover = node.memberships.iter().all(|it| {
-        TakeoverOrigin::from_bytes(it.bootstrap.origin).cluster_name(ids.cluster) == file.cluster
-    });
-    // A member that has replaced itself since the takeover has another ID.
-    let has_own_files = dir.has_outdated_etcd() && ids.members.contains_key(&node.id.0);
-    let is_unconfirmed = node.memberships.first().is_none_or(Membership::is_unconfirmed_takeover);
-    if is_takeover && is_unconfirmed && (has_own_files || !node.memberships.is_empty()) {
-        if decide(node)?.or(undecided).ok_or(UNDECIDED)? == Decision::Cancel {
-            let cause = "its takeover is incomplete, and etcd's own files have been deleted";
-            return if has_own_files { Ok(None) } else { Err(with_advice(cause)) };
-        }
-        node = read()?;
-        if lacks_confirmation(&node) {
-            eprint_line(format_args!("warning: {START_ORDER}"));
-        }
-    }
-    let cluster = settled_cluster(&node, &file, &ids)?;
-    let has_unstarted = |it: &Membership| it.members().into_iter().any(|id| it.is_unstarted(id));
-    let has_unconverted = is_takeover && node.memberships.iter().any(has_unstarted);
-    let mut writer =
-        MemberWriter::create(staging, &cluster, &node.store, node.applied_term, has_unconverted)
-            .map_err(|error| error.to_string())?;
-    while node.apply_next().map_err(with_advice)? {
-        writer.append(&node.store, node.applied_term).map_err(with_advice)?;
-    }
-    let vote = node.hard_state.voted_for.map(|id| ids.member(id.0));
-    Ok(Some(Summary {
-        revision: node.store.revision().0,
-        keys: node.store.keys(),
-        members: cluster.voters.len() + cluster.learners.len(),
-        bytes: writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?,
-        metadata: Arc::clone(node.store.metadata()),
-    }))
-}
-
-/// Decides for a member whose commit index precedes the confirmation of its takeover.
-fn decide(node: StoppedNode) -> Result<Option<Decision>, String> {
-    let lacks_confirmation = lacks_confirmation(&node);
-    let is_source = node.memberships.first().is_some_and(|it| it.data.contains_key(&node.id));
-    // A leader appends changes only after it has committed the confirmation. Earlier releases did
-    // not wait, so their source may be the only member with a change.
-    if node.has_changes().map_err(with_advice)? {
-        return Ok((!(lacks_confirmation && is_source)).then_some(Decision::Convert));
-    }
-    Ok(lacks_confirmation.then_some(Decision::Cancel))
-}
-
-fn lacks_confirmation(node: &StoppedNode) -> bool {
-    node.memberships.iter().all(Membership::is_unconfirmed_takeover)
-}
-
-/// The node's cluster, provided that no uncommitted entry changes it.
-fn settled_cluster(
-    node: &StoppedNode,
-    file: &MemberFile,
-    ids: &EtcdIds,
-) -> Result<EtcdCluster, String> {
-    if !node.memberships.last().is_some_and(|latest| latest.is_member(node.id)) {
-        let why = "it has been removed from its cluster, or has not received the data yet. Run \
-                   the cluster until this member is healthy, or convert a majority of the members \
-                   and add this one to etcd with an empty data directory";
-        return Err(why.to_owned());
-    }
-    let mut clusters = node.memberships.iter().map(|it| describe(it, node.id, file, ids));
-    let committed = clusters.next().flatten();
-    let settled = committed.filter(|it| clusters.all(|later| later.as_ref() == Some(it)));
-    settled.ok_or_else(|| with_advice(migration::Error::Uncommitted("a membership change")))
-}
-
-/// Describes a membership with the IDs that etcd clients know. `None` during a joint change.
-fn describe(
-    membership: &Membership,
-    own: NodeId,
-    file: &MemberFile,
-    ids: &EtcdIds,
-) -> Option<EtcdCluster> {
-    let member = |id: &NodeId| {
-        // The log has the addresses of the initial members only once a leader has recorded them.
-        let name = membership.name_of(*id)?;
-        let initial = || file.members.iter().find(|it| it.name == name);
-        let urls = &membership.contacts.get(id).or_else(initial)?.peer_address;
-        Some(EtcdMember {
-            id: ids.member(id.0),
-            // A member that has not started yet is named after its URLs.
-            name: if name == urls { String::new() } else { name.to_owned() },
-            peer_urls: urls.split(',').map(str::to_owned).collect(),
-            is_learner: membership.learners.contains_key(id),
-            client_urls: Vec::new(),
-        })
-    };
-    (!membership.is_joint()).then_some(EtcdCluster {
-        cluster_id: ids.cluster,
-        member_id: ids.member(own.0),
-        voters: membership.voters.iter().map(member).collect::<Option<_>>()?,
-        learners: membership.learners.keys().map(member).collect::<Option<_>>()?,
-    })
-}
-
-fn with_advice(cause: impl Display) -> String {
-    format!(
-        "{cause}. Start the unconverted members with Quicraft until they are healthy, stop them \
-         with SIGTERM, and run this command again. If they are not a quorum, see `quicraft manual \
-         migrate-reference.md#converting-to-etcd`"
-    )
-}
-
-const UNDECIDED: &str = "its takeover is undecided, because the member stopped just as the \
-    takeover completed. First run this command on all other members. If it converts any of them, \
-    repeat it here with --undecided=convert, and otherwise with --undecided=cancel. If a member's \
-    result is unknown, see `quicraft manual migrate-reference.md#cancel-a-takeover`";
 const START_ORDER: &str = "an earlier version started this takeover, so only a minority of the \
     members may be converted. Start etcd on the converted members first, and then on one further \
     member at a time. Otherwise a converted member can overwrite etcd's later writes";
