@@ -5,9 +5,9 @@
 //! its old identity it could cause acknowledged writes to be lost.
 
 pub(super) mod create;
+mod peer_export;
 pub(super) mod predecessors;
 pub(super) mod repair;
-mod replay;
 pub(super) mod restore;
 pub(super) mod salvage;
 pub(super) mod stopped;

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Error, OpenOptions, Opening, accept_lost_values, covered, load_newest, open, remove_unfinished,
-    replay, snapshots_dir,
+    Error, OpenOptions, Opening, accept_lost_values, covered, load_newest, open, peer_export,
+    remove_unfinished, snapshots_dir,
 };
 use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
@@ -525,7 +525,7 @@ impl Repair {
     pub fn export(&mut self, want: &FetchRange) -> Option<Export> {
         match (&mut self.snapshot, &self.intact_log) {
             (Some(snapshot), Some(log)) => {
-                replay::export(snapshot.intact(), log, want, &self.options.settings)
+                peer_export::export(snapshot.intact(), log, want, &self.options.settings)
             }
             _ => self.intact.as_ref()?.export(want),
         }

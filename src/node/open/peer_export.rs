@@ -1,4 +1,5 @@
-//! Replays the WAL on the intact shards of a corrupt snapshot, for a peer whose snapshot is newer.
+//! Serves a peer's repair from the intact shards of a corrupt snapshot. If the peer's snapshot is
+//! newer, the WAL is replayed on those shards first.
 //!
 //! A snapshot contains only committed entries. If the peer's last entry is in this WAL, all entries
 //! up to it are therefore committed (Raft 5.3), whatever commit index this node has recorded.
