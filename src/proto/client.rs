@@ -563,6 +563,7 @@ impl Refusal {
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
 
     /// The rejection of a write while a `CORRUPT` alarm is raised.
+    /// Nodes of other versions compare this text, so it must not change.
     pub fn corrupt_alarm() -> Refusal {
         let reason = "a CORRUPT alarm is raised: see `quicraft manual alerts/Corruption.md`";
         Refusal::Invalid { reason: reason.to_owned() }

@@ -146,6 +146,7 @@ pub struct PageHead {
 }
 
 /// The reason for rejecting [`AdminRequest::Pass`] at a node without an HTTP port.
+/// Clients of other versions compare this text, so it must not change.
 pub const NO_HTTP_PORT: &str =
     "the HTTP port of this node is disabled: set http_listen in its node.toml";
 

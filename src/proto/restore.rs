@@ -80,4 +80,5 @@ impl OriginOffer {
 }
 
 const TAG: &[u8] = b"RS";
+/// Nodes of other versions compare this text, so it must not change.
 const PREFIX: &str = "continue with restore ";

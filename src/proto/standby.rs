@@ -123,9 +123,11 @@ pub struct EtcdEntry {
 }
 
 /// A node's response to a standby whose member is bound to a data directory.
+/// Standbys of other versions compare this text, so it must not change.
 pub const ALREADY_BOUND: &str = "this member has already joined with other data";
 
 /// A node's response to a standby whose data does not precede the node's cluster.
+/// Standbys of other versions compare this text, so it must not change.
 pub const NOT_SUCCESSOR: &str = "has not taken over this etcd cluster";
 
 /// The durable progress of a standby, which advances until `migrate to-etcd` resets it.

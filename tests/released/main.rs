@@ -33,6 +33,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+mod compared_texts;
 mod compressed;
 mod data;
 mod drop_in;
