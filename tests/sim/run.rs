@@ -103,6 +103,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
     let start = Instant::now();
     let next = AtomicU64::new(0);
     let failed = AtomicBool::new(false);
+    let traces = AtomicU64::new(0);
     let totals = Mutex::new((coverage, 0_u64, 0_u64));
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads.min(arguments.seeds) {
@@ -116,6 +117,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
                     let seed = arguments.first + number;
                     match run_checked(seed, arguments, number.is_multiple_of(50)) {
                         Ok(outcome) => {
+                            traces.fetch_add(outcome.trace, Ordering::Relaxed);
                             let mut totals = totals.lock().unwrap();
                             totals.0.add(&outcome.coverage);
                             totals.1 += outcome.events;
@@ -137,6 +139,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
     let (coverage, events, simulated_us) = totals.into_inner().unwrap();
     let seconds = start.elapsed().as_secs_f64();
     coverage.print();
+    println!("sum of all traces: {:016x}", traces.into_inner());
     let speed = events as f64 / seconds / arguments.threads as f64;
     println!(
         "{} seeds, {events} events, {} simulated seconds in {seconds:.1} s: {speed:.0} events per \
