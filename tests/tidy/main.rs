@@ -7,6 +7,7 @@ mod alerts;
 mod book;
 mod features;
 mod imports;
+mod names;
 mod rules;
 mod source;
 
