@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::batch::keep_last;
 use super::error::Error;
-use super::records::KeyValue;
 use crate::proto::command::Revision;
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::store::{Import, Row, Scratch, Value};
 
 pub(super) struct Builder {
@@ -16,7 +18,7 @@ pub(super) struct Builder {
     pub(super) bytes_max: u64,
     pub(super) value_bytes_max: usize,
     /// The existing keys whose values exceed `value_bytes_max`.
-    pub(super) large_values: BTreeSet<Vec<u8>>,
+    pub(super) large_values: BTreeSet<Bytes>,
     pub(super) scratch: Scratch,
 }
 
@@ -48,7 +50,7 @@ impl Builder {
         keep_last(changes, |change| &change.record.key);
         for Change { record, is_tombstone, offset } in changes.drain(..) {
             if record.value.len() > self.value_bytes_max {
-                self.large_values.insert(record.key.clone());
+                self.large_values.insert(Bytes::copy_from_slice(&record.key));
             } else {
                 self.large_values.remove(&record.key);
             }

@@ -10,10 +10,11 @@ use prost::Message;
 
 use super::batch::Batch;
 use super::error::Error;
-use super::records::{KEYS, KeyValue, RevisionKey};
+use super::records::{KEYS, RevisionKey};
 use super::{load, users};
 use crate::bolt::{Database, Row};
 use crate::disk::{Disk, File};
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::lease::LeaseId;
 use crate::proto::migration::Record;
 

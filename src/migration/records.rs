@@ -1,26 +1,10 @@
-//! The records stored in etcd's bbolt buckets.
+//! The records stored in etcd's bbolt buckets, except for those that are messages of its API.
 
 use super::error::Error;
 use crate::bolt::Row;
 use crate::proto::command::Revision;
+use crate::proto::etcd::authpb;
 use crate::proto::range::{End, KeyRange};
-
-/// One version of a key. A tombstone has only `key` set.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct KeyValue {
-    #[prost(bytes = "vec", tag = "1")]
-    pub(super) key: Vec<u8>,
-    #[prost(int64, tag = "2")]
-    pub(super) create_revision: i64,
-    #[prost(int64, tag = "3")]
-    pub(super) mod_revision: i64,
-    #[prost(int64, tag = "4")]
-    pub(super) version: i64,
-    #[prost(bytes = "vec", tag = "5")]
-    pub(super) value: Vec<u8>,
-    #[prost(int64, tag = "6")]
-    pub(super) lease: i64,
-}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Lease {
@@ -43,14 +27,7 @@ pub(super) struct User {
     #[prost(string, repeated, tag = "3")]
     pub(super) roles: Vec<String>,
     #[prost(message, optional, tag = "4")]
-    pub(super) options: Option<UserOptions>,
-}
-
-/// The authentication options of an etcd user.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct UserOptions {
-    #[prost(bool, tag = "1")]
-    pub(super) no_password: bool,
+    pub(super) options: Option<authpb::UserAddOptions>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -58,27 +35,12 @@ pub(super) struct Role {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(message, repeated, tag = "2")]
-    pub(super) permissions: Vec<RolePermission>,
+    pub(super) permissions: Vec<authpb::Permission>,
 }
 
-/// A permission granted to an etcd role.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct RolePermission {
-    /// 0 for read, 1 for write, 2 for both.
-    #[prost(int32, tag = "1")]
-    pub(super) kind: i32,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) key: Vec<u8>,
-    /// The exclusive end of the range. Empty for a single key, a zero byte for no upper bound.
-    #[prost(bytes = "vec", tag = "3")]
-    pub(super) range_end: Vec<u8>,
-}
-
-impl RolePermission {
-    /// Whether the permission includes `READ` or `WRITE`.
-    pub(super) fn allows(&self, kind: i32) -> bool {
-        self.kind == kind || self.kind == READ_WRITE
-    }
+/// Whether a permission includes `READ` or `WRITE`.
+pub(super) fn allows(permission: &authpb::Permission, kind: i32) -> bool {
+    permission.perm_type == kind || permission.perm_type == READ_WRITE
 }
 
 pub(super) const READ: i32 = 0;
@@ -93,15 +55,6 @@ pub(super) fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> 
         end => End::Before(end),
     };
     KeyRange { from: key, to }
-}
-
-/// The key of a row in the `alarm` bucket.
-#[derive(prost::Message)]
-pub(super) struct Alarm {
-    #[prost(uint64, tag = "1")]
-    pub(super) member: u64,
-    #[prost(int32, tag = "2")]
-    pub(super) kind: i32,
 }
 
 /// The key of a change in etcd's `key` bucket.

@@ -6,7 +6,7 @@
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Message, Oneof};
 
-use super::records::{RolePermission, UserOptions};
+use crate::proto::etcd::authpb;
 use crate::proto::etcd::etcdserverpb as pb;
 pub(super) use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
 
@@ -125,7 +125,7 @@ pub(super) struct AddUser {
     #[prost(bytes = "vec", tag = "2")]
     pub(super) password: Vec<u8>,
     #[prost(message, required, tag = "3")]
-    pub(super) options: UserOptions,
+    pub(super) options: authpb::UserAddOptions,
     #[prost(bytes = "vec", tag = "4")]
     pub(super) hash_base64: Vec<u8>,
 }
@@ -145,7 +145,7 @@ pub(super) struct GrantPermission {
     #[prost(string, tag = "1")]
     pub(super) role: String,
     #[prost(message, optional, tag = "2")]
-    pub(super) permission: Option<RolePermission>,
+    pub(super) permission: Option<authpb::Permission>,
 }
 
 /// The fields of `InternalRaftRequest` that describe the cluster.

@@ -10,13 +10,15 @@ use prost::Message;
 use super::error::Error;
 use super::metadata;
 use super::records::{
-    AUTH, BUCKETS, KEYS, KeyValue, LABEL, LEASES, Lease, META, METADATA, OLDEST, QUICRAFT,
-    REVOCATIONS, ROLES, RevisionKey, Role, RolePermission, USERS, User, UserOptions,
+    AUTH, BUCKETS, KEYS, LABEL, LEASES, Lease, META, METADATA, OLDEST, QUICRAFT, REVOCATIONS,
+    ROLES, RevisionKey, Role, USERS, User,
 };
 use super::short_revisions::ShortRevisions;
 use crate::bolt::{Layout, Writer};
 use crate::proto;
 use crate::proto::command::Revision;
+use crate::proto::etcd::authpb;
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
@@ -203,7 +205,7 @@ impl Snapshot {
                 name: name.clone(),
                 password: user.password.as_ref().map_or_else(String::new, |hash| hash.0.clone()),
                 roles: user.roles.iter().cloned().collect(),
-                options: Some(UserOptions { no_password: user.password.is_none() }),
+                options: Some(authpb::UserAddOptions { no_password: user.password.is_none() }),
             };
             file.put(name.as_bytes(), &record.encode_to_vec())
         })
@@ -216,12 +218,12 @@ impl Snapshot {
             let revision = self.revisions.get(revision);
             sub = if last == Some(revision) { sub + 1 } else { 0 };
             last = Some(revision);
-            let mut record = KeyValue { key: key.to_vec(), ..KeyValue::default() };
+            let mut record = KeyValue { key: key.to_vec().into(), ..KeyValue::default() };
             if let Some(now) = now {
                 record.create_revision = self.revisions.get(now.create_revision).0.cast_signed();
                 record.mod_revision = revision.0.cast_signed();
                 record.version = now.version.cast_signed();
-                record.value = values(now.value)?;
+                record.value = values(now.value)?.into();
                 record.lease = now.lease.cast_signed();
             }
             let position = RevisionKey { revision, sub, is_tombstone: now.is_none() };
@@ -265,7 +267,7 @@ fn named<T>(all: &BTreeMap<String, T>) -> impl Iterator<Item = (&String, &T)> {
     all.iter().filter(|(name, _)| (1..=NAME_BYTES_MAX).contains(&name.len()))
 }
 
-fn to_etcd(permission: &Permission) -> RolePermission {
+fn to_etcd(permission: &Permission) -> authpb::Permission {
     let KeyRange { from, to } = permission.keys.range();
     let kind = match (permission.reads, permission.writes) {
         (true, false) => 0,
@@ -279,7 +281,7 @@ fn to_etcd(permission: &Permission) -> RolePermission {
         End::Open => vec![0],
         End::Before(end) => end.to_vec(),
     };
-    RolePermission { kind, key, range_end }
+    authpb::Permission { perm_type: kind, key: key.into(), range_end: range_end.into() }
 }
 
 /// A writer that hashes its input and passes it to a callback in fixed-size chunks.

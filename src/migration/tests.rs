@@ -10,12 +10,13 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
 
-use super::records::{KEYS, KeyValue, RevisionKey};
+use super::records::{KEYS, RevisionKey};
 use super::save::History;
 use super::{Error, ImportSummary, Snapshot, load};
 use crate::bolt::{Layout, Writer};
 use crate::disk::{Disk, MemDisk, OsDisk};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision};
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::KeyRange;
@@ -331,7 +332,7 @@ fn the_database_of_a_stopped_etcd_is_read_if_the_check_is_skipped() {
 fn a_bumped_etcd_revision_is_imported() {
     let position =
         |revision| RevisionKey { revision: Revision(revision), sub: 0, is_tombstone: false };
-    let key = b"a".to_vec();
+    let key = "a".into();
     let first = KeyValue { key, create_revision: 2, version: 1, ..KeyValue::default() };
     let rows = [(position(2), first), (position(1000), KeyValue::default())];
     let (store, _) = loaded(&file_of(&rows)).unwrap();
@@ -361,7 +362,7 @@ fn an_invalid_key_is_identified_in_the_error() {
     let position =
         |revision, sub| RevisionKey { revision: Revision(revision), sub, is_tombstone: false };
     let change = |key: &[u8], create_revision, version| {
-        let key = key.to_vec();
+        let key = key.to_vec().into();
         KeyValue { key, create_revision, version, ..KeyValue::default() }
     };
     let fine = (position(2, 0), change(b"a", 2, 1));
@@ -389,7 +390,7 @@ fn an_invalid_key_is_identified_in_the_error() {
 fn an_old_version_keeps_its_expired_lease() {
     let position =
         |revision, is_tombstone| RevisionKey { revision: Revision(revision), sub: 0, is_tombstone };
-    let gone = KeyValue { key: b"lock/7".to_vec(), ..KeyValue::default() };
+    let gone = KeyValue { key: "lock/7".into(), ..KeyValue::default() };
     let locked = KeyValue { create_revision: 2, version: 1, lease: 7, ..gone.clone() };
     let file = file_of(&[(position(2, false), locked), (position(3, true), gone)]);
     let store = loaded(&file).unwrap().0;

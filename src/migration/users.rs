@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::error::Error;
-use super::records::{self, AUTH, READ, ROLES, RolePermission, USERS, WRITE, key_range};
+use super::records::{self, AUTH, READ, ROLES, USERS, WRITE, allows, key_range};
 use crate::bolt::Database;
+use crate::proto::etcd::authpb;
 use crate::proto::users::{Keys, Permission, ROOT, Secret};
 use crate::store::{ClusterMetadata, User};
 
@@ -16,7 +17,7 @@ pub(super) struct Accounts {
     pub(super) has_auth: bool,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, User>,
-    pub(super) roles: BTreeMap<String, Vec<RolePermission>>,
+    pub(super) roles: BTreeMap<String, Vec<authpb::Permission>>,
 }
 
 impl Accounts {
@@ -70,14 +71,14 @@ impl Accounts {
 }
 
 /// Converts a role's permissions, of which etcd may have several for one range.
-fn permissions(records: &[RolePermission]) -> Vec<Permission> {
+fn permissions(records: &[authpb::Permission]) -> Vec<Permission> {
     let mut all = BTreeMap::<Keys, (bool, bool)>::new();
-    for record in records.iter().filter(|it| it.allows(READ) || it.allows(WRITE)) {
+    for record in records.iter().filter(|it| allows(it, READ) || allows(it, WRITE)) {
         let range = key_range(&record.key, &record.range_end);
         if !range.is_empty() {
             let (reads, writes) = all.entry(range.into()).or_default();
-            *reads |= record.allows(READ);
-            *writes |= record.allows(WRITE);
+            *reads |= allows(record, READ);
+            *writes |= allows(record, WRITE);
         }
     }
     all.into_iter().map(|(keys, (reads, writes))| Permission { reads, writes, keys }).collect()

@@ -6,8 +6,9 @@ use prost::Message;
 use super::EtcdFiles;
 use crate::migration::error::Error;
 use crate::migration::load;
-use crate::migration::records::{KEYS, KeyValue, RevisionKey};
+use crate::migration::records::{KEYS, RevisionKey};
 use crate::proto::command::Revision;
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::store::{Range, Reader};
 
 /// etcd's hash of its keys and their history up to a revision.

@@ -4,9 +4,10 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::migration::records::{RolePermission, key_range};
+use crate::migration::records::key_range;
 use crate::migration::requests::{AddUser, AuthRequest, ChangePassword, GrantPermission};
 use crate::migration::users::Accounts;
+use crate::proto::etcd::authpb;
 use crate::proto::etcd::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
@@ -85,7 +86,11 @@ impl Accounts {
 }
 
 /// etcd replaces a permission only if it is the first one that starts at its key.
-fn grant(all: &mut Vec<RolePermission>, new: RolePermission, minor_version: u64) -> Option<()> {
+fn grant(
+    all: &mut Vec<authpb::Permission>,
+    new: authpb::Permission,
+    minor_version: u64,
+) -> Option<()> {
     let is_valid = !new.key.is_empty() && !key_range(&new.key, &new.range_end).is_empty();
     require(is_valid || minor_version < 5)?;
     match all.iter_mut().find(|it| it.key == new.key) {

@@ -5,13 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::Replay;
 use crate::migration::builder::Change;
 use crate::migration::error::Error;
-use crate::migration::records::{KeyValue, key_range};
+use crate::migration::records::key_range;
 use crate::migration::requests::Operation;
 use crate::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcd::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
+use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::lease::LeaseId;
 use crate::store::{Range, Reader, Row, Unreadable};
 
@@ -109,7 +112,7 @@ fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
         Ok(CompareTarget::Version) => record.version.cmp(&operand.version),
         Ok(CompareTarget::Create) => record.create_revision.cmp(&operand.create_revision),
         Ok(CompareTarget::Mod) => record.mod_revision.cmp(&operand.mod_revision),
-        Ok(CompareTarget::Value) => record.value.as_slice().cmp(value),
+        Ok(CompareTarget::Value) => record.value[..].cmp(value),
         Ok(CompareTarget::Lease) => record.lease.cmp(&operand.lease),
         Err(_) => std::cmp::Ordering::Equal,
     };
@@ -133,11 +136,11 @@ impl Writes {
             },
         };
         let record = KeyValue {
-            key: put.key.to_vec(),
+            key: put.key.clone(),
             create_revision: if old.version == 0 { revision } else { old.create_revision },
             mod_revision: revision,
             version: old.version + 1,
-            value: if put.ignore_value { old.value } else { put.value.to_vec() },
+            value: if put.ignore_value { old.value } else { put.value.clone() },
             lease: if put.ignore_lease { old.lease } else { put.lease },
         };
         self.push(Change { record, is_tombstone: false, offset: None });
@@ -157,23 +160,23 @@ impl Writes {
     }
 
     fn push(&mut self, change: Change) {
-        self.latest.insert(change.record.key.clone(), self.changes.len());
+        self.latest.insert(change.record.key.to_vec(), self.changes.len());
         self.changes.push(change);
     }
 }
 
 pub(super) fn tombstone(key: &[u8]) -> Change {
-    let record = KeyValue { key: key.to_vec(), ..KeyValue::default() };
+    let record = KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() };
     Change { record, is_tombstone: true, offset: None }
 }
 
 fn record(row: Row<'_>, with_value: bool) -> Result<KeyValue, Unreadable> {
     Ok(KeyValue {
-        key: row.key.to_vec(),
+        key: Bytes::copy_from_slice(row.key),
         create_revision: row.create_revision.0.cast_signed(),
         mod_revision: row.revision.0.cast_signed(),
         version: row.version.cast_signed(),
-        value: if with_value { row.value.read()?.to_vec() } else { Vec::new() },
+        value: if with_value { Bytes::copy_from_slice(&row.value.read()?) } else { Bytes::new() },
         lease: row.lease.cast_signed(),
     })
 }

@@ -24,11 +24,11 @@ use super::database::EtcdDatabase;
 use super::error::Error;
 use super::load;
 use super::metadata::EmbeddedMetadata;
-use super::records::{ALARMS, Alarm};
+use super::records::ALARMS;
 use super::requests::{Header, Operation, RaftRequest, Request, operations};
 use super::users::Accounts;
 use crate::proto::command::Revision;
-use crate::proto::etcd::etcdserverpb::{AlarmRequest, LeaseGrantRequest, TxnRequest};
+use crate::proto::etcd::etcdserverpb::{AlarmMember, AlarmRequest, LeaseGrantRequest, TxnRequest};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, VALUE_BYTES_CEILING};
 use crate::proto::standby::EtcdEntry;
@@ -165,8 +165,9 @@ impl Replay {
         builder.import.skip_to(revision).expect("both revisions are valid");
         let mut alarms = BTreeSet::new();
         database.rows(ALARMS.as_bytes(), |row| {
-            let alarm = Alarm::decode(row.key).map_err(|_| Error::corrupt(row, "invalid alarm"))?;
-            alarms.insert((alarm.kind, alarm.member));
+            let alarm =
+                AlarmMember::decode(row.key).map_err(|_| Error::corrupt(row, "invalid alarm"))?;
+            alarms.insert((alarm.alarm, alarm.member_id));
             Ok::<_, Error>(())
         })?;
         Ok(Replay {

@@ -1,7 +1,7 @@
 //! Authorizes a request as etcd does when it applies the entry.
 
 use super::{CHECKS_TRANSACTION_PUTS, Replay, Version};
-use crate::migration::records::{READ, WRITE};
+use crate::migration::records::{READ, WRITE, allows};
 use crate::migration::requests::{Header, Operation, operations};
 use crate::proto::lease::LeaseId;
 
@@ -64,7 +64,7 @@ impl Replay {
         let (start, end) = bounds(key, end);
         let roles = accounts.users.get(&header.user).into_iter().flat_map(|user| &user.roles);
         let all = roles.filter_map(|role| accounts.roles.get(role)).flatten();
-        let granted = all.filter(|it| it.allows(kind)).map(|it| bounds(&it.key, &it.range_end));
+        let granted = all.filter(|it| allows(it, kind)).map(|it| bounds(&it.key, &it.range_end));
         let mut overlapping: Vec<_> = granted.filter(|it| it.0 < end && start < it.1).collect();
         overlapping.sort();
         let mut covered = start;

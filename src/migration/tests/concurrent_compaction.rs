@@ -14,9 +14,14 @@ fn history() -> Vec<(RevisionKey, KeyValue)> {
     let deletes = [1, 3, 5, 7].map(|key| (key, true));
     let changes = (2..).zip(puts.chain(deletes));
     let rows = changes.map(|(revision, (key, is_tombstone))| {
-        let mut record = KeyValue { key: vec![key], ..KeyValue::default() };
+        let mut record = KeyValue { key: vec![key].into(), ..KeyValue::default() };
         if !is_tombstone {
-            record = KeyValue { value: vec![key; 3000], create_revision: 2, version: 1, ..record };
+            record = KeyValue {
+                value: vec![key; 3000].into(),
+                create_revision: 2,
+                version: 1,
+                ..record
+            };
         }
         (RevisionKey { revision: Revision(revision), sub: 0, is_tombstone }, record)
     });
