@@ -35,12 +35,13 @@ pub(super) fn read_certificates(
     parse_certificates(path, &read(path, hint)?)
 }
 
-/// Checks that a private key is accessible only to its owner, or also readable by its group. Group
-/// access is allowed because Kubernetes mounts secrets that way (`fsGroup`, mode 0440 or 0640).
+/// Checks that a private key is accessible only to its owner and its group. Group access is allowed
+/// because Kubernetes' `fsGroup` sets mode 0440 or 0640 on secrets, and 0660 on other volumes.
 pub(super) fn check_key_mode(path: &Path, hint: &str) -> Result<(), Error> {
     const GROUP_READS: u32 = 0o040;
+    const GROUP_WRITES: u32 = 0o020;
     let (mode, owner) = mode(path, hint)?;
-    if mode & 0o077 & !GROUP_READS != 0 {
+    if mode & 0o077 & !(GROUP_READS | GROUP_WRITES) != 0 {
         return Err(Error::Exposed { path: path.to_owned(), mode });
     }
     // Do not warn about another user's key, which can only be read through the group.
@@ -69,9 +70,16 @@ pub(super) fn certificates_in(pem: &[u8]) -> Vec<Option<CertificateDer<'static>>
         .collect()
 }
 
-/// Checks that only the owner has access to `path`.
+/// Checks that only the owner has access to `path`. The group access that Kubernetes' `fsGroup`
+/// adds at every mount is removed instead, because the image has no shell to run `chmod` in.
 #[cfg(feature = "server")]
 pub(super) fn check_private(path: &Path, hint: &str) -> Result<(), Error> {
+    const FS_GROUP_MODE: u32 = 0o660;
+    if mode(path, hint)?.0 == FS_GROUP_MODE
+        && fs::set_permissions(path, fs::Permissions::from_mode(0o600)).is_ok()
+    {
+        tracing::warn!("changed the mode of the key {} from 0660 to 0600", path.display());
+    }
     match mode(path, hint)?.0 {
         mode if mode & 0o077 != 0 => Err(Error::Exposed { path: path.to_owned(), mode }),
         _ => Ok(()),
@@ -135,9 +143,10 @@ fn replace_entry(at: &Path, model: &Path, mode: u32, content: &[u8]) -> io::Resu
 fn inherit_access(new: &fs::File, old: &Path, mode_max: u32) -> io::Result<()> {
     let Ok(old) = fs::metadata(old) else { return Ok(()) };
     // Only root may give a file away, and other users only to a group that they belong to.
-    let has_group = fchown(new, Some(old.uid()), Some(old.gid()))
-        .or_else(|_| fchown(new, None, Some(old.gid())))
-        .is_ok();
+    // The systemd service may not call `fchown` at all, but its group is usually already right.
+    let has_group = fchown(new, Some(old.uid()), Some(old.gid())).is_ok()
+        || new.metadata()?.gid() == old.gid()
+        || fchown(new, None, Some(old.gid())).is_ok();
     // Never give a different group more access than all users had.
     let group = if has_group { 0o070 } else { (old.mode() & 0o007) << 3 };
     new.set_permissions(fs::Permissions::from_mode(old.mode() & mode_max & (0o707 | group)))

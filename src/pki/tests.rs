@@ -126,10 +126,23 @@ fn a_key_that_others_may_read_is_refused() {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     let exposed = message(dir.path(), "n1");
     assert!(exposed.contains("mode 0644") && exposed.contains("chmod 600"), "{exposed}");
-    // Group read access is allowed, for containers.
-    for (mode, is_good) in [(0o640, true), (0o440, true), (0o660, false), (0o604, false)] {
+    // Group access is allowed, for containers.
+    for (mode, is_good) in
+        [(0o640, true), (0o440, true), (0o660, true), (0o604, false), (0o602, false)]
+    {
         fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
         assert_eq!(Credentials::load(dir.path(), "n1").is_ok(), is_good, "{mode:o}");
+    }
+}
+
+#[test]
+fn a_ca_key_is_made_private_again_only_after_fs_group() {
+    let (dir, _) = cluster();
+    let key = dir.path().join("ca.key");
+    for (before, after) in [(0o660, 0o600), (0o640, 0o640), (0o664, 0o664)] {
+        fs::set_permissions(&key, fs::Permissions::from_mode(before)).unwrap();
+        assert_eq!(Authority::load(dir.path()).is_ok(), after == 0o600, "{before:o}");
+        assert_eq!(fs::metadata(&key).unwrap().mode() & 0o777, after);
     }
 }
 
