@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::Args;
+use crate::args::Args;
 use crate::client::{Client, Endpoint, Response};
 use crate::cluster::{self, Cluster, Process};
 use crate::http2::Delivery;

@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustls::ClientConfig;
 
+use crate::args::Args;
 use crate::client::{self, Client, Endpoint};
+use crate::ports::Ports;
 use crate::usage::Usage;
-use crate::{Args, etcd, floor, protobuf};
+use crate::{etcd, floor, protobuf};
 
 /// A column of the results.
 pub struct System {
@@ -29,28 +31,6 @@ pub enum Kind {
     Quicraft(Vec<String>),
     Etcd,
     Floor,
-}
-
-/// The ports of a cluster, given by the first of 40.
-#[derive(Clone, Copy)]
-pub struct Ports(pub u16);
-
-impl Ports {
-    pub fn etcd(self, node: usize) -> u16 {
-        self.0 + node as u16
-    }
-
-    pub fn peer(self, node: usize) -> u16 {
-        self.0 + 10 + node as u16
-    }
-
-    pub fn native(self, node: usize) -> u16 {
-        self.0 + 20 + node as u16
-    }
-
-    pub fn apiserver(self) -> u16 {
-        self.0 + 30
-    }
 }
 
 /// A child process that is killed when this value is dropped, or when the benchmark exits.

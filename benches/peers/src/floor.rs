@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::Ports;
+use crate::ports::Ports;
 use crate::protobuf::Message;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

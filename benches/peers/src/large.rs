@@ -8,40 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::value_parser;
 
+use crate::args::LargeOptions;
 use crate::cluster::{Cluster, Kind};
 use crate::load::{Compaction, Keys, Measurement, Updates, measure};
 use crate::report::{Figures, Table, thousands};
 use crate::usage;
 
-#[derive(clap::Args)]
-#[command(next_help_heading = "The row `large`")]
-pub struct Options {
-    /// Number of pods
-    #[arg(long, default_value_t = 150_000, value_parser = value_parser!(u64).range(1..))]
-    pods: u64,
-    /// Size of a pod in bytes
-    #[arg(long, default_value_t = 16_000, value_parser = value_parser!(u32).range(1..=1 << 20))]
-    pod_bytes: u32,
-    /// Updates per second
-    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(1..))]
-    rate: u32,
-    /// Seconds of history that a compaction keeps
-    #[arg(long, default_value_t = 300)]
-    history: u64,
-    /// Seconds between compactions [default: 1/5 of the history]
-    #[arg(long)]
-    compact_every: Option<u64>,
-    /// Seconds of updates
-    #[arg(long, default_value_t = 600)]
-    duration: u64,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9))]
-    pub nodes: u8,
-}
-
-impl Options {
+impl LargeOptions {
     fn interval(&self) -> u64 {
         self.compact_every.unwrap_or(self.history / 5).max(1)
     }
@@ -64,7 +38,7 @@ impl Options {
     }
 }
 
-pub fn run(cluster: &mut Cluster<'_>, options: &Options, figures: &mut Figures) -> Result<()> {
+pub fn run(cluster: &mut Cluster<'_>, options: &LargeOptions, figures: &mut Figures) -> Result<()> {
     let value_bytes = options.pod_bytes as usize;
     let keys = Keys { prefix: "/registry/pods/default/", count: options.pods, value_bytes };
     let mut updates = Updates::prepare(&cluster.follower(), keys, 1)?;

@@ -8,6 +8,7 @@
 //! `packaging/train` uses the same workloads for profile-guided optimization.
 
 mod apiserver;
+mod args;
 mod client;
 mod cluster;
 mod etcd;
@@ -15,116 +16,23 @@ mod floor;
 mod http2;
 mod large;
 mod load;
+mod ports;
 mod protobuf;
 mod report;
 mod usage;
 mod workloads;
 
 use std::fs;
-use std::path::{self, Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::{self, Path};
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 
-use cluster::{Cluster, Kind, Ports, System};
+use args::{Args, Row};
+use cluster::{Cluster, Kind, System};
+use ports::Ports;
 use report::{Figures, Report};
-
-/// Compares Quicraft with etcd at the request rates of real clusters
-#[derive(Parser)]
-struct Args {
-    /// Path of the quicraft binary to measure
-    #[arg(long, default_value = "../../target/release/quicraft")]
-    new: PathBuf,
-    /// Path of an older quicraft binary to compare with
-    #[arg(long)]
-    old: Option<PathBuf>,
-    /// Path of the etcd binary to compare with. The row check-perf needs etcdctl next to it
-    #[arg(long)]
-    etcd: Option<PathBuf>,
-    /// Also measure the new binary with each of these settings, such as log_io=write
-    #[arg(long, value_name = "SETTING=VALUE", value_delimiter = ',')]
-    variants: Vec<String>,
-    /// Do not measure the floor
-    #[arg(long)]
-    no_floor: bool,
-    /// Use no TLS on the etcd ports, and none between etcd's members
-    #[arg(long)]
-    plaintext: bool,
-    /// Workloads to run
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        default_value = "idle,busy,slow,single,get,put,native"
-    )]
-    rows: Vec<Row>,
-    /// Number of rounds
-    #[arg(long, default_value_t = 5)]
-    rounds: u32,
-    /// Measurement time per row, in milliseconds. The rows from single to native take half of it
-    #[arg(long, default_value_t = 3000)]
-    duration_ms: u64,
-    /// Store sizes of the row `pages`
-    #[arg(long, value_delimiter = ',', default_value = "200000,2000000")]
-    page_keys: Vec<u64>,
-    /// Load of the row check-perf
-    #[arg(long, default_value = "l", value_parser = ["s", "m", "l", "xl"])]
-    check_load: String,
-    /// Path of the kube-apiserver binary, for the row `apiserver`, which also needs openssl
-    #[arg(long, default_value = "kube-apiserver")]
-    apiserver: PathBuf,
-    /// Number of pods of the row `apiserver`
-    #[arg(long, default_value_t = 5000)]
-    apiserver_pods: u64,
-    /// Directory on the disk to measure, in which the nodes' directories are created
-    #[arg(long, default_value = "target")]
-    work: PathBuf,
-    /// Directory for rates.md and the raw results in rates.tsv, which are both overwritten
-    #[arg(long, default_value = "results")]
-    results: PathBuf,
-    /// First port of a range of 40 that the servers use
-    #[arg(long, default_value_t = 21_400, value_parser = clap::value_parser!(u16).range(1..65_000))]
-    port: u16,
-    /// Run as this process of the floor
-    #[arg(long, hide = true)]
-    floor_node: Option<usize>,
-    #[command(flatten)]
-    large: large::Options,
-}
-
-impl Args {
-    fn duration(&self) -> Duration {
-        Duration::from_millis(self.duration_ms)
-    }
-}
-
-/// A workload. They run in this order, and those up to `Put` share a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-enum Row {
-    /// No requests
-    Idle,
-    /// 500 compare-and-puts per second at a follower, with three watches
-    Busy,
-    /// The same at 50 per second
-    Slow,
-    /// One compare-and-put at a time at a follower, with one watch
-    Single,
-    /// Linearizable gets at the leader, 16 at a time on each of 16 connections
-    Get,
-    /// Puts at the leader, 16 at a time on each of 16 connections
-    Put,
-    /// Saturated puts and gets of `quicraft bench`, on the native port
-    Native,
-    /// Pages of 500 keys with their count, at a follower
-    Pages,
-    /// etcdctl check perf, which takes 60 seconds
-    CheckPerf,
-    /// Pods, leases and events through kube-apiserver
-    Apiserver,
-    /// A large Kubernetes cluster
-    Large,
-}
 
 fn main() -> Result<()> {
     let mut args = Args::parse();

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::args::Args;
 use crate::client::{Client, Response};
 use crate::cluster::{self, Cluster};
 use crate::etcd::{self, Request};
 use crate::load::{Keys, Tally, Updates, closed_loop, measure};
+use crate::protobuf;
 use crate::report::{Figures, thousands};
-use crate::{Args, protobuf};
 
 pub fn idle(cluster: &mut Cluster<'_>, duration: Duration, figures: &mut Figures) -> Result<()> {
     cluster.wait_for_idle(Duration::ZERO)?;
