@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::args::Args;
-use crate::client::{Client, Endpoint, Response};
+use crate::client::{Client, Endpoint, Protocol, Response};
 use crate::cluster::{self, Cluster, Process};
 use crate::http2::Delivery;
 use crate::load::{Tally, closed_loop, measure};
@@ -24,7 +24,8 @@ pub fn run(cluster: &mut Cluster<'_>, args: &Args, figures: &mut Figures) -> Res
     command.args(FLAGS.split_whitespace());
     command.args(ETCD_TLS_FLAGS.split_whitespace().filter(|_| cluster.has_tls));
     let mut server = Process::spawn(&mut command, &cluster.dir, "apiserver.log")?;
-    let endpoint = Endpoint { port, tls: Some(Arc::clone(&cluster.certificates)), is_floor: false };
+    let endpoint =
+        Endpoint { port, tls: Some(Arc::clone(&cluster.certificates)), protocol: Protocol::Http2 };
     let mut client = server.wait_until(|| {
         let mut client = Client::connect(&endpoint, 2)?;
         for path in ["/readyz", "/api/v1/namespaces/default", "/api/v1/namespaces/kube-node-lease"]

@@ -1,13 +1,17 @@
 //! The command line.
 
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum, value_parser};
+use clap::{Parser, Subcommand, ValueEnum, value_parser};
 
 /// Compares Quicraft with etcd at the request rates of real clusters
 #[derive(Parser)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
+    #[command(subcommand)]
+    pub command: Option<Command>,
     /// Path of the quicraft binary to measure
     #[arg(long, default_value = "../../target/release/quicraft")]
     pub new: PathBuf,
@@ -125,4 +129,47 @@ pub struct LargeOptions {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9))]
     pub nodes: u8,
+}
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Send a workload of `quicraft bench` to a running etcd port or ZooKeeper server
+    Bench(BenchOptions),
+}
+
+#[derive(clap::Args)]
+pub struct BenchOptions {
+    #[arg(value_enum)]
+    pub operation: Operation,
+    /// Port of the server on 127.0.0.1
+    #[arg(long)]
+    pub port: u16,
+    /// Use ZooKeeper's protocol instead of the etcd API
+    #[arg(long)]
+    pub zookeeper: bool,
+    /// Use mutual TLS, with ca.crt, client.crt and client.key from this directory
+    #[arg(long, conflicts_with = "zookeeper")]
+    pub certs: Option<PathBuf>,
+    /// Number of requests in flight
+    #[arg(long)]
+    pub clients: NonZeroUsize,
+    /// Number of connections, shared by the clients
+    #[arg(long)]
+    pub conns: NonZeroUsize,
+    /// Number of keys
+    #[arg(long)]
+    pub keys: NonZeroU64,
+    /// Size of a value in bytes
+    #[arg(long)]
+    pub value_size: usize,
+    /// Measurement time in milliseconds. Without it, the command only preloads the keys
+    #[arg(long)]
+    pub duration_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Operation {
+    Put,
+    Get,
+    Scan,
 }

@@ -13,16 +13,22 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::etcd::{self, Request};
-use crate::floor;
-use crate::http2::{Delivery, Session};
+use crate::http2::{self, Delivery};
+use crate::{floor, zookeeper};
 
 /// A server's port on the loopback interface, and its protocol.
 #[derive(Clone)]
 pub struct Endpoint {
     pub port: u16,
     pub tls: Option<Arc<ClientConfig>>,
-    /// Whether the server uses the framing of [`floor`] instead of HTTP/2.
-    pub is_floor: bool,
+    pub protocol: Protocol,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Http2,
+    ZooKeeper,
+    Floor,
 }
 
 /// Identifies a request: the number of its connection, and its stream.
@@ -50,14 +56,17 @@ pub struct Client {
 struct Connection {
     socket: TcpStream,
     tls: Option<ClientConnection>,
-    /// `None` for a connection to the floor.
-    session: Option<Session>,
-    /// The ID of the last request to the floor.
-    last_id: u32,
+    session: Session,
     /// Received plaintext that is not a complete frame yet.
     input: Vec<u8>,
     /// Bytes that the socket has not accepted yet.
     output: Vec<u8>,
+}
+
+enum Session {
+    Http2(http2::Session),
+    ZooKeeper(zookeeper::Session),
+    Floor { last_id: u32 },
 }
 
 impl Client {
@@ -67,8 +76,8 @@ impl Client {
         let connections = connections.collect::<Result<_>>()?;
         let mut client = Client { connections, buffer: vec![0; 256 << 10] };
         let deadline = Instant::now() + TIMEOUT;
-        while client.connections.iter().flat_map(|it| &it.session).any(|it| !it.is_ready) {
-            ensure!(Instant::now() < deadline, "port {} sent no HTTP/2 settings", endpoint.port);
+        while !client.connections.iter().all(Connection::is_ready) {
+            ensure!(Instant::now() < deadline, "port {} sent no handshake", endpoint.port);
             client.poll(deadline)?;
         }
         Ok(client)
@@ -80,11 +89,11 @@ impl Client {
         let body = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
         let is_watch = path == etcd::WATCH;
         let connection = &mut self.connections[number];
-        if connection.session.is_none() {
-            connection.last_id += 1;
+        if let Session::Floor { last_id } = &mut connection.session {
+            *last_id += 1;
             let kind = if is_watch { floor::Kind::Watch } else { floor::Kind::Write };
-            floor::encode(&mut connection.output, kind, connection.last_id, &body);
-            return (number, connection.last_id);
+            floor::encode(&mut connection.output, kind, *last_id, &body);
+            return (number, *last_id);
         }
         let delivery = if is_watch { Delivery::Messages } else { Delivery::Body };
         self.send_http(number, ["POST", path, "application/grpc"], body, delivery)
@@ -107,8 +116,23 @@ impl Client {
             ("content-type", content_type),
             ("te", "trailers"),
         ];
-        let session = connection.session.as_mut().expect("the server uses HTTP/2");
+        let Session::Http2(session) = &mut connection.session else {
+            panic!("the server does not use HTTP/2")
+        };
         (number, session.request(&headers, body, delivery))
+    }
+
+    /// Queues a ZooKeeper request.
+    pub fn send_zookeeper(&mut self, number: usize, request: &zookeeper::Request<'_>) -> RequestId {
+        let Session::ZooKeeper(session) = &mut self.connections[number].session else {
+            panic!("the server is not ZooKeeper")
+        };
+        (number, session.request(request))
+    }
+
+    /// Closes the connection with the highest number.
+    pub fn close_last(&mut self) {
+        self.connections.pop();
     }
 
     /// Sends a request and returns its first message. Drops all other responses in the meantime.
@@ -166,21 +190,34 @@ impl Connection {
         let tls = endpoint.tls.clone().map(|config| ClientConnection::new(config, host.into()));
         let mut tls = tls.transpose()?;
         tls.iter_mut().for_each(|tls| tls.set_buffer_limit(None));
-        let session = (!endpoint.is_floor).then(Session::new);
-        Ok(Connection { socket, tls, session, last_id: 0, input: Vec::new(), output: Vec::new() })
+        let session = match endpoint.protocol {
+            Protocol::Http2 => Session::Http2(http2::Session::new()),
+            Protocol::ZooKeeper => Session::ZooKeeper(zookeeper::Session::new()),
+            Protocol::Floor => Session::Floor { last_id: 0 },
+        };
+        Ok(Connection { socket, tls, session, input: Vec::new(), output: Vec::new() })
+    }
+
+    fn is_ready(&self) -> bool {
+        match &self.session {
+            Session::Http2(session) => session.is_ready,
+            Session::ZooKeeper(session) => session.is_ready,
+            Session::Floor { .. } => true,
+        }
     }
 
     fn flush(&mut self) -> Result<()> {
         match (&mut self.session, &mut self.tls) {
-            (Some(session), Some(tls)) => {
+            (Session::Http2(session), Some(tls)) => {
                 tls.writer().write_all(&session.output)?;
                 session.output.clear();
                 while tls.wants_write() {
                     tls.write_tls(&mut self.output)?;
                 }
             }
-            (Some(session), None) => self.output.append(&mut session.output),
-            (None, _) => {}
+            (Session::Http2(session), None) => self.output.append(&mut session.output),
+            (Session::ZooKeeper(session), _) => self.output.append(&mut session.output),
+            (Session::Floor { .. }, _) => {}
         }
         if !self.output.is_empty() {
             match self.socket.write(&self.output) {
@@ -207,8 +244,11 @@ impl Connection {
             }
         }
         let used = match &mut self.session {
-            Some(session) => session.receive(&self.input, deliver)?,
-            None => floor::decode(&self.input, |_, id, body| deliver(id, body.to_vec())),
+            Session::Http2(session) => session.receive(&self.input, deliver)?,
+            Session::ZooKeeper(session) => session.receive(&self.input, deliver)?,
+            Session::Floor { .. } => {
+                floor::decode(&self.input, |_, id, body| deliver(id, body.to_vec()))
+            }
         };
         self.input.drain(..used);
         Ok(())

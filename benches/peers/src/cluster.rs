@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustls::ClientConfig;
 
 use crate::args::Args;
-use crate::client::{self, Client, Endpoint};
+use crate::client::{self, Client, Endpoint, Protocol};
 use crate::ports::Ports;
 use crate::usage::Usage;
 use crate::{etcd, floor, protobuf};
@@ -200,7 +200,7 @@ impl<'a> Cluster<'a> {
         let endpoint = self.endpoint(node);
         self.nodes[node].wait_until(|| {
             let mut client = Client::connect(&endpoint, 1)?;
-            if !endpoint.is_floor {
+            if endpoint.protocol != Protocol::Floor {
                 client.call(0, &etcd::get(b"ready"))?;
             }
             Ok(())
@@ -279,7 +279,8 @@ impl<'a> Cluster<'a> {
 
     fn endpoint(&self, node: usize) -> Endpoint {
         let tls = self.has_tls.then(|| Arc::clone(&self.certificates));
-        Endpoint { port: self.ports.etcd(node), tls, is_floor: self.is_floor() }
+        let protocol = if self.is_floor() { Protocol::Floor } else { Protocol::Http2 };
+        Endpoint { port: self.ports.etcd(node), tls, protocol }
     }
 
     /// The client URLs of all nodes, separated by commas.

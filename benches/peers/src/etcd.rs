@@ -24,10 +24,16 @@ pub fn get(key: &[u8]) -> Request {
     Request { path: "/etcdserverpb.KV/Range", body: Message::default().bytes(1, key) }
 }
 
+/// A linearizable read of the keys from `from` up to `end`, which is excluded.
+pub fn range(from: &[u8], end: &[u8]) -> Request {
+    let Request { path, body } = get(from);
+    Request { path, body: body.bytes(2, end) }
+}
+
 /// A page of at most `limit` keys of `prefix`, starting at the key `from`.
 pub fn page(prefix: &str, from: &[u8], limit: u64, revision: u64) -> Request {
-    let Request { path, body } = get(from);
-    Request { path, body: body.bytes(2, &prefix_end(prefix)).number(3, limit).number(4, revision) }
+    let Request { path, body } = range(from, &prefix_end(prefix));
+    Request { path, body: body.number(3, limit).number(4, revision) }
 }
 
 /// A transaction of unconditional puts.

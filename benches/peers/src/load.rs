@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::client::{Client, Endpoint, RequestId, Response, TIMEOUT};
+use crate::client::{Client, Endpoint, Protocol, RequestId, Response, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::usage::Usage;
 use crate::{etcd, protobuf};
@@ -111,7 +111,7 @@ impl Keys {
     /// that it has not written.
     pub fn fill(&self, endpoint: &Endpoint, first: u64) -> Result<Vec<u64>> {
         let mut revisions = vec![0; self.count as usize];
-        if endpoint.is_floor {
+        if endpoint.protocol == Protocol::Floor {
             return Ok(revisions);
         }
         let added = Keys { count: self.count - first, ..*self };

@@ -5,10 +5,12 @@
 //! one, etcd, and the [`floor`]. Clients and peers use mutual TLS, except in the floor. CPU times
 //! are the sum over all nodes.
 //!
-//! `packaging/train` uses the same workloads for profile-guided optimization.
+//! `packaging/train` uses the same workloads for profile-guided optimization, and
+//! `benches/etcd-benchmark` uses the [`mod@bench`] subcommand as its load generator.
 
 mod apiserver;
 mod args;
+mod bench;
 mod client;
 mod cluster;
 mod etcd;
@@ -21,6 +23,7 @@ mod protobuf;
 mod report;
 mod usage;
 mod workloads;
+mod zookeeper;
 
 use std::fs;
 use std::path::{self, Path};
@@ -29,13 +32,16 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Parser;
 
-use args::{Args, Row};
+use args::{Args, Command, Row};
 use cluster::{Cluster, Kind, System};
 use ports::Ports;
 use report::{Figures, Report};
 
 fn main() -> Result<()> {
     let mut args = Args::parse();
+    if let Some(Command::Bench(options)) = &args.command {
+        return bench::run(options);
+    }
     if let Some(number) = args.floor_node {
         return floor::run(number, Ports(args.port));
     }
