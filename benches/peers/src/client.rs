@@ -153,7 +153,7 @@ impl Client {
         bail!("no response within {TIMEOUT:?}")
     }
 
-    /// Sends the queued requests, and blocks until data arrives or `deadline` has passed.
+    /// Sends the queued requests, and waits for data, at most until `deadline`.
     pub fn poll(&mut self, deadline: Instant) -> Result<Vec<Response>> {
         let mut sockets = Vec::with_capacity(self.connections.len());
         for connection in &mut self.connections {
@@ -162,7 +162,10 @@ impl Client {
             let fd = connection.socket.as_raw_fd();
             sockets.push(libc::pollfd { fd, events: libc::POLLIN | writable, revents: 0 });
         }
-        let left = deadline.saturating_duration_since(Instant::now());
+        let mut left = deadline.saturating_duration_since(Instant::now());
+        if matches!(self.connections[0].session, Session::ZooKeeper(_)) {
+            left = left.min(zookeeper::PING_AFTER);
+        }
         let timeout =
             libc::timespec { tv_sec: left.as_secs() as _, tv_nsec: left.subsec_nanos() as _ };
         // SAFETY: the pointers are valid for the call, and the length is that of `sockets`.
@@ -170,6 +173,11 @@ impl Client {
             libc::ppoll(sockets.as_mut_ptr(), sockets.len() as _, &timeout, std::ptr::null())
         };
         ensure!(ready >= 0, io::Error::last_os_error());
+        if ready == 0
+            && let Session::ZooKeeper(session) = &mut self.connections[0].session
+        {
+            session.maybe_ping();
+        }
         let mut responses = Vec::new();
         for (number, connection) in self.connections.iter_mut().enumerate() {
             if sockets[number].revents & !libc::POLLOUT != 0 {

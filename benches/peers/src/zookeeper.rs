@@ -3,6 +3,8 @@
 //! Each frame starts with its length, and all numbers are big-endian. After the handshake, a
 //! request starts with its ID and opcode, and a response with that ID, a zxid and an error code.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 
 pub enum Request<'a> {
@@ -17,6 +19,7 @@ pub struct Session {
     pub output: Vec<u8>,
     /// Whether the server has created the session.
     pub is_ready: bool,
+    is_closing: bool,
     last_id: i32,
 }
 
@@ -31,17 +34,28 @@ impl Session {
             buffer(output, &[0; 16]); // Password
             output.push(0); // Whether a read-only server is acceptable
         });
-        Session { output, is_ready: false, last_id: 0 }
+        Session { output, is_ready: false, is_closing: false, last_id: 0 }
     }
 
     /// Queues a request, and returns its ID.
     pub fn request(&mut self, request: &Request<'_>) -> u32 {
+        self.is_closing |= matches!(request, Request::CloseSession);
         self.last_id += 1;
         frame(&mut self.output, |output| {
             int(output, self.last_id);
             request.encode(output);
         });
         self.last_id as u32
+    }
+
+    /// Queues a ping if the session is open. Its response is not delivered.
+    pub fn maybe_ping(&mut self) {
+        if self.is_ready && !self.is_closing {
+            frame(&mut self.output, |output| {
+                int(output, PING_ID);
+                int(output, PING);
+            });
+        }
     }
 
     /// Passes the ID of each complete response to `deliver`, with the bytes that start at its error
@@ -58,7 +72,9 @@ impl Session {
             rest = after;
             if self.is_ready {
                 let (id, body) = int_at(frame, 0).zip(frame.get(12..)).context("short response")?;
-                deliver(id as u32, body.to_vec());
+                if id != PING_ID {
+                    deliver(id as u32, body.to_vec());
+                }
             } else {
                 let timeout_ms = int_at(frame, 4).context("short handshake")?;
                 ensure!(timeout_ms > 0, "ZooKeeper rejected the session");
@@ -128,14 +144,19 @@ fn int_at(bytes: &[u8], offset: usize) -> Option<i32> {
     Some(i32::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
+/// ZooKeeper 3.8.0 can overlook a commit until the next request arrives (ZOOKEEPER-4537), which
+/// would stall a single client. A ping after this time without a response supplies that request.
+pub const PING_AFTER: Duration = Duration::from_millis(20);
 pub const OK: i32 = 0;
 pub const NODE_EXISTS: i32 = -110;
 const CREATE: i32 = 1;
 const GET_DATA: i32 = 4;
 const SET_DATA: i32 = 5;
+const PING: i32 = 11;
+const PING_ID: i32 = -2;
 const CLOSE_SESSION: i32 = -11;
 const ALL_PERMISSIONS: i32 = 31;
 const PERSISTENT: i32 = 0;
 const ANY_VERSION: i32 = -1;
-/// The longest timeout that a server grants by default. This client sends no pings.
+/// The longest timeout that a server grants by default.
 const SESSION_TIMEOUT_MS: i32 = 40_000;
