@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from .client import TIMEOUT_S, Connection
 from .cluster import Cluster
 from .protobuf import encode, repeated
-from .requests import each, revision
+from .requests import each, prefix, revision
 
 # A prime, so that the values of different keys start at different offsets.
 OFFSETS = 67_108_859
@@ -69,6 +69,12 @@ class Dataset:
                 self.slowest_s = max(self.slowest_s, time.monotonic() - start)
                 return
         raise RuntimeError(f"a write has failed for {TIMEOUT_S} s")
+
+    async def check_count(self) -> None:
+        connection = await self.cluster.connect(self.cluster.member("leader"))
+        count = (await connection.call("KV/Range", prefix(b"data/") | {9: True}))[4]
+        if count != len(self.keys):
+            raise RuntimeError(f"only {count} of {len(self.keys)} keys exist")
 
     async def count_wrong(self, version: int) -> int:
         """Reads all keys, and counts the values that are missing, unreadable or different."""

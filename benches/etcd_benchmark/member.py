@@ -3,9 +3,17 @@
 import contextlib
 import dataclasses
 import os
+import shutil
 import subprocess
 import time
 from pathlib import Path
+
+FREE_BYTES_MIN = 1 << 30
+
+
+def check_disk_space(directory: Path) -> None:
+    if shutil.disk_usage(directory).free < FREE_BYTES_MIN:
+        raise RuntimeError("the disk is almost full: select another one with --work")
 
 
 @dataclasses.dataclass
@@ -18,6 +26,10 @@ class Member:
     # Commands that impose a condition, and then execute the server in the same process.
     prefix: list[str] = dataclasses.field(default_factory=list)
     process: subprocess.Popen[bytes] = dataclasses.field(init=False)
+
+    @property
+    def port(self) -> int:
+        return int(self.url.rpartition(":")[2])
 
     def start(self, command: list[str]) -> None:
         with self.log.open("a") as log:

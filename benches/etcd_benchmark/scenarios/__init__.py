@@ -7,7 +7,7 @@ from functools import partial
 from ..cluster import Cluster
 from ..options import Setup
 from ..report import Figures
-from . import clients, leader, reads, storage, takeover, throughput
+from . import clients, crash_points, leader, reads, storage, takeover, throughput
 
 
 @dataclasses.dataclass(frozen=True)
@@ -41,6 +41,11 @@ SCENARIOS = THROUGHPUT | {
     ),
     "restart": Scenario(
         "one member restarts after SIGKILL", storage.restart, Setup(members=1, value_bytes=64)
+    ),
+    "crash-points": Scenario(
+        "restarts after SIGKILL at ten points between two snapshots",
+        crash_points.measure,
+        Setup(members=1, value_bytes=64),
     ),
     "slow-disk": Scenario(
         "a 2 GB load with fsyncs of 20 ms", storage.load, Setup(fsync_ms=20, megabytes=2000)

@@ -3,19 +3,18 @@
 import asyncio
 import contextlib
 import random
-import shutil
 import time
 from collections.abc import AsyncIterator, Iterator
 
 from ..cluster import Cluster
 from ..dataset import Dataset
 from ..documents import documents
+from ..member import check_disk_space
 from ..protobuf import Message
 from ..report import Figures, print_progress
-from ..requests import call_all, prefix, revision
+from ..requests import call_all, revision
 
 COMPACTIONS = 20
-FREE_BYTES_MIN = 1 << 30
 
 
 @contextlib.asynccontextmanager
@@ -25,10 +24,10 @@ async def peak_disk_space(cluster: Cluster) -> AsyncIterator[Figures]:
     sizes: list[int] = []
 
     async def sample() -> None:
-        while shutil.disk_usage(cluster.work).free > FREE_BYTES_MIN:
+        while True:
+            check_disk_space(cluster.work)
             sizes.extend(member.disk_bytes() for member in cluster.members)
             await asyncio.sleep(0.5)
-        raise RuntimeError("the disk is almost full: select another one with --work")
 
     async with asyncio.TaskGroup() as group:
         sampler = group.create_task(sample())
@@ -89,10 +88,7 @@ async def restart(cluster: Cluster) -> Figures:
     await data.write(data.shuffled())
     figures = {"restart, s": cluster.restart()} | cluster.usage()
     figures["second restart, s"] = cluster.restart()
-    connection = await cluster.connect(cluster.member("leader"))
-    count = (await connection.call("KV/Range", prefix(b"data/") | {9: True}))[4]
-    if count != len(data.keys):
-        raise RuntimeError(f"only {count} of {len(data.keys)} keys exist after the restart")
+    await data.check_count()
     return figures
 
 
