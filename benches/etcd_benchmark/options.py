@@ -12,7 +12,10 @@ Runs scenarios against Quicraft and etcd in turn, and prints a Markdown table of
 
 Both stores get identical flags, and a new cluster for each measurement. CPU time is the sum over
 the members. The members inherit settings from the environment, such as QUICRAFT_SNAPSHOT_COPIES=1.
+
+The native-* scenarios add the native protocol and ZooKeeper. `--only native` selects all of them.
 """
+DEFAULT_SYSTEMS = ["native", "etcd-port", "zookeeper", "etcd"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,7 +34,7 @@ class Setup:
 class Options(argparse.Namespace):
     only: list[str]
     quicraft: str
-    old: str | None
+    old: list[tuple[str, str]]
     etcd: str | None
     benchmark: str | None
     no_etcd: bool
@@ -47,6 +50,22 @@ class Options(argparse.Namespace):
     rate: int
     gap: float
     standby: bool
+    value_bytes: int | None
+    save: Path | None
+    systems: list[str]
+    seconds: float | None
+    native_client: str | None
+    generator: str | None
+    zookeeper: str | None
+
+    @property
+    def builds(self) -> dict[str, str]:
+        """The Quicraft binaries by the names of their columns."""
+        builds = {"Quicraft": self.quicraft}
+        for number, (name, path) in enumerate(self.old, 1):
+            is_taken = name in [*builds, "etcd", "ZooKeeper"]
+            builds[f"{name} {number}" if is_taken else name] = path
+        return builds
 
     def override(self, setup: Setup) -> Setup:
         flags = {name: getattr(self, name) for name in vars(setup)}
@@ -59,7 +78,34 @@ def program(name: str) -> str:
     return str(Path(path).absolute())
 
 
-def parse(summaries: dict[str, str], default: list[str]) -> Options:
+def named_program(text: str) -> tuple[str, str]:
+    if "=" not in text or shutil.which(text):
+        return "Old", program(text)
+    name, _, path = text.partition("=")
+    return name, program(path)
+
+
+def parse(summaries: dict[str, str], default: list[str], native: list[str]) -> Options:
+    parser = create_parser(summaries, default)
+    options = parser.parse_args(namespace=Options())
+    options.only = [it for name in options.only for it in (native if name == "native" else [name])]
+    if options.rounds < 1 or options.seconds is not None and options.seconds <= 0:
+        parser.error("--rounds and --seconds must be positive")
+    if options.save and (options.save.is_dir() or not options.save.parent.is_dir()):
+        parser.error("--save needs the name of a file in an existing directory")
+    if set(options.only).issubset(native):
+        unsupported = [name for name in vars(Setup()) if name != "value_bytes"]
+    elif set(options.only).isdisjoint(native):
+        unsupported = ["systems", "seconds", "native_client", "generator", "zookeeper"]
+    else:
+        parser.error("the native-* scenarios have different columns: run them separately")
+    for name in unsupported:
+        if getattr(options, name) != parser.get_default(name):
+            parser.error(f"--{name.replace('_', '-')} does not apply to {options.only[0]}")
+    return options
+
+
+def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         description=DESCRIPTION,
         epilog="scenarios:\n" + "\n".join(f"  {name:21} {it}" for name, it in summaries.items()),
@@ -67,15 +113,18 @@ def parse(summaries: dict[str, str], default: list[str]) -> Options:
     )
     add = parser.add_argument
     only = "the scenarios to run; by default, those of etcd's benchmark tool"
-    add("--only", nargs="+", choices=summaries, default=default, metavar="NAME", help=only)
+    names = [*summaries, "native"]
+    add("--only", nargs="+", choices=names, default=default, metavar="NAME", help=only)
     add("--quicraft", type=program, default=f"{ROOT}/target/release/quicraft")
-    add("--old", type=program, help="another Quicraft binary to compare")
+    old = "another Quicraft binary to compare; may be repeated"
+    add("--old", type=named_program, action="append", default=[], metavar="[NAME=]PATH", help=old)
     add("--etcd", type=program, help="by default, built with Go")
     add("--benchmark", type=program, help="by default, built with Go")
     add("--no-etcd", action="store_true", help="do not measure etcd")
     add("--rounds", type=int, default=5)
     add("--work", type=Path, default=ROOT / "target", help="a directory on the disk to measure")
     add("--logs", type=Path, help="keep the members' logs in this directory, at level info")
+    add("--save", type=Path, metavar="FILE", help="write all rounds as JSON, for benches/report")
 
     add = parser.add_argument_group("cluster").add_argument
     add("--members", type=int)
@@ -89,11 +138,20 @@ def parse(summaries: dict[str, str], default: list[str]) -> Options:
     add = parser.add_argument_group("workload").add_argument
     add("--scale", type=float, default=1, help="multiplies the size of each workload")
     add("--clients", type=int, help="replaces a workload's number of clients")
-    add("--conns", type=int, help="the connections that the clients of etcd's tool share")
-    add("--keys", type=int, default=1_000_000, help="for restart")
+    add("--conns", type=int, help="the number of connections, for etcd's tool and native-*")
+    add("--keys", type=int, default=1_000_000, help="for restart, crash-points, native-million-*")
     add("--megabytes", type=int, help="for slow-disk, large-store and takeover")
-    add("--value-bytes", type=int, help="for restart, slow-disk, large-store and takeover")
+    add("--value-bytes", type=int, help="for native-*, and wherever --keys or --megabytes applies")
     add("--rate", type=int, default=500, help="writes per second for takeover and *-leader")
     add("--gap", type=float, default=25, help="seconds for which takeover stops each member")
     add("--standby", action="store_true", help="take over without QUICRAFT_ETCD_BINARY")
-    return parser.parse_args(namespace=Options())
+
+    add = parser.add_argument_group("native-* scenarios").add_argument
+    names = [*DEFAULT_SYSTEMS, "old-etcd-port"]
+    systems = f"any of {', '.join(DEFAULT_SYSTEMS)} (the default) and old-etcd-port"
+    add("--systems", nargs="+", choices=names, default=DEFAULT_SYSTEMS, metavar="ID", help=systems)
+    add("--seconds", type=float, help="replaces the length of each measured period")
+    add("--native-client", type=program, help="use this binary's `bench` for all Quicraft builds")
+    add("--generator", type=program, help="quicraft-peers; by default, built with Cargo")
+    add("--zookeeper", metavar="CLASSPATH", help="by default, unpacked from Debian's packages")
+    return parser

@@ -1,6 +1,7 @@
 """Builds and runs the auxiliary programs."""
 
 import functools
+import resource
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -11,10 +12,26 @@ ROOT = PACKAGE.parent.parent
 
 
 def run(command: Sequence[str | Path], directory: Path | None = None) -> str:
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=1800)
+    try:
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=1800)
+    except FileNotFoundError:
+        sys.exit(f"{command[0]} is not installed")
     if done.returncode != 0:
         sys.exit(f"{command[0]} exited with code {done.returncode}: {done.stderr[-2000:]}")
     return done.stdout
+
+
+def children_cpu_seconds() -> float:
+    """The CPU time of all child processes that have exited."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+@functools.cache
+def build_generator() -> str:
+    target = ROOT / "target/peers"
+    run(["cargo", "build", "--locked", "--release", "--target-dir", target], ROOT / "benches/peers")
+    return f"{target}/release/quicraft-peers"
 
 
 @functools.cache

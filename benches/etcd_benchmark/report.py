@@ -5,6 +5,13 @@ import sys
 
 # A measurement's results by name. Lower is better, except for rates, whose names end in "/s".
 Figures = dict[str, float]
+RATE, FAILURES, SNAPSHOTS = "requests/s", "failed requests", "snapshots per member"
+
+
+def lead(figure: str, own: float, other: float | None) -> float | None:
+    if not own or not other:
+        return None
+    return own / other if figure.endswith("/s") else other / own
 
 
 def number(value: float) -> str:
@@ -18,7 +25,7 @@ def print_progress(title: str, figures: Figures) -> None:
 
 def print_header(versions: dict[str, str]) -> None:
     for store, version in versions.items():
-        print(f"- {store}: {version.splitlines()[0]}")
+        print(f"- {store}: {version}")
     print(f"\n| Workload | Figure | {' | '.join(versions)} | Lead |")
     print("|---|---|" + "--:|" * (len(versions) + 1), flush=True)
 
@@ -26,7 +33,7 @@ def print_header(versions: dict[str, str]) -> None:
 def print_rows(scenario: str, rounds: dict[str, list[Figures]]) -> None:
     for row, figure in enumerate(rounds["Quicraft"][0]):
         medians = {name: statistics.median(it[figure] for it in rounds[name]) for name in rounds}
-        own, etcd = medians["Quicraft"], medians.get("etcd")
-        lead = f"{own / etcd if figure.endswith('/s') else etcd / own:.1f}×" if own and etcd else ""
-        cells = ["" if row else f"`{scenario}`", figure, *map(number, medians.values()), lead]
+        factor = lead(figure, medians["Quicraft"], medians.get("etcd"))
+        cells = ["" if row else f"`{scenario}`", figure, *map(number, medians.values())]
+        cells.append(f"{factor:.1f}×" if factor else "")
         print(f"| {' | '.join(cells)} |", flush=True)

@@ -1,10 +1,9 @@
 """Workloads of etcd's own `benchmark` tool. CPU time includes the clients' handshakes."""
 
 import re
-import resource
 
 from ..cluster import Cluster
-from ..programs import build_etcd, run
+from ..programs import build_etcd, children_cpu_seconds, run
 from ..report import Figures
 
 PUT = "put --key-size=16 --key-space-size=1000"
@@ -22,8 +21,7 @@ WORKLOADS = {
 
 def cpu_seconds(cluster: Cluster) -> tuple[float, float]:
     """The CPU time of the members, and of all clients that have exited."""
-    clients = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return cluster.cpu_seconds(), clients.ru_utime + clients.ru_stime
+    return cluster.cpu_seconds(), children_cpu_seconds()
 
 
 async def measure(role: str, total: int, arguments: str, cluster: Cluster) -> Figures:

@@ -1,0 +1,4 @@
+"""Compares the native protocol with the etcd port, etcd and ZooKeeper.
+
+`comparison` runs the `workloads` on each `system`: `quicraft`, `etcd` or `zookeeper`.
+"""
