@@ -150,10 +150,26 @@ impl Watcher {
     }
 
     /// Moves to the start of `revision`, to repeat the last batch or to skip the rest of its last
-    /// revision. That batch must be the first fragment of a revision.
+    /// revision. Only the first fragment of a revision can be repeated.
     pub fn seek(&mut self, revision: Revision) {
         self.cursor = WatchCursor { revision, consumed: 0 };
         self.is_mid_revision = false;
+    }
+
+    /// Makes the batch that was just read complete its revision, if the rest of that revision has
+    /// no changes to report. The last fragment would otherwise be empty.
+    pub fn maybe_end_fragments(&mut self, reader: &Reader, batch: &mut ChangeBatch<'_>) {
+        if !batch.is_fragment || batch.changes.is_empty() {
+            return;
+        }
+        let WatchCursor { revision, consumed } = self.cursor;
+        let Some(changes) = reader.retained_changes(revision, revision, self.oldest) else {
+            return;
+        };
+        if changes.after(consumed).find(self.filter()).is_none() {
+            self.seek(revision.next());
+            batch.is_fragment = false;
+        }
     }
 
     /// The last revision up to `at` that can be read within this many bytes; `None` if the next

@@ -108,6 +108,22 @@ async fn the_fragments_of_a_large_revision_are_not_interleaved() {
 }
 
 #[tokio::test]
+async fn a_large_revision_does_not_end_with_an_empty_fragment() {
+    let server = Server::start().await;
+    let mut client = Connection::open(server.address).await;
+    write_all(&mut client).await;
+    call(&mut client, "KV/Put", r#"key: "!""#).await;
+    let request = r#"create_request: {key: "!" fragment: true}"#;
+    let mut responses = client.open_stream("Watch/Watch", request).await.unwrap();
+    assert!(next(&mut responses).await.contains("created:true"));
+    call(&mut client, "KV/DeleteRange", r#"key: "!" range_end: "9""#).await;
+    let deleted = next(&mut responses).await;
+    assert!(deleted.contains("type:DELETE") && !deleted.contains("fragment"), "{deleted}");
+    call(&mut client, "KV/Put", r#"key: "!" value: "later""#).await;
+    assert!(next(&mut responses).await.contains("later"));
+}
+
+#[tokio::test]
 async fn a_watch_without_fragmentation_gets_a_large_revision_in_one_response() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;

@@ -93,18 +93,41 @@ async fn a_change_of_permissions_cancels_only_the_watches_that_lose_access() {
     expect(&mut stream, "kept").await;
 
     succeed(&mut root, "Auth/UserDelete", r#"name: "eve""#).await;
-    assert!(!expect(&mut stream, "revision:6").await.contains("events"));
     expect(&mut stream, "error 14").await;
 }
 
 #[tokio::test]
-async fn a_quiet_watch_reports_its_progress_before_a_shutdown() {
+async fn only_a_watch_that_requested_progress_reports_it_before_a_shutdown() {
     let mut member = DropIn::new("n1");
     member.start(binary());
     member.put("other", "").await;
-    let mut stream = watch(&mut Connection::open(member.client).await, &["quiet"]).await;
+    let mut client = Connection::open(member.client).await;
+    let requests =
+        r#"create_request { key: "quiet" }; create_request { key: "quiet" progress_notify: true }"#;
+    let mut stream = client.open_stream("Watch/Watch", requests).await.unwrap();
+    expect(&mut stream, "created:true").await;
+    expect(&mut stream, "created:true").await;
     let revision = member.put("other", "").await;
     member.signal(Signal::TERM);
-    expect(&mut stream, &format!("revision:{revision}")).await;
+    assert!(expect(&mut stream, "watch_id:1").await.contains(&format!("revision:{revision}")));
     expect(&mut stream, "error 14: etcdserver: server stopped").await;
+}
+
+#[tokio::test]
+async fn a_stream_that_needs_a_new_login_is_closed_without_a_response() {
+    let (server, mut root) = start_with_auth().await;
+    succeed(&mut root, "Auth/Authenticate", r#"name: "root" password: "r""#).await;
+    let mut eve = Connection::open(server.address).await;
+    succeed(&mut eve, "Auth/Authenticate", r#"name: "eve" password: "e""#).await;
+    let mut stream = watch(&mut eve, &["b"]).await;
+    succeed(&mut root, "KV/Put", r#"key: "other""#).await;
+    succeed(&mut root, "Auth/UserChangePassword", r#"name: "eve" password: "e""#).await;
+    expect(&mut stream, "error 14").await;
+
+    succeed(&mut root, "Auth/AuthDisable", "").await;
+    let mut anonymous = Connection::open(server.address).await;
+    let mut stream = watch(&mut anonymous, &["b"]).await;
+    succeed(&mut anonymous, "KV/Put", r#"key: "other""#).await;
+    succeed(&mut anonymous, "Auth/AuthEnable", "").await;
+    expect(&mut stream, "error 14").await;
 }

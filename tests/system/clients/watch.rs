@@ -14,7 +14,7 @@ use super::workload::{HOT, QUIET_KEY};
 use crate::plan::machine_set::MachineId;
 use crate::{Result, ensure};
 
-/// The watch ID of a progress notification for the whole stream, and of a rejection.
+/// The watch ID of a response for the whole stream, such as a rejection.
 const ALL_WATCHES: i64 = -1;
 
 pub(crate) struct WatchStream {
@@ -114,9 +114,7 @@ impl Watch {
         let Some(cursor) = &mut self.cursor else { return Ok(()) };
         ensure!(epoch == cursor.epoch, "a watch got no error for the rollback of the data");
         self.is_resuming = false;
-        if response.events.is_empty() {
-            cursor.position = cursor.position.max(revision);
-        }
+        ensure!(!response.events.is_empty(), "a watch got an unrequested progress notification");
         cursor.on_events(clients, response.events)
     }
 

@@ -8,8 +8,8 @@
 //!   stream instead, because clients resume a closed stream, but never a rejected watch.
 //! - Some clients never resume a watch, so a stream stays open wherever etcd's would, unless its
 //!   login is withdrawn. A watch that loses its permission is canceled alone.
-//! - Before a stream is closed for its client to resume, each watch reports its progress. A client
-//!   would otherwise resume after its last event, which may have been compacted.
+//! - As in etcd, progress is reported only on request, and no fragment is empty: applications read
+//!   the first event of a response without checking that there is one.
 //! - Events are still sent after the client has half-closed the stream.
 //! - A progress response follows all events up to its revision and precedes all later ones. Its
 //!   revision is at least that of every response this node sent before the progress request.
@@ -124,12 +124,13 @@ struct Stream {
 }
 
 impl Stream {
-    /// Reports the progress of each watch, and returns the error that closes the stream.
+    /// Returns the error that closes the stream. Watches that requested progress notifications get
+    /// a final one, because their last event may have been compacted when they resume.
     fn close(&self, reason: impl Into<Status>) -> Boxed<'_, Result<()>> {
         let reason = reason.into();
         // Boxed, so that closing does not enlarge the future of every stream.
         Box::pin(async move {
-            for (id, watch) in &self.watches {
+            for (id, watch) in self.watches.iter().filter(|(_, watch)| watch.progress_notify) {
                 let ActiveWatch { watcher, from, .. } = &watch.watching;
                 let next = watcher.next_revision();
                 // A client would take the response for the last fragment of an incomplete revision.
@@ -531,7 +532,7 @@ impl SingleWatch {
         last: Revision,
     ) -> Result<ReadResult> {
         let last = self.large.as_ref().map_or(last, |(revision, _)| *revision);
-        let batch = match self.watching.watcher.read(reader, last) {
+        let mut batch = match self.watching.watcher.read(reader, last) {
             Ok(batch) => batch,
             Err(compacted) => return Ok(ReadResult::Compacted(compacted.oldest)),
         };
@@ -544,6 +545,9 @@ impl SingleWatch {
             let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
             return Ok(ReadResult::Large { revisions: first..=batch.until, events, bytes });
         }
+        if self.allows_fragments {
+            self.watching.watcher.maybe_end_fragments(reader, &mut batch);
+        }
         let fragment = batch.is_fragment;
         self.until = if fragment { Revision(batch.until.0 - 1) } else { batch.until };
         let frame = self.encode(call, id, &batch)?;
@@ -553,8 +557,7 @@ impl SingleWatch {
 
     /// Builds the response that a batch completes, or buffers the batch for that response.
     fn encode(&mut self, call: &Call, id: i64, batch: &ChangeBatch<'_>) -> Result<Option<Bytes>> {
-        let ends_fragments = self.allows_fragments && batch.ends_fragments;
-        if batch.changes.is_empty() && self.buffered.is_empty() && !ends_fragments {
+        if batch.changes.is_empty() && self.buffered.is_empty() {
             return Ok(None);
         }
         let events = batch.changes.iter().map(|change| RowEvent::of(change, self.has_previous));
