@@ -31,7 +31,7 @@ use std::time::Duration;
 use full_disk::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
 use harness::mounts::{
     BTRFS, EXT4, EXT4_METADATA_SIZE, EXT4_PACKED, FileSystem, LARGE_BLOCKS, Mount, TMPFS, XFS,
-    fill, run,
+    enter_new_mounts, fill, run,
 };
 use harness::storage::{SMALL_CACHE, SMALL_CACHE_BYTES, has_compressed_in_files};
 use harness::values::incompressible;
@@ -138,6 +138,11 @@ fn trial(
     test: impl FnOnce() -> Test + Send + 'static,
 ) -> Trial {
     Trial::ignorable_test(name, move || {
+        if needs.is_some()
+            && let Err(error) = enter_new_mounts()
+        {
+            return Ok(Completion::ignored_with(format!("no mount namespace: {error}")));
+        }
         if let Some(Err(reason)) = needs.map(FileSystem::probe) {
             return Ok(Completion::ignored_with(reason));
         }

@@ -67,6 +67,19 @@ impl FileSystem {
     }
 }
 
+/// Gives the calling thread, and the threads and processes that it starts, their own mounts.
+///
+/// Any other program that creates a mount namespace would otherwise get a copy of these mounts,
+/// which keeps their devices in use after they are unmounted.
+pub fn enter_new_mounts() -> std::io::Result<()> {
+    // SAFETY: the call takes no pointer, and moves only this thread.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0 {
+        return Err(std::io::Error::last_os_error());
+    }
+    run(Command::new("mount").args(["--make-rprivate", "/"]));
+    Ok(())
+}
+
 /// A mounted file system. Dropping it unmounts the file system.
 pub struct Mount {
     pub path: PathBuf,

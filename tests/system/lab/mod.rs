@@ -14,7 +14,7 @@ use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::mounts::run;
+use harness::mounts::{enter_new_mounts, run};
 
 use self::machine::Machine;
 use self::namespaces::NetworkNamespace;
@@ -34,7 +34,7 @@ pub(crate) struct Lab {
 impl Lab {
     /// Creates the lab in an empty directory, and moves the calling thread to its client host.
     pub(crate) fn enter(dir: &Path) -> io::Result<Lab> {
-        namespaces::enter_new_mounts()?;
+        enter_new_mounts()?;
         for (name, text) in [("hosts", ""), ("nsswitch.conf", "hosts: files\n")] {
             fs::write(dir.join(name), text)?;
             run(Command::new("mount")

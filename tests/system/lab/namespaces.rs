@@ -12,14 +12,6 @@ use harness::mounts::run;
 
 pub(super) const DEVICE: &str = "eth0";
 
-/// Gives the calling thread, and the threads and processes that it starts, their own mounts.
-pub(super) fn enter_new_mounts() -> io::Result<()> {
-    // SAFETY: the call takes no pointer, and moves only this thread.
-    check(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
-    run(Command::new("mount").args(["--make-rprivate", "/"]));
-    Ok(())
-}
-
 pub(super) struct NetworkNamespace(File);
 
 impl NetworkNamespace {
