@@ -91,7 +91,9 @@ class Cluster:
             self.add_user(name)
             self.call("auth/role/add", name=name, done="already exists")
             self.call("auth/user/grant", user=name, role=name)
-        for key in ("quiet", "busy", "login", "lease"):
+        self.add_user("streams")
+        self.call("auth/user/grant", user="streams", role="app")
+        for key in ("quiet", "busy", "login", "lease", "election", "bulk"):
             self.permit(key)
             self.put(key)
         self.call("auth/enable")
@@ -120,6 +122,7 @@ class Cluster:
         for member in members:
             flags = f"""--listen-peer-urls {url(member, 2380)} --bcrypt-cost 4
                 --listen-client-urls {url(member, 2379)} --auth-token {self.auth_token}
+                --watch-progress-notify-interval 2s
                 --advertise-client-urls {url(member, 2379)}""".split()
             with open(f"m{member}.log", "a") as log:
                 self.processes[member] = subprocess.Popen(
@@ -168,6 +171,9 @@ class Cluster:
 
     def put(self, key: str) -> int:
         return int(self.call("kv/put", key=encode(key))["header"]["revision"])
+
+    def delete_prefix(self, prefix: str) -> None:
+        self.call("kv/deleterange", key=encode(prefix), range_end=encode(prefix + "~"))
 
     def attach(self, key: str, lease: int) -> None:
         self.call("kv/put", key=encode(key), lease=str(lease), done="lease not found")

@@ -4,10 +4,12 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Event, Thread
+from typing import TypedDict
 
 from application import LANGUAGES, SUBJECTS, WATCHES, Application
 from cluster import Cluster
 from steps import STEPS, Step
+from streams import ResponseKinds, Streams
 
 # A subject that makes no progress for this many seconds on a healthy cluster has failed.
 TIMEOUT = 60
@@ -18,6 +20,11 @@ NOT_READY = "failed before the step"
 Failures = dict[str, str]
 
 
+class Outcome(TypedDict):
+    failures: Failures
+    responses: ResponseKinds
+
+
 class Scenario:
     def __init__(self, cluster: Cluster, installed: Path) -> None:
         self.cluster = cluster
@@ -25,12 +32,14 @@ class Scenario:
         self.applications: dict[str, Application] = {}
         self.is_done = Event()
 
-    def run(self) -> Iterator[tuple[Step, Failures]]:
+    def run(self) -> Iterator[tuple[Step, Outcome]]:
+        streams = Streams(self.installed)
         writer = Thread(target=self.write)
         writer.start()
         try:
             for step in STEPS:
                 self.prepare(step)
+                streams.await_open()
                 early = {it: f"{NOT_READY}: {reason}" for it, reason in self.failures().items()}
                 if step.compacts:
                     self.compact()
@@ -39,10 +48,13 @@ class Scenario:
                 self.await_keep_alives()
                 self.await_progress(*WATCHES, "login")
                 assert writer.is_alive(), "the busy key is no longer written"
-                yield step, self.failures() | early
+                streams.await_open()
+                failures = self.failures() | early
+                yield step, Outcome(failures=failures, responses=streams.take_kinds())
                 self.close_failed_applications()
         finally:
             self.is_done.set()
+            streams.close()
             for application in self.applications.values():
                 application.close()
             writer.join()
@@ -53,6 +65,10 @@ class Scenario:
 
     def prepare(self, step: Step) -> None:
         """Starts the missing applications, and verifies that everything works before the step."""
+        # The leader of the election resigns, and its successor proclaims a second value.
+        self.cluster.delete_prefix("election/")
+        self.cluster.put("election/leader")
+        self.cluster.put("election/leader")
         for language in LANGUAGES:
             if language not in self.applications:
                 self.applications[language] = Application(language, self.installed, self.cluster)

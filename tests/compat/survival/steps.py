@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cluster import MEMBERS, Cluster
+from cluster import MEMBERS, Cluster, encode
 
 
 @dataclass(frozen=True)
@@ -50,8 +50,21 @@ def restart_members(cluster: Cluster) -> None:
         cluster.start(member)
 
 
+def delete_many_keys(cluster: Cluster) -> None:
+    """Creates a revision with more changes than Quicraft examines for one watch response."""
+    for first in range(0, 10_000, 100):
+        keys = (encode(f"bulk/{number}") for number in range(first, first + 100))
+        cluster.call("kv/txn", success=[{"request_put": {"key": key}} for key in keys])
+    cluster.delete_prefix("bulk/")
+
+
+def set_password(cluster: Cluster) -> None:
+    cluster.call("auth/user/changepw", name="streams", password="secret")
+
+
 STEPS = (
     Step("compaction", lambda _: None),
+    Step("large revision", delete_many_keys),
     Step("leader transfer", transfer_leadership),
     Step("leader crash", crash_leader),
     Step("partition", partition, lease_ttl=75),
@@ -59,4 +72,5 @@ STEPS = (
     Step("restart after compaction", restart_members, lease_ttl=75),
     Step("permission gained", lambda cluster: cluster.permit("other"), lease_has_key=False),
     Step("user added", lambda cluster: cluster.add_user("other"), lease_has_key=False),
+    Step("password set", set_password, lease_has_key=False),
 )

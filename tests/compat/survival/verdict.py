@@ -20,6 +20,8 @@ FAILS_ON_ETCD = (
     "*-jwt: permission gained: node login",
     "*-jwt: user added: python login",
     "*-jwt: user added: node login",
+    "*-jwt: password set: python login",
+    "*-jwt: password set: node login",
 )
 
 
