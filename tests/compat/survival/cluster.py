@@ -117,7 +117,7 @@ class Cluster:
         self.start(*MEMBERS)
         assert self.put("busy") > before + 1_000_000, "the restore did not raise the revision"
 
-    def start(self, *members: int) -> None:
+    def spawn(self, *members: int) -> None:
         program = [self.quicraft, "etcd"] if self.quicraft else ["etcd"]
         for member in members:
             flags = f"""--listen-peer-urls {url(member, 2380)} --bcrypt-cost 4
@@ -128,6 +128,9 @@ class Cluster:
                 self.processes[member] = subprocess.Popen(
                     program + bootstrap_flags(member) + flags, stderr=log, group=GROUP_BASE + member
                 )
+
+    def start(self, *members: int) -> None:
+        self.spawn(*members)
         for member in members:
             self.catch_up(member)
 

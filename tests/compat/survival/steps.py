@@ -50,6 +50,15 @@ def restart_members(cluster: Cluster) -> None:
         cluster.start(member)
 
 
+def restart_cluster(cluster: Cluster) -> None:
+    cluster.elect(2)
+    cluster.close()
+    # The clients reconnect while m1 has no quorum.
+    cluster.spawn(1)
+    time.sleep(15)
+    cluster.start(2, 3)
+
+
 def delete_many_keys(cluster: Cluster) -> None:
     """Creates a revision with more changes than Quicraft examines for one watch response."""
     for first in range(0, 10_000, 100):
@@ -70,6 +79,7 @@ STEPS = (
     Step("partition", partition, lease_ttl=75),
     Step("restart", restart_members, compacts=False, lease_ttl=75),
     Step("restart after compaction", restart_members, lease_ttl=75),
+    Step("restart without a quorum", restart_cluster, compacts=False, lease_ttl=75),
     Step("permission gained", lambda cluster: cluster.permit("other"), lease_has_key=False),
     Step("user added", lambda cluster: cluster.add_user("other"), lease_has_key=False),
     Step("password set", set_password, lease_has_key=False),

@@ -39,6 +39,15 @@ async fn a_restarted_node_serves_reads_only_after_catching_up() {
         let response = client.call(method, request).await.unwrap();
         assert_eq!(response, "error 14: etcdserver: no leader\n", "{method}");
     }
+    for (method, request) in [
+        ("Watch/Watch", "1 create_request { key: \"k\" }"),
+        ("Lease/LeaseKeepAlive", "1 ID: 1"),
+        ("Election/Observe", "1 name: \"e\""),
+        ("Auth/Authenticate", "name: \"root\""),
+    ] {
+        let response = client.call(method, request).await.unwrap();
+        assert_eq!(response, "error 14: there is no connection available\n", "{method}");
+    }
     cluster.spawn(1);
     let response = until("a quorum", async || {
         let response = client.call("Maintenance/Status", "").await.unwrap();

@@ -85,8 +85,14 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     login::authenticate(call, request.headers(), accesses_keys(method)).await;
     let mut admitted = check_user(call, method)
         .inspect_err(|status| record_unauthenticated(call, method.name, status));
-    if admitted.is_ok() && !call.service().has_caught_up() && reports_revision(method) {
-        admitted = Box::pin(call.initial_catch_up()).await;
+    if !call.service().has_caught_up() && reports_revision(method) {
+        if admitted.is_ok() {
+            admitted = Box::pin(call.initial_catch_up()).await;
+        }
+        // A starting etcd does not respond at all, and `no leader` makes clients give up a stream.
+        if admitted.is_err() && reopens_stream(method) {
+            admitted = Err(Status::unavailable(NOT_SENT));
+        }
     }
     // Count the call as started only now: a disconnect above would leave it forever in progress.
     let recorder = CallRecorder::of(call, index);
@@ -100,6 +106,11 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
 /// Whether the response carries a revision, which must not regress across a restart.
 fn reports_revision(method: &Method) -> bool {
     ![HEALTH, CLUSTER].contains(&method.service) && method.name != "Snapshot"
+}
+
+/// Whether clients call the method to reopen a stream. They log in again before they do so.
+fn reopens_stream(method: &Method) -> bool {
+    ["Watch", "LeaseKeepAlive", "Observe", "Authenticate"].contains(&method.name)
 }
 
 fn accesses_keys(method: &Method) -> bool {
