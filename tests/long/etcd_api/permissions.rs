@@ -84,6 +84,27 @@ async fn a_node_authorizes_with_the_current_users_after_a_partition() {
 }
 
 #[tokio::test]
+async fn a_restarted_node_asks_for_a_login_only_once_it_can_serve_one() {
+    let mut cluster = Cluster::builder().size(2).settings("etcd_tls = \"off\"\n").prepare();
+    let address = free_address();
+    let start = async |cluster: &mut Cluster| {
+        cluster.spawn_with(0, &["--etcd-listen", &address.to_string()]);
+        until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
+    };
+    let put = async || Connection::open(address).await.call("KV/Put", "key: \"z\"").await.unwrap();
+    cluster.spawn(1);
+    start(&mut cluster).await;
+    cluster.leader().await;
+    enable_auth(address).await;
+    cluster.term(0).await;
+    cluster.kill9(1);
+    start(&mut cluster).await;
+    assert_eq!(put().await, "error 14: etcdserver: no leader\n");
+    cluster.spawn(1);
+    until("a rejection", async || put().await.contains("user name is empty").then_some(())).await;
+}
+
+#[tokio::test]
 async fn no_request_bypasses_user_permissions() {
     let (server, mut root) = start_with_auth().await;
     let mut eve = Connection::open(server.address).await;

@@ -85,14 +85,13 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     login::authenticate(call, request.headers(), accesses_keys(method)).await;
     let mut admitted = check_user(call, method)
         .inspect_err(|status| record_unauthenticated(call, method.name, status));
-    if !call.service().has_caught_up() && reports_revision(method) {
-        if admitted.is_ok() {
-            admitted = Box::pin(call.initial_catch_up()).await;
-        }
-        // A starting etcd does not respond at all, and `no leader` makes clients give up a stream.
-        if admitted.is_err() && reopens_stream(method) {
-            admitted = Err(Status::unavailable(NOT_SENT));
-        }
+    // A starting etcd does not respond at all. Clients give up a stream after `no leader`, and also
+    // if their token is rejected while they cannot log in again.
+    if !call.service().has_caught_up()
+        && reports_revision(method)
+        && let Err(status) = Box::pin(call.initial_catch_up()).await
+    {
+        admitted = Err(if reopens_stream(method) { Status::unavailable(NOT_SENT) } else { status });
     }
     // Count the call as started only now: a disconnect above would leave it forever in progress.
     let recorder = CallRecorder::of(call, index);
