@@ -42,6 +42,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft del --prefix user/  # shows the number of keys and asks first",
     "quicraft del --prefix user/ --yes",
     "quicraft scan --prefix user/ --limit 10",
+    "quicraft scan --prefix user/ --from user/bob --limit 10  # a later page",
     "quicraft scan --from a --to n --keys-only",
     "quicraft scan --prefix user/ --count",
     "quicraft scan --sort revision --reverse --limit 10  # most recently modified keys",

@@ -20,7 +20,7 @@ use crate::cli::console::{
 };
 use crate::client::{
     Client, Consistency, Filter, Keys, Row, ScanMode, ScanRequest, Sort, from_key, key, prefix,
-    range,
+    prefix_end, range,
 };
 use crate::config::{REVISION, count};
 
@@ -86,10 +86,10 @@ impl FilterArgs {
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ScanArgs {
     /// Same as --prefix
-    #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
+    #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
     pub(crate) start: Option<OsString>,
-    /// Only keys that start with PREFIX
-    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["from", "to"])]
+    /// Only keys that start with PREFIX; --from and --to narrow the range further
+    #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
     /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY")]
@@ -124,12 +124,12 @@ pub(crate) struct ScanArgs {
 
 impl ScanArgs {
     pub(crate) fn request(self) -> ScanRequest {
-        let keys = named_keys(None, self.prefix.or(self.start), self.from, self.to);
-        let (from, to) = keys.bounds();
+        let prefix = self.prefix.or(self.start).unwrap_or_default().into_vec();
+        let ends = [prefix_end(&prefix), self.to.map(OsString::into_vec)];
         let consistency = if self.local { Consistency::Local } else { Consistency::Linearizable };
         ScanRequest {
-            from: from.to_vec(),
-            to: to.map(<[u8]>::to_vec),
+            from: prefix.max(self.from.unwrap_or_default().into_vec()),
+            to: ends.into_iter().flatten().min(),
             limit: self.limit.unwrap_or(u64::MAX),
             sort: self.sort.sort(),
             reverse: self.reverse,

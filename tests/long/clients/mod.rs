@@ -8,6 +8,7 @@ mod lease_reads;
 mod leases;
 mod lock_commands;
 mod lock_queues;
+mod paging;
 mod sessions;
 pub(crate) mod watch;
 mod watch_streams;
