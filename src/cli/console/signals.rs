@@ -26,8 +26,17 @@ pub(crate) struct Signals(Vec<(Number, Signal)>);
 impl Signals {
     /// Installs the signal handlers. Must be called inside a Tokio runtime.
     pub(crate) fn new() -> io::Result<Signals> {
+        Signals::matching(|number| number != Number::HUP || !is_ignored(number))
+    }
+
+    /// Like [`Signals::new`], but all ignored signals stay ignored, as in a background job.
+    pub(crate) fn unless_ignored() -> io::Result<Signals> {
+        Signals::matching(|number| !is_ignored(number))
+    }
+
+    fn matching(is_handled: impl Fn(Number) -> bool) -> io::Result<Signals> {
         let all = [Number::INT, Number::QUIT, Number::TERM, Number::HUP].into_iter();
-        let all = all.filter(|number| *number != Number::HUP || !is_ignored(Number::HUP));
+        let all = all.filter(|number| is_handled(*number));
         Ok(Signals(all.map(|number| Ok((number, listen(number)?))).collect::<io::Result<_>>()?))
     }
 

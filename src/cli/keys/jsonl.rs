@@ -7,10 +7,11 @@
 //! An export reads a single revision. If an import contains a key twice, the later line wins. An
 //! import stops at the first line that fails and reports it; all earlier lines have been written.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
@@ -20,7 +21,8 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
 use crate::cli::console::{
-    Failure, Leased, Output, Result, Target, bytes_of, json_bytes, keys, source, write_rows,
+    Failure, Leased, Output, Result, Signals, Target, bytes_of, json_bytes, keys, source, stderr,
+    terminate_by, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
@@ -134,10 +136,36 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
 
 /// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
 pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -> Result {
+    // Handlers stay installed, so in the shell they would also affect the following commands.
+    let signals = if output.in_shell { None } else { Some(Signals::unless_ignored()?) };
+    let interrupted = async {
+        match signals {
+            Some(mut signals) => return Some(signals.recv().await.signal),
+            None if io::stdin().is_terminal() => drop(tokio::signal::ctrl_c().await),
+            None => std::future::pending().await,
+        }
+        None
+    };
+    let file = args.file.clone();
+    let mut writes = PendingWrites::new(client);
+    let signal = tokio::select! {
+        biased;
+        signal = interrupted => signal,
+        result = import_lines(args, &mut writes, output) => return result,
+    };
+    let failure = writes.interrupt(&file).await;
+    if let Some(signal) = signal {
+        stderr::error(&failure);
+        // A calling script stops only if the signal terminates this process.
+        terminate_by(signal);
+    }
+    Err(failure)
+}
+
+async fn import_lines(args: ImportArgs, writes: &mut PendingWrites<'_>, output: &Output) -> Result {
     let mut lines = args.lines(!output.in_shell)?;
     let mut leased = args.leased;
     let mut checked = 0_u64;
-    let mut writes = PendingWrites::new(client);
     let mut number = 0;
     let bad = loop {
         number += 1;
@@ -165,10 +193,12 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
         }
     };
     writes.drain(0).await;
+    // Ctrl-C also stops the writer of a pipe, which must not look like the end of the input.
+    tokio::task::yield_now().await;
     leased.report();
     let done = writes.done;
     // Report a failed write rather than an invalid input line, because the write's line came first.
-    let (line, before, cause) = match (writes.failed, bad) {
+    let (line, before, cause) = match (writes.failed.take(), bad) {
         (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
         (None, Some(reason)) => (number, done, Failure::usage(reason)),
         (None, None) if args.dry_run => {
@@ -208,6 +238,10 @@ struct PendingWrites<'a> {
     /// Total size of the keys and values in flight.
     bytes: usize,
     keys: HashSet<Vec<u8>>,
+    /// The line of each write that is in flight or has failed, by the number of earlier writes.
+    unacknowledged: BTreeMap<u64, u64>,
+    /// The line of the last write that was started.
+    last_line: u64,
     started: u64,
     done: u64,
     /// The failed write with the lowest line number so far, and its error.
@@ -226,7 +260,17 @@ impl PendingWrites<'_> {
     fn new(client: &Client) -> PendingWrites<'_> {
         let running = JoinSet::new();
         let keys = HashSet::new();
-        PendingWrites { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
+        PendingWrites {
+            client,
+            running,
+            bytes: 0,
+            keys,
+            unacknowledged: BTreeMap::new(),
+            last_line: 0,
+            started: 0,
+            done: 0,
+            failed: None,
+        }
     }
 
     /// Starts the write for one line, after any earlier write to the same key has completed.
@@ -245,10 +289,28 @@ impl PendingWrites<'_> {
         }
         self.keys.insert(key.clone());
         let pending = PendingWrite { line, before: self.started, bytes };
+        self.unacknowledged.insert(pending.before, line);
+        self.last_line = line;
         self.started += 1;
         self.bytes += bytes;
         let client = self.client.clone();
         self.running.spawn(async move { (pending, client.put(key, value).await) });
+    }
+
+    /// Reports the progress, without waiting for the writes in flight.
+    async fn interrupt(mut self, file: &Path) -> Failure {
+        self.drain(usize::MAX).await;
+        let imported = |count| format!("all earlier lines were imported ({count})");
+        let (line, rest) = match self.unacknowledged.pop_first() {
+            Some((before, line)) => {
+                let last = self.last_line;
+                (line, format!("{}, and the lines up to {last} may have been", imported(before)))
+            }
+            None if self.done == 0 => (1, "no lines were imported".to_owned()),
+            None => (self.last_line + 1, imported(self.done)),
+        };
+        let location = format!("{} line {line}", file.display());
+        Failure::At { location, cause: Box::new(Failure::interrupted()), rest }
     }
 
     /// Collects completed writes, waiting until at most `count` are in flight.
@@ -266,7 +328,10 @@ impl PendingWrites<'_> {
             };
             self.bytes -= pending.bytes;
             match written {
-                Ok(_) => self.done += 1,
+                Ok(_) => {
+                    self.unacknowledged.remove(&pending.before);
+                    self.done += 1;
+                }
                 Err(error) => {
                     if self.failed.as_ref().is_none_or(|(first, _)| pending.before < first.before) {
                         self.failed = Some((pending, error));
@@ -294,7 +359,7 @@ pub(super) struct Line {
 struct Fields {
     key: Option<Json>,
     value: Option<Json>,
-    lease: Option<IgnoredAny>,
+    lease: Option<Json>,
     // The metadata in the output of `scan -o json`, which the cluster assigns again.
     #[serde(rename = "revision")]
     _revision: Option<IgnoredAny>,
@@ -320,7 +385,12 @@ pub(super) fn parse(line: &[u8]) -> Result<Line, String> {
     if !key_is_valid(&key) {
         return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
     }
-    Ok(Line { key, value, has_lease: fields.lease.is_some() })
+    Ok(Line { key, value, has_lease: fields.lease.is_some_and(|id| !is_zero(&id)) })
+}
+
+/// Whether a lease ID is 0, which etcd's tools print for a key without a lease.
+fn is_zero(id: &Json) -> bool {
+    *id == 0 || id.as_str().is_some_and(|digits| digits.bytes().all(|digit| digit == b'0'))
 }
 
 /// Describes why a line does not have the form of [`Fields`].
@@ -375,6 +445,14 @@ fn conversion_hint(line: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lease_zero_means_no_lease() {
+        for (id, has_lease) in [("0", false), (r#""0""#, false), ("7", true), (r#""0a""#, true)] {
+            let line = format!(r#"{{"key": "a", "value": "1", "lease": {id}}}"#);
+            assert_eq!(parse(line.as_bytes()).unwrap().has_lease, has_lease, "{id}");
+        }
+    }
 
     #[test]
     fn a_salvaged_line_is_accepted() {

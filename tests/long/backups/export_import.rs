@@ -2,16 +2,20 @@
 //! skipped by default, because a copied lock key would have no owner and would never expire.
 
 use std::fs;
-use std::process::Output;
+use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use harness::documents;
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Error, prefix};
+use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {
     export_import_and_undelete_skip_leased_keys_and_report_the_count,
+    an_interrupted_import_reports_its_progress,
     a_time_resolves_to_a_revision_or_is_rejected,
     import_suggests_a_command_to_convert_other_formats,
     a_range_delete_prints_the_command_that_undoes_it,
@@ -171,5 +175,34 @@ async fn a_range_delete_prints_the_command_that_undoes_it(mode: Bootstrap) {
         let (_, text) =
             documents::run(&cluster.path(""), notes.trim().strip_prefix("to undo: ").unwrap());
         assert!(text.starts_with("1 key restored"), "{notes}{text}");
+    }
+}
+
+async fn an_interrupted_import_reports_its_progress(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    for (key, signal) in [("int", Signal::INT), ("term", Signal::TERM)] {
+        // The tests may run as a background job, which ignores SIGINT.
+        let mut command = cluster.command_of("env");
+        command.arg("--default-signal").arg(&cluster.binary).args(["import", "-"]);
+        let mut import = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut input = import.stdin.take().unwrap();
+        // Each write to a key waits for the previous one, so only the last can be in flight.
+        for value in 1..=3 {
+            writeln!(input, r#"{{"key": "{key}", "value": "{value}", "lease": 0}}"#).unwrap();
+        }
+        until("the last line", async || {
+            client.get(key).await.unwrap().filter(|it| it.bytes == "3")
+        })
+        .await;
+        kill_process(Pid::from_child(&import), signal).unwrap();
+        let output = import.wait_with_output().unwrap();
+        assert_eq!(output.status.signal(), Some(signal.as_raw()));
+        let (.., error) = outcome(output);
+        let reports = [
+            "line 4: interrupted; all earlier lines were imported (3)\n",
+            "line 3: interrupted; all earlier lines were imported (2), and the lines up to 3 may",
+        ];
+        assert!(reports.iter().any(|report| error.contains(report)), "{error}");
     }
 }
