@@ -55,6 +55,15 @@ pub const fn count<T: FromStr + ToString + Copy>(min: T, max: T) -> Bounds<T> {
     }
 }
 
+/// Parses a number that may have thousands separators, as on the status page.
+fn parse_grouped(text: &str) -> Option<u64> {
+    let Some((first, rest)) = text.split_once(',') else { return text.parse().ok() };
+    if !(1..=3).contains(&first.len()) || rest.split(',').any(|group| group.len() != 3) {
+        return None;
+    }
+    text.replace(',', "").parse().ok()
+}
+
 /// The format of a size in bytes, with an optional unit.
 pub const fn size<T: TryFrom<u64> + TryInto<u64> + Copy>(min: T, max: T) -> Bounds<T> {
     Bounds {
@@ -276,7 +285,7 @@ pub(super) const ADDRESS: CustomFormat<String> = CustomFormat {
     show: String::clone,
 };
 /// A store revision.
-pub const REVISION: Bounds<u64> = count(0, INDEX_MAX - 1);
+pub const REVISION: Bounds<u64> = Bounds { read: parse_grouped, ..count(0, INDEX_MAX - 1) };
 /// Revisions to skip on restore, bounded so that 1,000 restores cannot exhaust the revision space.
 pub const SKIPPED_REVISIONS: Bounds<u64> = count(0, INDEX_MAX >> 10);
 /// A command timeout.
@@ -317,6 +326,14 @@ mod tests {
             assert_eq!(parse_time(text), None, "{text}");
         }
         assert_eq!(parse_time("18446744073709551615s"), Some(Duration::from_secs(u64::MAX)));
+    }
+
+    #[test]
+    fn a_revision_may_have_commas_only_as_thousands_separators() {
+        assert_eq!(REVISION.read("1,234,567"), Some(1_234_567));
+        for text in ["1,2", ",123", "123,", "1234,567", "1,,234", "1,2345", "1,+23"] {
+            assert_eq!(REVISION.read(text), None, "{text}");
+        }
     }
 
     proptest! {

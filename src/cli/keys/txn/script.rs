@@ -27,7 +27,7 @@ use crate::client::{
     Action, Condition, Consistency, Keys, LeaseId, Put, Relation, ScanRequest, Txn, from_key, key,
     prefix, range,
 };
-use crate::config::LEASE_TTL;
+use crate::config::{LEASE_TTL, REVISION, ValueFormat};
 use crate::proto::limits::TXN_DEPTH_MAX;
 
 /// An incremental parser that builds a transaction line by line.
@@ -250,7 +250,8 @@ fn condition(words: Vec<OsString>, syntax: ValueSyntax) -> Result<Condition, Str
             let relation = relation(&next("an operator: =, !=, < or >")?.to_string_lossy())?;
             let operand = next("an operand")?;
             let number = || {
-                let number = operand.to_str().and_then(|text| text.parse::<u64>().ok());
+                let number =
+                    operand.to_str().and_then(|text| text.parse().ok().or(REVISION.read(text)));
                 number.ok_or_else(|| format!("{} is not a number", operand.to_string_lossy()))
             };
             match property {
