@@ -3,8 +3,9 @@
 //! Every member address is checked here when it is first accepted, whether it comes from the
 //! configuration, an operator, a joining node or a member's own announcement.
 
+use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use super::limits::CONTACT_BYTES_MAX;
 
@@ -63,6 +64,12 @@ pub fn check_address(address: &str) -> Result<(), Undialable> {
 /// The host of a `HOST:PORT` address, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Parses a `--host` argument, in which the brackets of an IPv6 address are optional.
+pub fn parse_host(host: &str) -> Result<String, Infallible> {
+    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    Ok(inner.filter(|ip| ip.parse::<Ipv6Addr>().is_ok()).unwrap_or(host).to_owned())
 }
 
 /// Whether the host of a `HOST:PORT` address is `localhost` or a loopback IP address.

@@ -163,6 +163,13 @@ pub(super) fn first_config(
             "--new and --token need the native port: remove client_listen = \"off\"".to_owned(),
         )
     })?;
+    if check_address(host).is_ok() {
+        return Err(Error::Invalid(format!(
+            "--host {host} must not include a port: use --host {}, and set the ports with \
+             --peer-listen and --client-listen",
+            host_of(host)
+        )));
+    }
     let listen = |key: &str, usual: &SocketAddr| {
         if config.is_given(key) { *usual } else { SocketAddr::new(listen_ip(host), usual.port()) }
     };

@@ -59,7 +59,7 @@ fn ip_like(model: IpAddr, host: &str, peer: IpAddr) -> IpAddr {
     let own = [peer, listen_ip(host)].into_iter().find(IpAddr::is_loopback);
     let loopback = own.unwrap_or(Ipv4Addr::LOCALHOST.into());
     if model.is_unspecified() {
-        return listen_ip(host);
+        return if model.is_ipv6() { listen_ip(host) } else { single_family_ip(host) };
     }
     if model.is_loopback() {
         return loopback;
@@ -68,9 +68,22 @@ fn ip_like(model: IpAddr, host: &str, peer: IpAddr) -> IpAddr {
     resolved.find(|addr| TcpListener::bind(addr).is_ok()).map_or(loopback, |addr| addr.ip())
 }
 
-/// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
-/// or `host` itself if it is a loopback address, so that several nodes can share one machine.
+/// Returns the IP on which a node reachable at `host` listens for its peers and native clients.
+/// `[::]` accepts IPv4 too, so it is used whenever other machines may resolve `host` to IPv6.
 pub fn listen_ip(host: &str) -> IpAddr {
+    let ip = single_family_ip(host);
+    // Many systems resolve their own name to loopback, which hides the addresses in the DNS.
+    let mut found = (host, 0).to_socket_addrs().into_iter().flatten();
+    let may_be_ipv6 = found.any(|address| address.is_ipv6() || address.ip().is_loopback());
+    if ip.is_unspecified() && may_be_ipv6 && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
+        return Ipv6Addr::UNSPECIFIED.into();
+    }
+    ip
+}
+
+/// Returns the wildcard address of the family of `host`, preferring IPv4, or `host` itself if it is
+/// a loopback address, so that several nodes can share one machine.
+fn single_family_ip(host: &str) -> IpAddr {
     if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
         return ip;
     }
@@ -156,6 +169,7 @@ mod tests {
         let wildcard = IpAddr::from(Ipv4Addr::UNSPECIFIED);
         let like = |model: &str, host| ip_like(model.parse().unwrap(), host, wildcard).to_string();
         assert_eq!(like("0.0.0.0", "10.0.0.2"), "0.0.0.0");
+        assert_eq!(like("0.0.0.0", "localhost"), "0.0.0.0");
         assert_eq!(like("127.0.0.1", "10.0.0.2"), "127.0.0.1");
         assert_eq!(like("10.0.0.1", "127.0.0.2"), "127.0.0.2");
     }

@@ -123,6 +123,7 @@ fn root_trials() -> Vec<Trial> {
         mount_namespaces::a_packaged_node_issues_certificates_unless_there_is_a_local_ca(),
         network_namespaces::a_loopback_member_serves_remote_clients_but_admits_no_node(),
         network_namespaces::machines_in_separate_namespaces_join_are_replaced_and_leave(),
+        network_namespaces::a_host_may_have_both_address_families_or_brackets(),
         network_namespaces::a_node_whose_machine_lost_its_address_says_so(),
         ownership::files_of_root_are_reported_with_a_chown_command_that_works().await,
         ownership::a_conversion_or_restore_by_root_keeps_the_owner_of_the_files().await,

@@ -117,3 +117,27 @@ pub(crate) fn a_node_whose_machine_lost_its_address_says_so() {
     let (ok, output) = run(&node.dir, &isolated("quicraft node --peer-listen 10.0.0.1:7101"));
     assert!(!ok && output.contains("this machine does not have that IP address"), "{output}");
 }
+
+pub(crate) fn a_host_may_have_both_address_families_or_brackets() {
+    // The first machine may resolve its own name differently from the other machines.
+    for own_hosts in [DUAL_STACK_HOSTS, "127.0.1.1 first\n"] {
+        let machines = Machines::isolated(3).unwrap();
+        for (number, hosts) in (1..).zip([own_hosts, DUAL_STACK_HOSTS, DUAL_STACK_HOSTS]) {
+            let dir = machines.machine(number);
+            fs::write(dir.join("hosts"), hosts).unwrap();
+            fs::write(dir.join("with-hosts"), WITH_HOSTS).unwrap();
+            let prefix = machines.exec_prefix(number);
+            assert!(run(&dir, &format!("{prefix}ip addr add fd00::{number}/64 dev eth0 nodad")).0);
+        }
+        let start = |number, line: &str| machines.start(number, &format!("sh with-hosts {line}"));
+        let first = start(1, "quicraft node --new --host first");
+        let second = start(2, &first.next);
+        let _third = start(3, &format!("{} --host '[fd00::3]'", second.next));
+        let list = format!("{}sh with-hosts quicraft member list", machines.exec_prefix(1));
+        run_until(&first.dir, &list, |list| voters(list) == 3);
+    }
+}
+
+const DUAL_STACK_HOSTS: &str = "10.0.0.1 first\nfd00::1 first\n";
+/// `ip netns exec` gives each command its own mounts.
+const WITH_HOSTS: &str = r#"mount --bind hosts /etc/hosts && exec "$@""#;

@@ -24,6 +24,7 @@ use crate::cli::console::{
 };
 use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
+use crate::proto::address::parse_host;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Settings};
 use crate::startup::{self, Intent, Launch, Obstacle, Prepare, SystemdNotifier, TokenJoin};
@@ -86,7 +87,7 @@ pub(crate) struct NodeArgs {
     force_new_cluster: bool,
     /// Address at which other machines reach this node; used on the first start with --new or
     /// --token
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
     host: Option<String>,
     /// Rejoin after data loss, as a new member that replaces the member with this name
     // Scripts append this flag to the command from `quicraft token node NAME`, which includes it.
@@ -120,10 +121,10 @@ pub(crate) struct NodeArgs {
     keys: NodeFlags,
 }
 
-/// Limits `-h` to the flags of a first deployment, and groups the other flags in `--help`.
+/// Limits `-h` to the flags that deploy or replace a node, and groups the other flags in `--help`.
 fn arrange_help(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
-        "init" | "new" | "host" | "join" | "token" | "check" | "config" => arg,
+        "init" | "new" | "host" | "join" | "token" | "rejoin" | "check" | "config" => arg,
         "name" | "data" | "certs" | "peer_listen" | "client_listen" => arg,
         "init_or_join" | "members_from" | "print_config" => arg.hide_short_help(true),
         _ if arg.get_help_heading().is_some() => arg.hide_short_help(true),
