@@ -46,11 +46,13 @@ pub(super) async fn print_join_command(overview: Arc<Overview>) {
         };
         // Print on another thread, because standard output may block.
         let printed = task::spawn_blocking(move || {
+            // Blank lines set the command apart from the log lines around it.
+            eprint_line("");
             eprint_line(
                 "To add a node, run this command on its machine within 1 hour (`quicraft token \
                  node` creates another token):",
             );
-            print_line(node_line(&pass, false))
+            print_line(node_line(&pass, false)).inspect(|()| eprint_line(""))
         });
         return drop(printed.await);
     }
