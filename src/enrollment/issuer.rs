@@ -36,6 +36,16 @@ impl Issuer {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the node has an intermediate CA. A CA rotation gives one to a running node.
+    pub fn has_signer(&self) -> bool {
+        has_signer(&self.certs)
+    }
+
+    /// The parameters of a certificate that is issued now.
+    pub(crate) fn terms(&self) -> IssueParams {
+        IssueParams::now(self.lifetime, true)
+    }
+
     /// Generates a join token that pins `signer`, the intermediate CA in the node's own chain.
     ///
     /// # Errors
@@ -45,7 +55,7 @@ impl Issuer {
         joins: JoinKind,
         signer: Option<&[u8]>,
     ) -> Result<JoinToken, String> {
-        let has_signer = has_signer(&self.certs);
+        let has_signer = self.has_signer();
         let signer = signer.filter(|_| has_signer && self.is_open.load(Ordering::Relaxed));
         let signer = signer.ok_or(if has_signer {
             "this node is not accepting join requests: restart it, and check its logs"
@@ -61,40 +71,36 @@ impl Issuer {
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn issue_files(
+    pub(crate) fn issue_files(
         &self,
         request: &Request,
         who: IdentityKind,
-        issued_at: SystemTime,
-        confined_at: Option<u64>,
+        terms: IssueParams,
     ) -> Result<Enrolled, String> {
         let is_node = matches!(who, IdentityKind::Node { .. });
         let hosts = if is_node { &request.hosts[..] } else { &[] };
-        let mut files = self.certify(who, hosts, &request.public_key, issued_at, confined_at)?;
+        let mut files = self.certify(who, hosts, &request.public_key, terms)?;
         if is_node {
             files.signer = Some((self.text("signer.ca.crt")?, self.text("signer.ca.key")?));
         }
         Ok(files)
     }
 
-    /// Issues a certificate with the given issue time, and returns it with the currently trusted
-    /// CAs. The requester must already be authenticated as this node or client. `confined_at` is
-    /// the auth revision at which a client is confined to key ranges.
+    /// Issues a certificate, and returns it with the currently trusted CAs. The requester must
+    /// already be authenticated as this node or client.
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn certify(
+    pub(crate) fn certify(
         &self,
         who: IdentityKind,
         hosts: &[String],
         public_key: &[u8],
-        issued_at: SystemTime,
-        confined_at: Option<u64>,
+        terms: IssueParams,
     ) -> Result<Enrolled, String> {
         let bad = |error: crate::pki::Error| error.to_string();
         let signer = Authority::load_signer(&self.certs).map_err(bad)?;
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
-        let terms = IssueParams { issued_at, confined_at, ..IssueParams::now(self.lifetime, true) };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
         let authorities = self.text(CA_CERT_FILE)?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
@@ -264,7 +270,7 @@ mod tests {
         let (_certs, issuer) = issuer();
         let (dir, key, request) = request(&issuer, None);
         let node = IdentityKind::Node { name: "n2".to_owned() };
-        let files = issuer.issue_files(&request, node.clone(), SystemTime::now(), None).unwrap();
+        let files = issuer.issue_files(&request, node.clone(), issuer.terms()).unwrap();
         assert!(files.signer.is_some());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "n2").unwrap();
@@ -272,7 +278,7 @@ mod tests {
         assert!(credentials.certificate().hosts.contains(&"10.0.0.2".to_owned()));
 
         let app = IdentityKind::Client { name: "app".to_owned(), role: Role::ReadOnly };
-        let files = issuer.issue_files(&request, app.clone(), SystemTime::now(), None).unwrap();
+        let files = issuer.issue_files(&request, app.clone(), issuer.terms()).unwrap();
         assert!(files.signer.is_none());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "app").unwrap();

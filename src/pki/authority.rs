@@ -4,12 +4,14 @@
 //! Files are written atomically. Private keys have mode 0600 and use ECDSA P-256, which every TLS
 //! implementation supports and verifies quickly.
 
+mod renewal;
+
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
@@ -22,7 +24,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{
-    CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
+    BACKDATE, CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
     SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
@@ -30,13 +32,13 @@ use super::files::{
     certificates_in, check_private, read, read_certificates, replace_file, replace_file_like,
 };
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
-use super::{CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject};
+use super::{
+    CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, key_date,
+};
 use crate::proto::address::is_host_name;
 use crate::unix_time::unix_ms;
 use crate::{disk, text};
 
-/// How far certificates are backdated, to tolerate machines whose clocks are behind.
-const BACKDATE: Duration = Duration::from_secs(3600);
 const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
 pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
@@ -93,13 +95,41 @@ pub(crate) struct IssueParams {
     pub(crate) enrolled_ms: Option<u64>,
     /// The auth revision at which a client is confined to key ranges, if it is.
     pub(crate) confined_at: Option<u64>,
+    /// The [date](key_date) of a node's key.
+    pub(crate) key_date_ms: Option<u64>,
 }
 
 impl IssueParams {
     /// Parameters for a certificate that is issued now.
     pub(crate) fn now(lifetime: Duration, renews: bool) -> IssueParams {
         let issued_at = SystemTime::now();
-        IssueParams { issued_at, lifetime, renews, enrolled_ms: None, confined_at: None }
+        IssueParams {
+            issued_at,
+            lifetime,
+            renews,
+            enrolled_ms: None,
+            confined_at: None,
+            key_date_ms: None,
+        }
+    }
+
+    /// Postdates the certificate if necessary, so that a revocation at this Unix time does not
+    /// cover it.
+    pub(crate) fn not_revoked_at(self, time_ms: u64) -> IssueParams {
+        let earliest = UNIX_EPOCH + Duration::from_millis(time_ms) + self.clock_margin();
+        IssueParams { issued_at: self.issued_at.max(earliest), ..self }
+    }
+
+    /// Dates a node's new key, which then retires all older certificates with the node's name.
+    pub(crate) fn with_key_date(self) -> IssueParams {
+        let issued_ms = unix_ms(self.issued_at - self.clock_margin());
+        let date_ms = issued_ms.min(self.enrolled_ms.unwrap_or(u64::MAX));
+        IssueParams { key_date_ms: Some(date_ms), ..self }
+    }
+
+    /// What [`Certificate::earliest_issue_ms`] subtracts from the issue time.
+    fn clock_margin(&self) -> Duration {
+        if self.renews { CLOCK_SKEW_MAX } else { Duration::ZERO }
     }
 }
 
@@ -219,6 +249,11 @@ impl Authority {
             let hint = ": choose another name, or replace it with --overwrite";
             refuse_existing(&[&certificate_path, &key_path], hint)?;
         }
+        let terms = match self.read_leaf(name) {
+            _ if !identity.is_node() => terms,
+            Ok((_, old)) => terms.replacing_key_of(&old),
+            Err(_) => terms.with_key_date(),
+        };
         let key = new_key()?;
         let certificate = self.sign(identity, hosts, terms, &key)?;
         self.check_trusted()?;
@@ -289,6 +324,9 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ClientAuth]
         };
         params.use_authority_key_identifier_extension = true;
+        if let Some(date_ms) = terms.key_date_ms {
+            params.custom_extensions.push(key_date::extension(date_ms, key.der_bytes()));
+        }
         Ok(params.signed_by(key, &self.issuer).map_err(issue_error)?.pem() + &self.chain)
     }
 
@@ -376,100 +414,6 @@ impl Authority {
         check_leaf_name(identity.name())?;
         let key = SubjectPublicKeyInfo::from_der(public_key).map_err(issue_error)?;
         self.sign(identity, hosts, terms, &key)
-    }
-
-    /// Replaces `NAME.crt` with a certificate that has the same identity, role and hosts and is
-    /// valid for `days` from now. Unless `with_new_key` is set, the key is reused and `NAME.key`
-    /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
-    /// Returns the path of the certificate.
-    ///
-    /// A revoked client stays revoked unless it gets a new key. A revoked node is admitted again,
-    /// because that is how nodes are added after a forced recovery.
-    ///
-    /// # Errors
-    /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
-    pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
-        self.renew_with(name, IssueParams::now(lifetime_of(days)?, false), with_new_key)
-    }
-
-    /// Like [`Authority::renew`], but every revocation of the old certificate covers the new one.
-    pub(crate) fn extend(
-        &self,
-        name: &str,
-        old: &Certificate,
-        days: u32,
-        with_new_key: bool,
-    ) -> Result<PathBuf, Error> {
-        let enrolled_ms = Some(old.earliest_issue_ms());
-        let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
-        self.renew_with(name, terms, with_new_key)
-    }
-
-    /// Like [`Authority::renew`], with explicit validity parameters.
-    pub(crate) fn renew_with(
-        &self,
-        name: &str,
-        terms: IssueParams,
-        with_new_key: bool,
-    ) -> Result<PathBuf, Error> {
-        self.reissue(name, terms, with_new_key, None)
-    }
-
-    /// Like [`Authority::renew_with`], but replaces the certificate's hosts if `hosts` is given.
-    pub(crate) fn reissue(
-        &self,
-        name: &str,
-        terms: IssueParams,
-        with_new_key: bool,
-        hosts: Option<&[String]>,
-    ) -> Result<PathBuf, Error> {
-        check_leaf_name(name)?;
-        let path = self.dir.join(format!("{name}.crt"));
-        let hint = format!(
-            "issue one with `quicraft cert node {name} --host HOST` or `quicraft cert client \
-             {name}`"
-        );
-        let der = read_certificates(&path, &hint)?.swap_remove(0);
-        let at = |problem| Error::Certificate { path: path.clone(), problem };
-        let old = Certificate::parse(&der).map_err(at)?;
-        let identity = old.identity().map_err(at)?;
-        if identity.cluster != self.cluster() || identity.name() != name {
-            let authority = self.dir.join(CA_CERT_FILE);
-            return Err(Error::Foreign { path, authority, left_out: String::new() });
-        }
-        self.check_trusted()?;
-        let key_path = self.dir.join(format!("{name}.key"));
-        let hosts = hosts.unwrap_or(&old.hosts);
-        // A certificate is dated ahead so that an earlier revocation does not cover it, and an
-        // automatic renewal must not fall behind that date.
-        let ahead = terms.issued_at..=terms.issued_at + CLOCK_SKEW_MAX;
-        let is_ahead = terms.renews && ahead.contains(&old.issued_at());
-        let issued_at = if is_ahead { old.issued_at() } else { terms.issued_at };
-        let enrolled_ms = if terms.renews {
-            old.enrolled_ms()
-        } else if identity.is_node() || with_new_key {
-            terms.enrolled_ms
-        } else {
-            Some(old.earliest_issue_ms())
-        };
-        let terms = IssueParams { issued_at, enrolled_ms, ..terms };
-        let certificate = if with_new_key {
-            let key = new_key()?;
-            let certificate = self.sign(identity, hosts, terms, &key)?;
-            back_up(&key_path, 0o600)?;
-            back_up(&path, 0o644)?;
-            replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
-            certificate
-        } else {
-            let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
-            let key = x509.public_key().raw;
-            let certificate = self.certify(identity, hosts, key, terms)?;
-            back_up(&path, 0o644)?;
-            certificate
-        };
-        replace_file(&path, 0o644, certificate.as_bytes())?;
-        sync_dir(&self.dir)?;
-        Ok(path)
     }
 }
 

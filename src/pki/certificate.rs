@@ -79,6 +79,12 @@ impl Certificate {
         issued_at.filter(is_plausible).unwrap_or(self.not_before)
     }
 
+    /// When the certificate was signed, to the second. Its issue time may be postdated.
+    #[cfg(feature = "server")]
+    pub(crate) fn signed_at(&self) -> SystemTime {
+        self.issued_at().min(self.not_before + BACKDATE)
+    }
+
     /// The earliest time at which the certificate may have been issued, in Unix milliseconds. A
     /// later revocation covers it. Allows for the clock of an issuing node being ahead.
     ///
@@ -262,6 +268,9 @@ pub(super) const SERIAL_BYTES_RENEWED: usize = 2 * SERIAL_TIME_BYTES + 7;
 /// The serial number length of a manually renewed certificate whose second timestamp is the
 /// earliest issue time of its predecessor. Older versions ignore both, and use `not_before`.
 pub(super) const SERIAL_BYTES_EXTENDED: usize = SERIAL_BYTES_RENEWED - 1;
+/// How far certificates are backdated, to tolerate machines whose clocks are behind.
+#[cfg(feature = "server")]
+pub(super) const BACKDATE: Duration = Duration::from_secs(3600);
 /// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -40,6 +40,8 @@ mod former_names;
 mod identity;
 #[cfg(feature = "server")]
 mod join_token;
+#[cfg(feature = "server")]
+mod key_date;
 mod revocation_lists;
 #[cfg(feature = "server")]
 mod rotation;
@@ -62,7 +64,7 @@ pub(crate) use self::{
     files::read,
     rotation::{
         Trusted, chains_to, distrust, has_next, id_of, issuing_authorities, newest_signer,
-        next_authority, promote_next, serial_bytes, trust, trusted, use_signer,
+        next_authority, promote_next, replace_node_keys, serial_bytes, trust, trusted, use_signer,
     },
 };
 #[cfg(feature = "server")]

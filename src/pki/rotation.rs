@@ -4,15 +4,16 @@
 //! completes on all nodes before the next step starts:
 //!
 //! 1. [`trust()`]: both CAs are trusted.
-//! 2. [`use_signer`]: an intermediate of the new CA issues all new certificates.
+//! 2. [`use_signer`]: an intermediate of the new CA issues all new certificates, and each node
+//!    replaces its key. Certificates are public, so a lost key must not be certified again.
 //! 3. [`distrust`]: the old CA is no longer trusted.
 //!
 //! Each step leaves the directory's files consistent, and can be repeated if it is interrupted.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -23,9 +24,10 @@ use super::files::{
     certificates_in, parse_certificates, read, read_certificates, replace_file, replace_file_like,
 };
 use super::{
-    Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Subject, Trust,
-    token_digest,
+    Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Identity, Subject,
+    Trust, token_digest,
 };
+use crate::unix_time::unix_ms;
 
 const NEXT: [&str; 2] = ["next.ca.crt", "next.ca.key"];
 const NEXT_SIGNER: [&str; 2] = ["next.signer.ca.crt", "next.signer.ca.key"];
@@ -54,6 +56,11 @@ impl Credentials {
     /// The IDs of the trusted CAs.
     pub(crate) fn authority_ids(&self) -> BTreeSet<String> {
         self.roots.iter().map(|der| id_of(der)).collect()
+    }
+
+    /// The Unix time at which a new revocation can be dropped: no certificate outlives its CA.
+    pub(crate) fn revocation_end_ms(&self) -> u64 {
+        self.authorities.iter().map(|it| unix_ms(it.not_after)).max().unwrap_or(u64::MAX)
     }
 
     /// The ID of the trusted CA to which a verified chain leads.
@@ -151,7 +158,7 @@ pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
     sync_dir(dir)
 }
 
-/// Switches to a new intermediate CA, and reissues node `name`'s certificate for the same key.
+/// Switches to a new intermediate CA, and gives node `name` a new key and certificate.
 ///
 /// # Errors
 /// [`Error`] if the intermediate's root CA is not trusted, or if the files cannot be written.
@@ -172,21 +179,37 @@ pub(crate) fn use_signer(
     replace_file_like(&dir.join(next_key), &dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
     let signer = Authority::load_signer_from(dir, next, next_key)?;
     let old = Credentials::load(dir, name)?;
-    let hosts = &old.certificate().hosts;
-    // Revocation goes by issue time, so an earlier time could make the new certificate revoked.
-    let issued_at = SystemTime::now().max(old.certificate().issued_at());
-    let renews = old.certificate().is_auto_renewed();
-    let enrolled_ms = old.certificate().enrolled_ms().filter(|_| renews);
-    let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms, confined_at: None };
-    let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
+    let terms = IssueParams::now(lifetime, true);
+    // This certificate only shows that the node trusts the intermediate CA. It is never stored.
+    let trial = signer.certify(old.identity(), &[], &old.public_key(), terms)?;
     let authorities = read(&dir.join(CA_CERT_FILE), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;
-    Credentials::from_pem(authorities, &own, key)?;
+    Credentials::from_pem(authorities, trial, key)?;
     for (from, to) in [(next, SIGNER_CERTIFICATE), (next_key, SIGNER_KEY)] {
         fs::rename(dir.join(from), dir.join(to)).map_err(Error::io("replace", &dir.join(to)))?;
     }
-    replace_file(&dir.join(format!("{name}.crt")), 0o644, own.as_bytes())?;
-    sync_dir(dir)
+    signer.renew_with(name, terms, true).map(drop)
+}
+
+/// Replaces the operator's copies of node keys among the certificate `files` in `dir`, unless the
+/// newest CA has issued them, so that no later renewal certifies a key from before the rotation.
+///
+/// # Errors
+/// [`Error`] if the root CA's key is not in the directory, or if the files cannot be written.
+pub(crate) fn replace_node_keys(dir: &Path, files: &[PathBuf]) -> Result<(), Error> {
+    let authority = newest_root(dir)?;
+    for file in files {
+        // The directory may also hold the files of an external CA.
+        let Ok(chain) = read_certificates(file, HINT) else { continue };
+        let Ok(certificate) = Certificate::parse(&chain[0]) else { continue };
+        let name = file.file_stem().unwrap_or_default().to_string_lossy();
+        if certificate.identity() == Ok(&Identity::node(authority.cluster(), &name))
+            && !chains_to(&authority.certificate, &chain)
+        {
+            authority.renew(&name, certificate.lifetime_days(), true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the ID and certificate of the new CA in the operator's directory, creating the CA if
@@ -221,9 +244,13 @@ pub(crate) fn has_next(dir: &Path) -> bool {
 /// # Errors
 /// [`Error`] if the root CA's key is not in the directory.
 pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> {
-    let [certificate, key] = if has_next(dir) { NEXT } else { [CA_CERT_FILE, CA_KEY_FILE] };
-    let authority = Authority::load_from(dir, certificate, key)?;
+    let authority = newest_root(dir)?;
     Ok((id_of(&authority.certificate), authority.generate_signer()?))
+}
+
+fn newest_root(dir: &Path) -> Result<Authority, Error> {
+    let [certificate, key] = if has_next(dir) { NEXT } else { [CA_CERT_FILE, CA_KEY_FILE] };
+    Authority::load_from(dir, certificate, key)
 }
 
 /// Makes the new CA the current one. The old CA's key is kept as `ca.key.old`.

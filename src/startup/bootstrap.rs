@@ -39,7 +39,11 @@ pub fn bootstrap(settings: &Settings) -> Result {
 
 /// Performs [`Action::Bootstrap`].
 pub(super) fn create_member(settings: &Settings) -> Result {
-    Ok(node::init(&server::load_options(settings)?, Bootstrap::of(initial_members(settings)))?)
+    node::init(&server::load_options(settings)?, Bootstrap::of(initial_members(settings)))?;
+    if let Some(date_ms) = server::load_credentials(settings)?.key_date_ms() {
+        datadir::mark_first_key(&settings.data, date_ms)?;
+    }
+    Ok(())
 }
 
 pub(super) fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {

@@ -51,9 +51,7 @@ pub(super) fn plan_successor(
         let credentials = load_credentials(settings)?;
         new.members.insert(NodeId(own_member(settings)?.id), settings.name.clone());
         new.rebase.keeps_ca = old.cluster == pki::cluster_id(&credentials.identity().cluster);
-        // No certificate outlives its CA, so the revocations can expire with the CA.
-        let ends = credentials.authorities().iter().map(|authority| authority.not_after);
-        let until_ms = ends.max().map_or(u64::MAX, |end| unix_us(end) / 1000);
+        let until_ms = credentials.revocation_end_ms();
         let own_ms = credentials.certificate().earliest_issue_ms();
         for (name, before_ms) in [(ALL_NODES, now_ms), (&*settings.name, own_ms)] {
             let owner = CertificateOwner { is_node: true, name: name.to_owned() };

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::cert::certificates_in;
 use super::client::known_clients;
 use super::snapshot::time_text;
 use crate::cli::console::{
@@ -33,7 +34,7 @@ pub(crate) enum CaCommand {
     ///
     /// The new CA's private key is stored in the certificate directory as next.ca.key.
     Add,
-    /// Step 2: issue all certificates from the new CA
+    /// Step 2: issue all certificates from the new CA, and replace the nodes' private keys
     Use(StepArgs),
     /// Step 3: stop trusting the old CA
     Drop(StepArgs),
@@ -71,8 +72,8 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
-                // Finish an interrupted `ca use` by renaming next.ca.key to ca.key.
-                pki::promote_next(certs)?;
+                // `ca use` was interrupted.
+                adopt_next_ca(certs)?;
             }
         }
         let rotation = Rotation { client, limit, members, certs, name };
@@ -84,6 +85,12 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
         };
         output.line(|| done.clone(), || json!({"done": done}))
     })
+}
+
+/// Switches the operator's directory to the new CA, once all nodes use it.
+fn adopt_next_ca(certs: &Path) -> Result {
+    pki::replace_node_keys(certs, &certificates_in(certs)?)?;
+    Ok(pki::promote_next(certs)?)
 }
 
 /// The state needed to run one step of a CA rotation.
@@ -230,11 +237,11 @@ impl Rotation<'_> {
             self.apply_step(&step, |state| state.own == id).await?;
         }
         self.renew().await?;
-        pki::promote_next(certs)?;
+        adopt_next_ca(certs)?;
         eprint_line(
-            "Each node now holds an intermediate CA key that can issue certificates: \
-             certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
-             issued by the old CA.",
+            "Each node has replaced its private key, and holds an intermediate CA key that can \
+             issue certificates: certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates \
+             all certificates issued by the old CA.",
         );
         Ok(format!("CA {id} now issues all certificates"))
     }
@@ -389,7 +396,9 @@ fn print_status(survey: &Survey) -> Result {
             ALL_NODES => "all other nodes".to_owned(),
             name => format!("{kind} {name}"),
         };
-        print_line(format!("revoked: {owner}, issued before {}", time_text(it.before_ms)))
+        let is_member = it.owner.is_node && survey.iter().any(|(name, _)| *name == it.owner.name);
+        let note = if is_member { " (earlier keys of this member)" } else { "" };
+        print_line(format!("revoked: {owner}, issued before {}{note}", time_text(it.before_ms)))
     })
 }
 

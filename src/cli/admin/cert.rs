@@ -324,7 +324,7 @@ fn read(path: &Path) -> Result<Vec<Certificate>, Error> {
     found.iter().map(|der| Certificate::parse(der).map_err(at)).collect()
 }
 
-fn certificates_in(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn certificates_in(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,

@@ -75,8 +75,8 @@ impl<'a> Acceptance<'a> {
         if !new.is_own || record.authority.as_ref() == Some(&new.id) {
             return false;
         }
-        // Issue times are rounded down to seconds.
-        let switched_at = self.credentials.certificate().issued_at() + Duration::from_secs(1);
+        // Signing times are rounded down to seconds.
+        let switched_at = self.credentials.certificate().signed_at() + Duration::from_secs(1);
         let seen_at = UNIX_EPOCH + Duration::from_millis(record.last_seen_ms.unwrap_or(0));
         match record.issuer {
             CertificateIssuer::External => false,

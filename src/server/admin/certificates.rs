@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::acceptance::revoked_before;
 use super::join_tokens::join_tokens;
 use crate::auth::{Access, Verb};
-use crate::pki::{IdentityKind, check_name};
+use crate::pki::{IdentityKind, IssueParams, check_name};
 use crate::proto::certificate_use::CertificateIssuer;
 use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
 use crate::proto::client::Refusal;
@@ -70,7 +70,9 @@ pub(crate) async fn renew_certificate(
     let shared = Arc::clone(service);
     let who = caller.identity.who.clone();
     let new = task::spawn_blocking(move || {
-        shared.enrollment.issuer.certify(who, &[], &public_key, issued_at, confined_at)
+        let issuer = &shared.enrollment.issuer;
+        let terms = IssueParams { issued_at, confined_at, ..issuer.terms() };
+        issuer.certify(who, &[], &public_key, terms)
     });
     let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
     service.enrollment.seen.issued(&new.certificate, Some(presented), &service.credentials());
@@ -107,7 +109,7 @@ pub(crate) async fn revoke_certificates(
     let CertificateOwner { is_node, name } = &owner;
     if *is_node && service.members().iter().any(|member| member.name == *name) {
         return Err(invalid(format!(
-            "{name} is a member: use `quicraft member remove {name}` to revoke its access"
+            "{name} is a member: run `quicraft member remove {name}` first"
         )));
     }
     if !is_node && !caller.identity.is_node() && caller.identity.name() == name {
@@ -115,10 +117,7 @@ pub(crate) async fn revoke_certificates(
             "{name} cannot revoke its own access: use another administrator's certificate"
         )));
     }
-    let credentials = service.credentials();
-    // No certificate outlives its CA, so the revocation can expire with the CA.
-    let ends = credentials.authorities().iter().map(|authority| authority.not_after);
-    let until_ms = ends.max().map_or(u64::MAX, unix_ms);
+    let until_ms = service.credentials().revocation_end_ms();
     // Revoke twice: the owner can still renew its certificate until the first revocation is
     // committed, and the second revocation covers a certificate renewed in that interval.
     for _ in 0..2 {

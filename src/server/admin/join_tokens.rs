@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::acceptance::revoked_before;
 use super::grants;
 use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
-use crate::pki::{CLOCK_SKEW_MAX, IdentityKind, JoinKind, Role, check_leaf_name, token_digest};
+use crate::pki::{IdentityKind, JoinKind, Role, check_leaf_name, token_digest};
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -23,6 +23,7 @@ use crate::server::activity::wall_clock_ms;
 use crate::server::audit::actions::grantee;
 use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
+use crate::unix_time::unix_ms;
 
 /// Creates a join token for a client with this role, or for a node if there is no role. The
 /// token is revoked together with `creator`, or belongs to this node if there is none.
@@ -64,6 +65,9 @@ async fn create_token(
     if let Some(creator) = creator {
         // A leader of an older version does not authorize the write below.
         service.confirm_access(creator).await?;
+    } else if service.unrecorded_key_date_ms().is_some() {
+        // The revocation of this node's earlier keys would also revoke its token.
+        return Err(Refusal::BUSY);
     }
     let id = service.node_id();
     let own = service.members().into_iter().find(|member| member.id == id);
@@ -209,18 +213,24 @@ pub(crate) async fn revoke_token(
 pub(crate) async fn enroll(service: &Service, request: &Request) -> Result<EnrollResponse, String> {
     check_clock(request)?;
     // Take the issue time first, so that a concurrent revocation covers this certificate.
-    let started = SystemTime::now();
+    let mut terms = service.enrollment.issuer.terms();
     let (who, revoked) = redeem(service, request, Instant::now() + TIMEOUT, false).await?;
     // Date the certificate after any earlier revocation, regardless of clock skew.
-    let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
+    let revoked_ms = revoked.map_or(0, unix_ms);
+    let members = service.members();
+    if matches!(&who, IdentityKind::Node { name } if members.iter().any(|it| it.name == *name)) {
+        // The node replaces a member, or has a removed name that was just added again.
+        terms = terms.not_revoked_at(unix_ms(terms.issued_at).max(revoked_ms + 1)).with_key_date();
+    } else {
+        terms = terms.not_revoked_at(revoked_ms);
+    }
     let metadata = service.metadata().ok_or(LEADERLESS)?;
     let is_confined =
         matches!(&who, IdentityKind::Client { name, .. } if metadata.confinements.contains(name));
-    let confined_at = is_confined.then_some(metadata.revision);
-    let files = service.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
+    terms.confined_at = is_confined.then_some(metadata.revision);
+    let files = service.enrollment.issuer.issue_files(request, who, terms)?;
     service.enrollment.seen.issued(&files.certificate, None, &service.credentials());
     service.replicate_certificates().await;
-    let members = service.members();
     let endpoints = members.into_iter().map(|member| member.client_address).collect();
     Ok(EnrollResponse { files, endpoints })
 }

@@ -149,6 +149,13 @@ impl CertificateWatcher {
             return Ok(());
         }
         let new = new.revoking(Arc::clone(&self.revocations.borrow()));
+        if new.trust.has_revoked(new.certificate()) {
+            let name = &self.settings.name;
+            return Err(format!(
+                "the cluster has revoked this {name}.crt: run `quicraft cert renew {name} \
+                 --new-key` where ca.key is stored, and copy both files before {name} restarts"
+            ));
+        }
         self.install(&new)?;
         let days = counted(days_left(new.not_after()).max(0).unsigned_abs(), "day");
         tracing::info!("reloaded certificates; this node's certificate expires in {days}");

@@ -76,6 +76,7 @@ impl Service {
             dial_back: DialBack::new(peer_endpoint, &settings.members),
             seen: Default::default(),
             listeners: node_joins::listeners(settings),
+            first_key_date_ms: crate::datadir::first_key_date_ms(&settings.data),
         };
         Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),

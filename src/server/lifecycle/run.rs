@@ -34,7 +34,7 @@ use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{accept, addresses, intake, predecessors, reports};
-use crate::server::service::{audit, dictionaries, seen_writer, urls};
+use crate::server::service::{audit, dictionaries, earlier_keys, seen_writer, urls};
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::{self, snapshot};
@@ -201,6 +201,7 @@ fn spawn_background(
         Box::pin(addresses::watch_own(Arc::clone(service), own_member(settings)?.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(seen_writer::run(Arc::clone(service))),
+        Box::pin(earlier_keys::run(Arc::clone(service))),
         Box::pin(predecessors::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(backups::run(Arc::clone(service))),

@@ -21,6 +21,7 @@ pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod confinement;
 pub(super) mod dictionaries;
+pub(super) mod earlier_keys;
 pub(super) mod etcd_ids;
 pub(super) mod former_data;
 pub(super) mod inbox;
@@ -149,6 +150,8 @@ pub struct EnrollmentServices {
     pub seen: SeenCertificates,
     /// The listeners that joining nodes adopt.
     pub(crate) listeners: Listeners,
+    /// The date of the key with which this node bootstrapped the cluster, if it did.
+    pub(crate) first_key_date_ms: Option<u64>,
 }
 
 /// The port and the tokens with which browsers access the status page.

@@ -10,7 +10,7 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use crate::datadir::{self, Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
-use crate::pki::{self, Authority, Credentials, IssueParams};
+use crate::pki::{self, Authority, Credentials};
 use crate::proto::level::Levels;
 use crate::proto::mode::Mode;
 use crate::quic::EtcdPeers;
@@ -85,19 +85,23 @@ pub(crate) fn etcd_peers(
 pub fn renew_if_invalid(settings: &Settings) -> Result<(), Error> {
     if needs_renewal(settings) {
         let path = renew(settings)?;
-        tracing::info!("renewed {}, which was not valid at the current time", path.display());
+        tracing::info!(
+            "renewed {}, which was not valid at the current time or for its key",
+            path.display()
+        );
     }
     Ok(())
 }
 
-/// Whether the node has the intermediate CA's key, and its certificate has expired or was issued
-/// while the clock was ahead. False if the CA itself is not valid at the current time.
+/// Whether the node has the intermediate CA's key, and its certificate has expired, was issued
+/// while the clock was ahead, or is for another key. False if the CA itself is not valid now.
 pub(crate) fn needs_renewal(settings: &Settings) -> bool {
     let Settings { certs, name, .. } = settings;
     pki::has_signer(certs)
         && matches!(
             Credentials::load(certs, name),
-            Err(pki::Error::Expired { path, .. } | pki::Error::NotYetValid { path, .. })
+            Err(pki::Error::Expired { path, .. } | pki::Error::NotYetValid { path, .. }
+                | pki::Error::KeyMismatch { certificate: path, .. })
                 if path == certs.join(format!("{name}.crt"))
         )
 }
@@ -107,8 +111,7 @@ pub(crate) fn needs_renewal(settings: &Settings) -> bool {
 /// # Errors
 /// See [`Authority::renew`].
 pub(crate) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
-    let terms = IssueParams::now(settings.certificate_life, true);
-    Authority::load_signer(&settings.certs)?.renew_with(&settings.name, terms, false)
+    Authority::load_signer(&settings.certs)?.renew_own(&settings.name, settings.certificate_life)
 }
 
 /// Rejects a data directory on a read-only file system.

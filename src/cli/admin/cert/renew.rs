@@ -24,7 +24,9 @@ use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
 use super::{certificates_in, read, short_validity_warning};
-use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
+use crate::cli::console::{
+    ClientFlags, Explicit, ExplicitParser, Failure, Output, Result, Signals, eprint_line, runtime,
+};
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
@@ -33,7 +35,7 @@ use crate::pki::{
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
 use crate::proto::users::{Revocation, Revocations, revocation_of};
-use crate::text::sanitize_line;
+use crate::text::{counted, sanitize_line};
 
 /// Arguments of `quicraft cert renew`.
 #[derive(Clone, Debug, Args)]
@@ -47,10 +49,13 @@ pub(crate) struct RenewArgs {
     /// Keep running, and renew the certificate whenever it is due
     #[arg(long)]
     watch: bool,
-    /// Days until the new certificate expires; needs the CA key
-    #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
-    days: u32,
-    /// Also generate a new private key; needs the CA key
+    /// Days until the new certificate expires; needs the CA key. Without it, --all keeps the
+    /// lifetime of each certificate
+    #[arg(long, default_value = LEAF_DAYS_DEFAULT.to_string())]
+    #[arg(value_parser = ExplicitParser(count(1, AUTHORITY_DAYS)))]
+    days: Explicit<u32>,
+    /// Also generate a new private key; needs the CA key. Once a node runs with it, the node's
+    /// earlier certificates are revoked
     #[arg(long, conflicts_with = "watch")]
     new_key: bool,
     /// Command to run after each renewal, without a shell; it is retried if it fails
@@ -80,6 +85,7 @@ pub(super) fn run(args: &RenewArgs) -> Result {
                 printed = printed.and_then(|()| renewal.print());
             }
             renewals[0].print_advice();
+            renewals.iter().filter_map(Renewal::lifetime_warning).for_each(eprint_line);
             reload.run_with_retries().await.and(printed)
         };
         let done = tokio::select! {
@@ -96,6 +102,8 @@ struct Renewal<'a> {
     args: &'a RenewArgs,
     name: String,
     is_by_cluster: bool,
+    /// The lifetime of a certificate that is signed with the CA key.
+    days: u32,
 }
 
 impl Renewal<'_> {
@@ -103,7 +111,8 @@ impl Renewal<'_> {
         let dir = &args.cluster.certs;
         let name = args.name.clone().map_or_else(|| args.cluster.name(), Ok)?;
         pki::check_name(&name).map_err(pki::Error::from)?;
-        let mut renewal = Renewal { args, name, is_by_cluster: false };
+        let days = args.days.0.unwrap_or(LEAF_DAYS_DEFAULT);
+        let mut renewal = Renewal { args, name, is_by_cluster: false, days };
         let has_ca_key = pki::has_signer(dir) || dir.join(CA_KEY_FILE).exists();
         if has_ca_key && args.name.is_some() && !args.watch {
             return Ok(renewal);
@@ -124,7 +133,7 @@ impl Renewal<'_> {
                 dir.display()
             )));
         }
-        if is_automatic && (args.new_key || args.days != LEAF_DAYS_DEFAULT) {
+        if is_automatic && (args.new_key || days != LEAF_DAYS_DEFAULT) {
             return Err(Failure::usage(format!(
                 "--days and --new-key do not apply: the cluster renews the certificate of {name} \
                  for the same key, with the lifetime in certificate_life"
@@ -148,7 +157,9 @@ impl Renewal<'_> {
                 certificates => certificates?.swap_remove(0),
             };
             let Ok(identity) = certificate.identity() else { continue };
-            let renewal = Renewal { args, name: identity.name().to_owned(), is_by_cluster: false };
+            let name = identity.name().to_owned();
+            let days = args.days.0.unwrap_or(certificate.lifetime_days());
+            let renewal = Renewal { args, name, is_by_cluster: false, days };
             if identity.cluster != authority.cluster() || renewal.path() != file {
                 eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
             } else if !certificate.is_auto_renewed() {
@@ -191,12 +202,12 @@ impl Renewal<'_> {
 
     /// Renews the certificate with the CA key in the certificate directory.
     fn sign(&self) -> Result {
-        let RenewArgs { all, watch, days, new_key, cluster, .. } = self.args;
+        let RenewArgs { all, watch, new_key, cluster, .. } = self.args;
         let authority = Authority::load(&cluster.certs)?;
         if *all || *watch {
-            authority.extend(&self.name, &read(&self.path())?[0], *days, *new_key)?;
+            authority.extend(&self.name, self.days, *new_key)?;
         } else {
-            authority.renew(&self.name, *days, *new_key)?;
+            authority.renew(&self.name, self.days, *new_key)?;
         }
         Ok(())
     }
@@ -227,14 +238,30 @@ impl Renewal<'_> {
         ));
         if !self.args.all && !self.args.new_key {
             let owner = read(&self.path()).ok().and_then(|chain| chain.first()?.owner());
-            let effect = if owner.is_some_and(|owner| owner.is_node) {
-                "its old key is now valid again: use --new-key if that key is compromised"
+            eprint_line(if owner.is_some_and(|owner| owner.is_node) {
+                format!(
+                    "The key of {name} stays valid, and is valid again if it was revoked: use \
+                     --new-key to retire it."
+                )
             } else {
-                "it stays revoked: use --new-key to admit it again"
-            };
-            eprint_line(format_args!("If {name} was revoked, {effect}."));
+                format!("If {name} was revoked, it stays revoked: use --new-key to admit it again.")
+            });
         }
-        short_validity_warning(&self.path(), self.args.days).into_iter().for_each(eprint_line);
+    }
+
+    /// A warning if the new certificate expires earlier than the user may expect.
+    fn lifetime_warning(&self) -> Option<String> {
+        let Renewal { args, name, days, .. } = self;
+        if self.is_by_cluster {
+            return None;
+        }
+        if args.days.0.is_none() && *days < LEAF_DAYS_DEFAULT {
+            return Some(format!(
+                "{name}.crt keeps its lifetime of {}. For a year, run `quicraft cert renew {name}`.",
+                counted(u64::from(*days), "day")
+            ));
+        }
+        short_validity_warning(&self.path(), *days)
     }
 
     /// Keeps the certificate fresh, and notifies `changed` when the files change. Returns only if

@@ -36,7 +36,12 @@ fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
     cert(dir, &["client", "app", "--days", "4"]).unwrap();
     fs::copy(dir.join("app.crt"), dir.join("copy.crt")).unwrap();
     assert!(cert(dir, &["renew", "n1", "--all"]).is_err());
+    cert(dir, &["client", "old", "--days", "3000"]).unwrap();
     cert(dir, &["renew", "--all"]).unwrap();
+    let days = |file: &str| read(&dir.join(file)).unwrap()[0].lifetime_days();
+    assert_eq!(["n1.crt", "app.crt", "old.crt"].map(days), [4, 4, 3000]);
+    fs::remove_file(dir.join("old.crt")).unwrap();
+    cert(dir, &["renew", "--all", "--days", "365"]).unwrap();
     let shown = cert(dir, &["show"]).unwrap();
     let renewed: Vec<&str> = shown.lines().filter(|row| row.contains("(364 days")).collect();
     assert!(matches!(renewed[..], [a, b] if a.contains("app.crt") && b.contains("n1.")), "{shown}");
@@ -56,7 +61,7 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
         authority.issue(&identity, &[], terms, false).unwrap();
     }
     let load = || ["n1.crt", "app.crt"].map(|file| read(&dir.join(file)).unwrap().remove(0));
-    let first_ms = load()[0].earliest_issue_ms();
+    let revoked_ms = load()[0].earliest_issue_ms() + 1000;
     for (line, covered) in [
         ("renew app", [true, true]),
         // Without a client certificate, the command cannot read the revocations.
@@ -66,7 +71,7 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
         ("renew app --new-key", [false, false]),
     ] {
         cert(dir, &Vec::from_iter(line.split(' '))).unwrap();
-        assert_eq!(load().map(|it| it.earliest_issue_ms() == first_ms), covered, "{line}");
+        assert_eq!(load().map(|it| it.earliest_issue_ms() < revoked_ms), covered, "{line}");
         let [_, app] = load();
         assert!(app.issued_at() > terms.issued_at && !app.is_auto_renewed(), "{line}");
         assert_eq!(app.confined_at(), None);

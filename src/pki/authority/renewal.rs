@@ -1,0 +1,221 @@
+//! Replaces the certificates in a CA's directory, and decides which revocations cover the new ones.
+//!
+//! # Invariants
+//!
+//! - A routine renewal is covered by exactly the revocations that cover its predecessor.
+//! - A node's new key is [dated](key_date) after the certificate that it replaces, even if the
+//!   clocks of the two issuers differ.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use rustls::pki_types::CertificateDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::{
+    AUTHORITY_DAYS, Authority, IssueParams, back_up, check_leaf_name, days, holds_key, lifetime_of,
+    new_key, parse_key, sync_dir,
+};
+use crate::pki::files::{read, read_certificates, replace_file};
+use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date};
+use crate::unix_time::unix_ms;
+
+impl Authority {
+    /// Replaces `NAME.crt` with a certificate that has the same identity, role and hosts and is
+    /// valid for `days` from now. Unless `with_new_key` is set, the key is reused and `NAME.key`
+    /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
+    /// Returns the path of the certificate.
+    ///
+    /// A revoked client stays revoked unless it gets a new key. A revoked node is admitted again,
+    /// even with its old key. Once a node runs with a new key, its earlier certificates are revoked.
+    ///
+    /// # Errors
+    /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
+    pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
+        self.renew_with(name, IssueParams::now(lifetime_of(days)?, false), with_new_key)
+    }
+
+    /// Like [`Authority::renew`], but every revocation of the old certificate covers the new one.
+    pub(crate) fn extend(
+        &self,
+        name: &str,
+        days: u32,
+        with_new_key: bool,
+    ) -> Result<PathBuf, Error> {
+        let enrolled_ms = Some(self.read_leaf(name)?.1.earliest_issue_ms());
+        let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
+        self.renew_with(name, terms, with_new_key)
+    }
+
+    /// Renews the certificate of the node that holds this CA. If the certificate is for another key
+    /// than the node's, only one of the two files was replaced. The remaining key may be the one
+    /// that was to be retired, so the node gets a new one.
+    pub(crate) fn renew_own(&self, name: &str, lifetime: Duration) -> Result<PathBuf, Error> {
+        let (der, _) = self.read_leaf(name)?;
+        let pem = read(&self.dir.join(format!("{name}.key")), "the node needs its private key")?;
+        let is_mismatched = parse_key(&pem).is_some_and(|key| !holds_key(&der, &key));
+        self.renew_with(name, IssueParams::now(lifetime, true), is_mismatched)
+    }
+
+    /// Like [`Authority::renew`], with explicit validity parameters.
+    pub(crate) fn renew_with(
+        &self,
+        name: &str,
+        terms: IssueParams,
+        with_new_key: bool,
+    ) -> Result<PathBuf, Error> {
+        self.reissue(name, terms, with_new_key, None)
+    }
+
+    /// Like [`Authority::renew_with`], but replaces the certificate's hosts if `hosts` is given.
+    pub(crate) fn reissue(
+        &self,
+        name: &str,
+        terms: IssueParams,
+        with_new_key: bool,
+        hosts: Option<&[String]>,
+    ) -> Result<PathBuf, Error> {
+        let (der, old) = self.read_leaf(name)?;
+        let path = self.dir.join(format!("{name}.crt"));
+        let at = |problem| Error::Certificate { path: path.clone(), problem };
+        let identity = old.identity().map_err(at)?;
+        if identity.cluster != self.cluster() || identity.name() != name {
+            let authority = self.dir.join(CA_CERT_FILE);
+            return Err(Error::Foreign { path, authority, left_out: String::new() });
+        }
+        self.check_trusted()?;
+        let hosts = hosts.unwrap_or(&old.hosts);
+        let certificate = if with_new_key {
+            let terms = if identity.is_node() { terms.replacing_key_of(&old) } else { terms };
+            let key = new_key()?;
+            let certificate = self.sign(identity, hosts, terms, &key)?;
+            let key_path = self.dir.join(format!("{name}.key"));
+            back_up(&key_path, 0o600)?;
+            back_up(&path, 0o644)?;
+            replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
+            certificate
+        } else {
+            let terms = IssueParams { key_date_ms: key_date::read(&der), ..terms.renewing(&old) };
+            let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
+            let certificate = self.certify(identity, hosts, x509.public_key().raw, terms)?;
+            back_up(&path, 0o644)?;
+            certificate
+        };
+        replace_file(&path, 0o644, certificate.as_bytes())?;
+        sync_dir(&self.dir)?;
+        Ok(path)
+    }
+
+    /// Reads `NAME.crt`.
+    pub(super) fn read_leaf(
+        &self,
+        name: &str,
+    ) -> Result<(CertificateDer<'static>, Certificate), Error> {
+        check_leaf_name(name)?;
+        let path = self.dir.join(format!("{name}.crt"));
+        let hint = format!(
+            "issue one with `quicraft cert node {name} --host HOST` or `quicraft cert client \
+             {name}`"
+        );
+        let der = read_certificates(&path, &hint)?.swap_remove(0);
+        let parsed =
+            Certificate::parse(&der).map_err(|problem| Error::Certificate { path, problem })?;
+        Ok((der, parsed))
+    }
+}
+
+impl Certificate {
+    /// The lifetime in days, as a renewal can request it.
+    pub(crate) fn lifetime_days(&self) -> u32 {
+        let lifetime = self.not_after.duration_since(self.issued_at()).unwrap_or_default();
+        (lifetime.div_duration_f64(days(1)).round() as u32).clamp(1, AUTHORITY_DAYS)
+    }
+}
+
+impl IssueParams {
+    /// The parameters of a certificate for the same key as `old`.
+    fn renewing(self, old: &Certificate) -> IssueParams {
+        let enrolled_ms = if self.renews {
+            old.enrolled_ms()
+        } else if old.owner().is_some_and(|owner| owner.is_node) {
+            self.enrolled_ms
+        } else {
+            Some(old.earliest_issue_ms())
+        };
+        IssueParams { enrolled_ms, ..self.not_revoked_at(credible_issue_ms(old)) }
+    }
+
+    /// The parameters of a node certificate whose key retires the key of `old`.
+    pub(super) fn replacing_key_of(self, old: &Certificate) -> IssueParams {
+        let date_ms = unix_ms(SystemTime::now()).max(credible_issue_ms(old) + 1);
+        let enrolled_ms = self.enrolled_ms.map(|inherited_ms| inherited_ms + 1);
+        IssueParams { enrolled_ms, ..self.not_revoked_at(date_ms) }.with_key_date()
+    }
+}
+
+/// The earliest issue time of a certificate, or 0 if its issuer's clock was so far ahead that nobody
+/// accepts it yet.
+fn credible_issue_ms(certificate: &Certificate) -> u64 {
+    if certificate.not_before <= SystemTime::now() { certificate.earliest_issue_ms() } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::pki::{Credentials, Identity};
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// A CA that has issued `n1.crt` at this time.
+    fn issued_at(issued_at: SystemTime) -> (tempfile::TempDir, Authority) {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create(dir.path(), "demo").unwrap();
+        let terms = IssueParams { issued_at, ..IssueParams::now(HOUR, false) };
+        authority.issue(&Identity::node(authority.cluster(), "n1"), &[], terms, false).unwrap();
+        (dir, authority)
+    }
+
+    #[test]
+    fn only_a_new_key_retires_earlier_certificates_in_any_order_of_renewals() {
+        type Renewal = fn(&Authority, bool) -> Result<PathBuf, Error>;
+        let renewals: [Renewal; 3] = [
+            |ca, new_key| ca.renew("n1", 1, new_key),
+            |ca, new_key| ca.extend("n1", 1, new_key),
+            |ca, new_key| ca.renew_with("n1", IssueParams::now(HOUR, true), new_key),
+        ];
+        let now = SystemTime::now();
+        for first_clock in [now - HOUR / 2, now, now + HOUR / 2] {
+            for order in 0..6 * 6 {
+                let (dir, authority) = issued_at(first_clock);
+                let load = || Credentials::load(dir.path(), "n1").unwrap();
+                for step in [order / 6, order % 6] {
+                    let old = load();
+                    let with_new_key = step % 2 == 1;
+                    renewals[step / 2](&authority, with_new_key).unwrap();
+                    let date_ms = load().key_date_ms().expect("the key would revoke itself");
+                    if with_new_key {
+                        assert!(old.certificate().earliest_issue_ms() < date_ms, "{order}");
+                    } else {
+                        assert_eq!(old.key_date_ms(), Some(date_ms), "{order}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_with_only_one_of_two_new_files_does_not_certify_its_old_key() {
+        for kept in ["n1.key", "n1.crt"] {
+            let (dir, authority) = issued_at(SystemTime::now());
+            let load = || Credentials::load(dir.path(), "n1").unwrap();
+            let old = load();
+            authority.renew("n1", 1, true).unwrap();
+            fs::rename(dir.path().join(format!("{kept}.old")), dir.path().join(kept)).unwrap();
+            authority.renew_own("n1", HOUR).unwrap();
+            assert_ne!(load().public_key(), old.public_key());
+            assert!(load().key_date_ms() > old.key_date_ms());
+        }
+    }
+}
