@@ -1,8 +1,8 @@
 //! The enrollment frontend: serves machines that present a join token, with TLS on the TCP
 //! listener of the native port. [`crate::enrollment`] handles tokens and certificates.
 //!
-//! It runs only on nodes that can issue certificates. Each connection has a timeout. At the
-//! connection limit, the connection that has been idle longest is evicted.
+//! A node that cannot issue certificates closes these connections. Each connection has a timeout.
+//! At the connection limit, the connection that has been idle longest is evicted.
 
 use std::io;
 use std::sync::Arc;
@@ -43,6 +43,9 @@ pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortG
     });
     runtime.spawn(async move {
         while let Some(stream) = streams.recv().await {
+            if !service.enrollment.issuer.has_signer() {
+                continue;
+            }
             let Ok(stream) = TcpStream::from_std(stream) else { continue };
             let permit = limiter.acquire().await;
             permit.limit_buffers(&stream);

@@ -31,8 +31,6 @@ pub struct Frontends {
     site: Arc<http::Site>,
     _http: Option<port::PortGuard>,
     _etcd_metrics: Option<port::PortGuard>,
-    /// Whether this node can issue certificates for join tokens.
-    has_signer: bool,
     etcd: Option<etcd::Port>,
 }
 
@@ -55,7 +53,6 @@ impl Frontends {
             etcd: etcd::Port::bind(settings, Arc::clone(&external))?,
             _http: http::open(settings, &site)?,
             _etcd_metrics: http::open_etcd_metrics(&settings.etcd, &site, external)?,
-            has_signer: crate::pki::has_signer(&settings.certs),
             site,
         })
     }
@@ -73,7 +70,7 @@ impl Frontends {
             let opened = port.open(Arc::clone(&service), site, native.clone(), keyring.clone());
             opened.inspect_err(|error| tracing::error!("cannot serve the etcd port: {error}")).ok()
         });
-        let join = endpoint.as_ref().filter(|_| self.has_signer).and_then(|port| {
+        let join = endpoint.as_ref().and_then(|port| {
             let opened = join::open(port, Arc::clone(&service));
             opened
                 .inspect_err(|error| {
