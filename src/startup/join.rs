@@ -66,6 +66,13 @@ pub(super) async fn join_natively(
     let id = admitted.id;
     become_member(settings, data, admitted)?;
     info!("joined the cluster as member {id}");
+    if *intent == Intent::Rejoin {
+        info!(
+            "any other copy of this {}.key stays valid: if one was on a lost disk, see `quicraft \
+             manual membership.md#retire-a-lost-machine`",
+            settings.name
+        );
+    }
     Ok(())
 }
 

@@ -33,8 +33,9 @@ pub(super) fn refused(error: DetailedError) -> Error {
     if error.is_revoked() {
         return Error::Rejected(
             "cannot join: the cluster has revoked this node's certificate, as it does after a \
-             restore or forced recovery. To add this machine, run the command that `quicraft token \
-             node NAME` prints, or issue a new certificate with `quicraft cert renew NAME`"
+             restore, after a forced recovery, and once the node's name has a newer key. To add \
+             this machine, run the command that `quicraft token node NAME` prints, or issue a new \
+             key and certificate with `quicraft cert renew NAME --new-key`"
                 .to_owned(),
         );
     }

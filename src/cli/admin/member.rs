@@ -8,7 +8,9 @@ use clap::Subcommand;
 use serde_json::json;
 
 use crate::cli::console::flags::has_etcd_flags;
-use crate::cli::console::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
+use crate::cli::console::{
+    Column, Failure, Output, Result, eprint_line, table, terminal_text, terminal_width,
+};
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
 use crate::proto::address::check_address;
 use crate::proto::etcd_ids::EtcdIds;
@@ -120,7 +122,20 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
         }
     };
     let id = client.manage(&manage).await?;
-    output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))
+    output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))?;
+    match command {
+        _ if has_etcd_flags(client) => {}
+        MemberCommand::Add { .. } => eprint_line(format_args!(
+            "Unless it was revoked, any earlier key of {name} stays valid until the node joins \
+             with a new key."
+        )),
+        MemberCommand::Remove { .. } => eprint_line(format_args!(
+            "Its key stays valid if the name {name} is added again. If the key is no longer safe, \
+             see `quicraft manual membership.md#retire-a-lost-machine`."
+        )),
+        MemberCommand::Promote { .. } | MemberCommand::List => {}
+    }
+    Ok(())
 }
 
 /// Adds a member that starts with etcd's flags, and prints the flags that it needs.

@@ -78,8 +78,8 @@ pub(super) fn how_to_add_nodes(settings: &Settings) -> String {
     } else {
         format!(
             "The certificates of the old members are rejected. To add a node, issue it a new one \
-             with `quicraft cert renew NAME`, and run `quicraft node --join {at} --rejoin` on its \
-             machine."
+             with `quicraft cert renew NAME --new-key`, copy both files to its machine, and run \
+             `quicraft node --join {at} --rejoin` there."
         )
     }
 }

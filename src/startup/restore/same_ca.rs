@@ -43,7 +43,7 @@ pub(super) async fn check(
     if revocation.is_some_and(|it| it.covers(credentials.certificate().earliest_issue_ms())) {
         return Err(Error::Refused(format!(
             "the backup's cluster has revoked this certificate of {name}: run `quicraft cert renew \
-             {name}` on the machine that has ca.key, and copy the new certificate to {name}"
+             {name} --new-key` on the machine that has ca.key, and copy both files to {name}"
         )));
     }
     server::distrust_dropped_cas(std::slice::from_ref(settings), &backup.metadata)?;

@@ -26,7 +26,7 @@ pub(crate) struct RevokeArgs {
     /// Name of the client
     #[arg(id = "revoked", value_name = "NAME")]
     name: String,
-    /// NAME is a node that never joined; for a member, use `quicraft member remove` instead
+    /// NAME is a node; if it is a member, run `quicraft member remove` first
     #[arg(long)]
     node: bool,
     /// NAME is a client, even if a node has the same name or another client has a similar one
@@ -144,16 +144,17 @@ impl Evidence {
     /// Fails if `name` is a node's, because revoking a client of that name does not affect it.
     fn check_not_a_node(&self, name: &str) -> Result {
         let node = CertificateOwner { is_node: true, name: name.to_owned() };
+        let revoke = format!("`quicraft cert revoke {name} --node`");
         let (kind, command) = if self.members.contains(&node.name) {
-            ("a member", format!("member remove {name}"))
+            ("a member", format!("`quicraft member remove {name}` and then {revoke}"))
         } else if self.owners.contains(&node) {
-            ("a node", format!("cert revoke {name} --node"))
+            ("a node", revoke)
         } else {
             return Ok(());
         };
         Err(Failure::refused(format!(
-            "nothing was revoked, because {name} is {kind}: use `quicraft {command}` to revoke its \
-             access. To revoke a client with the same name, add --client"
+            "nothing was revoked, because {name} is {kind}: use {command} to revoke its access. \
+             To revoke a client with the same name, add --client"
         )))
     }
 
