@@ -1,52 +1,43 @@
-//! The cluster of `docs/operate.md`, with a network namespace for each machine and a user other
-//! than root. `ssh` and `scp` are scripts that access the machines' home directories.
+//! The cluster of `docs/operate.md`, and the procedures of earlier manuals that reuse a key.
 
 use std::collections::VecDeque;
 use std::fs;
-use std::path::PathBuf;
+use std::ops::Deref;
 
-use harness::binary;
-use harness::documents::{blocks, run, run_until, without_numbers};
-use harness::machines::{Machines, Node, voters};
+use harness::documents::{blocks, run_until, section, without_numbers};
+use harness::machines::{Node, voters};
+
+use crate::site::{Site, WORKSTATION};
 
 const PAGE: &str = include_str!("../../docs/operate.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
 const RESTORE: &str = include_str!("../../docs/restore.md");
 const NODES: [usize; 3] = [1, 2, 3];
-const WORKSTATION: usize = 4;
-const USER: u32 = 65534;
-const SSH: &str = "#!/bin/sh\ncd \"../${1##*.}\" && shift && exec sh -c \"$*\"\n";
-const SCP: &str = r#"#!/bin/bash
-to=${!#}; host=${to%%:*}
-exec cp "${@:1:$#-1}" "../${host##*.}/${to#*:}"
-"#;
 
-struct Site {
+struct Deployment {
     /// The running nodes, in the order of their machines.
     nodes: Vec<Node>,
-    machines: Machines,
+    site: Site,
     /// The page's code blocks that have not been used yet.
     blocks: VecDeque<&'static str>,
 }
 
-impl Site {
+impl Deref for Deployment {
+    type Target = Site;
+
+    fn deref(&self) -> &Site {
+        &self.site
+    }
+}
+
+impl Deployment {
     /// Follows the section "Bootstrap the cluster".
-    fn bootstrap() -> Site {
-        let machines = Machines::isolated(WORKSTATION).unwrap();
-        // The build directory may be inaccessible to other users.
-        let bin = machines.machine(0);
-        fs::copy(binary(), bin.join("quicraft")).unwrap();
-        fs::write(bin.join("ssh"), SSH).unwrap();
-        fs::write(bin.join("scp"), SCP).unwrap();
-        assert!(
-            run(&bin, &format!("chmod 755 * && cd .. && mkdir 1 2 3 4 && chown -R {USER} .")).0
-        );
+    fn bootstrap() -> Deployment {
         let restore = RESTORE.split("\n## ").find(|it| it.starts_with("Restore the existing"));
         let sections = [PAGE, restore.unwrap()].into_iter();
         let fenced = sections.flat_map(|text| text.split("```").skip(1).step_by(2));
         let blocks = fenced.map(|block| block.split_once('\n').unwrap().1).collect();
-        let mut site = Site { nodes: Vec::new(), machines, blocks };
-        assert_eq!(site.ok(WORKSTATION, "id -u").trim(), USER.to_string());
+        let mut site = Deployment { nodes: Vec::new(), site: Site::create(), blocks };
         site.run_transcript();
         site.save_block("node.toml");
         site.run_block(&[WORKSTATION]);
@@ -58,40 +49,6 @@ impl Site {
         site
     }
 
-    fn dir(&self, number: usize) -> PathBuf {
-        self.machines.machine(number).join(if number == WORKSTATION { "" } else { "quicraft" })
-    }
-
-    fn as_user(&self, number: usize, script: &str) -> String {
-        format!(
-            "exec {}setpriv --reuid {USER} --regid {USER} --clear-groups \
-             env PATH={}:/usr/bin:/bin sh -ec '{}'",
-            self.machines.exec_prefix(number),
-            self.machines.machine(0).display(),
-            script.replace('\'', r"'\''")
-        )
-    }
-
-    fn as_root(&self, number: usize, line: &str) {
-        let (ok, output) = run(&self.dir(number), &(self.machines.exec_prefix(number) + line));
-        assert!(ok, "{line}: {output}");
-    }
-
-    fn ok(&self, number: usize, script: &str) -> String {
-        let (ok, output) = run(&self.dir(number), &self.as_user(number, script));
-        assert!(ok, "{script}: {output}");
-        output
-    }
-
-    fn fails(&self, number: usize, line: &str, message: &str) {
-        let output = self.ok(number, &format!("! timeout 60 {line}"));
-        assert!(output.contains(message), "{line}: {output}");
-    }
-
-    fn until(&self, number: usize, script: &str, accept: impl Fn(&str) -> bool) -> String {
-        run_until(&self.dir(number), &self.as_user(number, script), accept)
-    }
-
     fn until_healthy(&self) {
         self.until(WORKSTATION, "quicraft status --check; quicraft get greeting", |output| {
             output.ends_with("hello")
@@ -99,8 +56,14 @@ impl Site {
     }
 
     fn start(&mut self, number: usize, line: &str) {
-        let line = self.as_user(number, &format!("exec {line}"));
-        self.nodes.push(Node::spawn(&self.dir(number), &line));
+        self.nodes.push(self.site.start(number, line));
+    }
+
+    fn rejoin_third_with_copies(&mut self) {
+        let copy = section("operate.md", "Bootstrap the cluster").block("scp");
+        self.ok(WORKSTATION, &copy.replace("1 2 3", "3"));
+        self.start(3, "quicraft node --rejoin");
+        self.until_healthy();
     }
 
     fn next_block(&mut self) -> &'static str {
@@ -109,7 +72,7 @@ impl Site {
 
     fn save_block(&mut self, file: &str) {
         let text = self.next_block();
-        self.ok(WORKSTATION, &format!("cat > {file} <<'END'\n{text}END"));
+        self.save(WORKSTATION, file, text);
     }
 
     fn run_block(&mut self, machines: &[usize]) {
@@ -137,7 +100,7 @@ impl Site {
 }
 
 pub(crate) fn the_page_works_as_written() {
-    let mut site = Site::bootstrap();
+    let mut site = Deployment::bootstrap();
 
     // Restart a node.
     site.nodes.pop().unwrap().stop();
@@ -145,22 +108,23 @@ pub(crate) fn the_page_works_as_written() {
     let check = site.next_block();
     site.until(WORKSTATION, check, |_| true);
 
-    // Replace a node.
+    // Replace a node with a copy of its files.
     drop(site.nodes.pop());
     site.ok(3, "rm -r ./*");
     site.fails(3, "quicraft node --rejoin", "copy ca.crt");
     fs::remove_dir_all(site.dir(3)).unwrap();
-    site.run_block(&[WORKSTATION]);
-    site.start_block(&[3]);
-    site.until_healthy();
+    site.rejoin_third_with_copies();
+    assert!(site.nodes[2].process.log().contains("n3.key stays valid"));
     assert!(!site.nodes[2].process.log().contains("connected to n3"));
 
     // Renew the certificates, 29 days before they expire.
-    site.ok(WORKSTATION, &site.blocks[0].replace("--all", "--all --days 30"));
+    let renew = section("security.md", "Renewing a certificate").block("--all");
+    site.ok(WORKSTATION, &renew.replace("--all", "--all --days 30"));
     site.until(WORKSTATION, "quicraft status --check || echo code $?", |output| {
         output.matches("next: quicraft cert renew --all").count() == 3 && output.contains("code 4")
     });
-    site.run_block(&[WORKSTATION]);
+    assert!(site.ok(WORKSTATION, &renew).contains("n1.crt keeps its lifetime of 30 days"));
+    site.ok(WORKSTATION, &renew.replace("--all", "--all --days 365"));
     site.until_healthy();
     assert_eq!(site.ok(WORKSTATION, "quicraft cert show").matches("(364 days left)").count(), 5);
 
@@ -178,7 +142,7 @@ pub(crate) fn the_page_works_as_written() {
 }
 
 pub(crate) fn a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished() {
-    let mut site = Site::bootstrap();
+    let mut site = Deployment::bootstrap();
     // Linux limits the rate of these errors. Without any, no attempt succeeds by chance.
     let rule = "type filter hook output priority 0; icmp type destination-unreachable drop;";
     site.as_root(3, &format!("nft 'table ip t {{ chain o {{ {rule} }}; }}'"));
@@ -208,7 +172,7 @@ pub(crate) fn a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguis
 }
 
 pub(crate) fn a_restore_with_the_same_certificates_keeps_revocations() {
-    let mut site = Site::bootstrap();
+    let mut site = Deployment::bootstrap();
     site.until(WORKSTATION, "quicraft cert revoke app", |_| true);
     site.ok(WORKSTATION, "quicraft member remove n3; quicraft snapshot save ../backup");
     let restore = "quicraft snapshot restore ../../backup";
@@ -233,7 +197,7 @@ pub(crate) fn a_restore_with_the_same_certificates_keeps_revocations() {
 
 pub(crate) fn nodes_are_added_again_after_a_forced_recovery() {
     let quoted = |part: &str| RECOVER.split('`').find(|it| it.contains(part)).unwrap();
-    let mut site = Site::bootstrap();
+    let mut site = Deployment::bootstrap();
     site.until(WORKSTATION, "quicraft transfer n1", |_| true);
     site.nodes.drain(..).for_each(|mut node| node.stop());
     site.ok(3, "rm -r data");
@@ -242,10 +206,46 @@ pub(crate) fn nodes_are_added_again_after_a_forced_recovery() {
     site.start(1, lines.iter().find(|it| it.ends_with("--force-new-cluster")).unwrap());
     site.until_healthy();
     for number in [2, 3] {
-        site.ok(WORKSTATION, &quoted("cert renew NAME").replace("NAME", &format!("n{number}")));
+        site.ok(WORKSTATION, &format!("quicraft cert renew n{number}"));
         site.ok(WORKSTATION, &format!("scp certs/n{number}.crt 10.0.0.{number}:quicraft/certs"));
-        site.start(number, &quoted("--join HOST:7001").replace("HOST", "10.0.0.1"));
+        site.start(number, "quicraft node --join 10.0.0.1:7001 --rejoin");
     }
     site.until(WORKSTATION, "quicraft member list", |list| voters(list) == 3);
     site.until_healthy();
+}
+
+pub(crate) fn the_workstations_files_replace_a_node_after_a_removal_and_after_a_rotation() {
+    let mut site = Deployment::bootstrap();
+    for script in [
+        "quicraft member remove n3; quicraft member add n3 --peer 10.0.0.3:7101",
+        "quicraft ca add; quicraft ca use --now; quicraft cert renew; quicraft ca drop --now",
+    ] {
+        site.ok(WORKSTATION, script);
+        drop(site.nodes.pop());
+        fs::remove_dir_all(site.dir(3)).unwrap();
+        site.rejoin_third_with_copies();
+    }
+}
+
+pub(crate) fn an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key() {
+    let mut site = Deployment::bootstrap();
+    site.ok(WORKSTATION, "cp -r certs old; quicraft cert renew n3 --new-key");
+    site.ok(WORKSTATION, "scp certs/n3.crt certs/n3.key 10.0.0.3:quicraft/certs");
+    let with_old_key = "quicraft member list --certs old --name n3 --endpoints 10.0.0.3:7001";
+    site.until(WORKSTATION, &format!("! {with_old_key}"), |it| it.contains("revoked"));
+
+    let install_old_key = "scp old/n3.crt old/n3.key 10.0.0.3:quicraft/certs";
+    site.ok(WORKSTATION, install_old_key);
+    run_until(&site.dir(3), "cat log", |log| log.contains("the cluster has revoked this n3.crt"));
+    site.until_healthy();
+
+    drop(site.nodes.pop());
+    site.ok(WORKSTATION, &format!("quicraft cert renew n3 --certs old; {install_old_key}"));
+    site.ok(3, "rm -r data");
+    site.start(3, "quicraft node --rejoin");
+    site.until_healthy();
+
+    drop(site.nodes.pop());
+    fs::remove_dir_all(site.dir(3)).unwrap();
+    site.rejoin_third_with_copies();
 }

@@ -19,6 +19,8 @@ mod mount_namespaces;
 mod network_namespaces;
 mod ownership;
 mod power_cuts;
+mod procedures;
+mod site;
 mod slow_transfers;
 mod small_followers;
 mod wal_modes;
@@ -51,6 +53,7 @@ fn main() -> ExitCode {
     let mut trials = vec![memory::trial(), large_store::trial()];
     trials.extend(blocked_udp::trials());
     trials.extend(root_trials());
+    trials.extend(procedures::trials());
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
             for (mode, setting) in LOG_IO {
@@ -105,6 +108,8 @@ fn root_trials() -> Vec<Trial> {
         deployment::the_page_works_as_written(),
         deployment::a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished(),
         deployment::a_restore_with_the_same_certificates_keeps_revocations(),
+        deployment::the_workstations_files_replace_a_node_after_a_removal_and_after_a_rotation(),
+        deployment::an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key(),
         deployment::nodes_are_added_again_after_a_forced_recovery(),
         network_namespaces::a_token_cluster_is_restored_in_its_old_directories(),
         disk_states::disks_fill_up(Configuration).await,

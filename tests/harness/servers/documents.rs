@@ -28,6 +28,27 @@ pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
     blocks
 }
 
+/// The text of a section of the manual.
+pub struct Section(String);
+
+/// Reads the section with this second-level heading from a page in `docs`.
+pub fn section(page: &str, heading: &str) -> Section {
+    let text = std::fs::read_to_string(Path::new("docs").join(page)).unwrap();
+    let found = text.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    Section(found.unwrap_or_else(|| panic!("{page} has no section {heading:?}")).to_owned())
+}
+
+impl Section {
+    /// The first code block that contains `part`, without prompts.
+    pub fn block(&self, part: &str) -> String {
+        let mut blocks = self.0.split("```").skip(1).step_by(2);
+        let found = blocks.find(|block| block.contains(part));
+        let found = found.unwrap_or_else(|| panic!("no code block contains {part:?}: {}", self.0));
+        let lines = found.lines().skip(1).map(|line| line.trim_start_matches("$ "));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
 /// A shell command that runs in `dir` with the built `quicraft` on its `PATH`.
 pub fn shell(dir: &Path, line: &str) -> Command {
     let bin = Path::new(binary()).parent().unwrap().display();

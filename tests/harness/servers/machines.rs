@@ -76,6 +76,11 @@ impl Machines {
             .map_or_else(String::new, |namespaces| namespaces.exec_prefix(number))
     }
 
+    /// Moves the calling thread to the network of an isolated machine.
+    pub fn enter(&self, number: usize) {
+        self.namespaces.as_ref().expect("the machines are not isolated").enter(number);
+    }
+
     pub fn machine(&self, number: usize) -> PathBuf {
         let dir = self.dir.path().join(number.to_string());
         fs::create_dir_all(&dir).unwrap();

@@ -1,6 +1,9 @@
 //! Simulates separate machines with network namespaces, connected by a bridge in an additional
 //! namespace. Requires root and the `ip` command.
 
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -42,6 +45,14 @@ impl Namespaces {
     /// Returns the command prefix that runs a command in namespace `number`.
     pub(crate) fn exec_prefix(&self, number: usize) -> String {
         format!("ip netns exec {} ", self.name_of(number))
+    }
+
+    /// Moves the calling thread to namespace `number`.
+    pub(crate) fn enter(&self, number: usize) {
+        let file = File::open(format!("/run/netns/{}", self.name_of(number))).unwrap();
+        // SAFETY: the call takes no pointer, and moves only this thread.
+        let result = unsafe { libc::setns(file.as_raw_fd(), libc::CLONE_NEWNET) };
+        assert_eq!(result, 0, "setns: {}", io::Error::last_os_error());
     }
 
     fn name_of(&self, number: usize) -> String {

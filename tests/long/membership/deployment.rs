@@ -105,9 +105,7 @@ fn three_machines_are_set_up_as_documented() {
     let mut transcripts = blocks(OPERATE, "console");
     let snapshot = &transcripts.pop().unwrap();
     transcripts.extend(blocks(MEMBERSHIP, "console"));
-    let [_, first_steps @ .., transfer, remove] = &transcripts[..] else {
-        panic!("{transcripts:?}")
-    };
+    let [_, first_steps @ .., transfer] = &transcripts[..] else { panic!("{transcripts:?}") };
     let files = blocks(OPERATE, "toml");
     let config = &files[0];
     let config_of_n4 = &blocks(MEMBERSHIP, "toml")[0];
@@ -116,13 +114,14 @@ fn three_machines_are_set_up_as_documented() {
     let dir = machines.path();
     first_steps.iter().for_each(|transcript| run_transcript(dir, transcript));
 
+    run_until(dir, line(MEMBERSHIP, "quicraft cert node"), |_| true);
     let _n4 = machines.start(4, config_of_n4, &[line(MEMBERSHIP, "quicraft node --join")]);
     let is_voter =
         |list: &str| list.lines().any(|row| row.contains("n4") && !row.contains("learner"));
     run_until(dir, "quicraft member list", is_voter);
-    for transcript in [transfer, remove, snapshot] {
-        run_transcript(dir, transcript);
-    }
+    run_transcript(dir, transfer);
+    run_transcript(dir, &[&format!("$ {}", line(MEMBERSHIP, "quicraft member remove"))]);
+    run_transcript(dir, snapshot);
     // The list may come from a follower that lags.
     run_until(dir, "quicraft member list", |list| !list.contains("n4"));
 
@@ -148,7 +147,7 @@ fn lost_disks_are_recovered_as_documented() {
     run_until(dir, "quicraft put color green", |_| true);
 
     wipe(nodes.pop().unwrap(), 3);
-    nodes.push(machines.run(3, line(RECOVER, "quicraft node --rejoin")));
+    nodes.push(machines.run(3, line(MEMBERSHIP, "quicraft node --join 10.0.0.1:7001 --rejoin")));
     run_until(dir, "quicraft status --check", |_| true);
     run_until(dir, "quicraft put shape round", |_| true);
     // A leader that has served a read has applied all committed writes.
