@@ -95,6 +95,23 @@ impl Client {
         reports.into_iter().map(newest).collect()
     }
 
+    /// Like [`Client::inspect_all`], for the connected nodes that the cluster does not list.
+    #[cfg(feature = "server")]
+    pub(crate) async fn inspect_non_members(&self) -> Vec<NodeReport> {
+        let routes = &self.inner.routes;
+        let members = self.members();
+        let mut reports = Vec::new();
+        for link in routes.links() {
+            let own = link.hello.members.iter().find(|it| it.id == link.node_id()).cloned();
+            let Some(own) = own else { continue };
+            if members.iter().all(|member| member.id != own.id || member.name != own.name) {
+                let queried = timeout(STATUS_TIMEOUT, query(routes, Some(link), &own, true)).await;
+                reports.extend(queried.ok().and_then(Result::ok));
+            }
+        }
+        reports
+    }
+
     fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<NodeReport>> {
         Box::pin(async move {
             let routes = &self.inner.routes;

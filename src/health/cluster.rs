@@ -19,8 +19,10 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
 /// Findings that are consequences of other findings, and are therefore listed after them.
 pub(super) fn symptoms(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    if !quorum.accepts_writes() && quorum.available(facts) >= quorum.size() {
-        found.push(partly_restored(facts, quorum).unwrap_or_else(|| writes_blocked(quorum)));
+    // The leader of another cluster does not depend on these voters.
+    let has_foreign_leader = quorum.leader.is_some_and(|leader| facts.is_foreign(leader));
+    if !has_foreign_leader && !quorum.accepts_writes() && quorum.available(facts) >= quorum.size() {
+        found.push(writes_blocked(quorum));
     }
     found.extend(behind(facts, quorum));
     if quorum.accepts_writes() && quorum.tolerance() == 0 && quorum.voters.len() > 2 {
@@ -138,10 +140,10 @@ fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Fin
         let witness = peers.find(|peer| peer.is_closed && !silence.is_closed);
         let why = match facts.replacement(seen) {
             Some(new) if new.status().is_some_and(|it| it.is_disk_full) => {
-                "it has rejoined as a learner, and needs free disk space to become a voter"
+                "has rejoined as a learner, and needs free disk space to become a voter"
             }
-            Some(_) => "it has rejoined as a learner, and becomes a voter when it has caught up",
-            None if facts.is_foreign(seen) => "it belongs to another cluster",
+            Some(_) => "has rejoined as a learner, and becomes a voter when it has caught up",
+            None if facts.is_foreign(seen) => "belongs to another cluster",
             None => witness.and_then(|peer| peer.why.as_deref()).unwrap_or(&silence.why),
         };
         Some(format!(
@@ -175,8 +177,8 @@ fn not_started(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let list = names(facts.members.iter().filter(|view| is_unstarted(facts, quorum, view)));
     let text = format!(
         "initial members that have not started with Quicraft: {}. Start them. Before removing \
-         one, check its data directory: it may still run etcd, or have the data of an earlier \
-         cluster that the other members have lost",
+         a member, check its data directory: the member may still run etcd, or have the data of \
+         an earlier cluster that the other members have lost",
         list.join(", ")
     );
     (!list.is_empty()).then(|| finding(Name::NotStarted, Severity::Warning, list, text))
@@ -220,32 +222,6 @@ fn reported_cause(facts: &ClusterState, silent: &MemberView) -> Option<Finding> 
     let causes = [Name::CertificateExpired, Name::AddressLost].map(Name::as_str);
     let is_it = |it: &&Finding| causes.contains(&it.name.as_str()) && it.members == [&*name];
     reported.find(is_it).cloned()
-}
-
-/// The finding for a restored cluster whose first election waits for voters with other data. The
-/// log of a restored member starts beyond the log of the old cluster.
-fn partly_restored(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
-    if facts.has_etcd_flags() || quorum.leader.is_some() {
-        return None;
-    }
-    let (restored, first) = facts.responding().find(|(_, it)| {
-        it.is_bootstrapping && it.status.commit_index > 1 && it.leaderless_ms >= Some(LEADERLESS_MS)
-    })?;
-    let left_out = facts.responding().filter(|(seen, it)| {
-        // Restored members differ in their index until they have agreed on the first revision.
-        let is_restored = it.is_bootstrapping && it.status.commit_index > 1;
-        seen.is_voter() && !is_restored && it.status.commit_index < first.status.commit_index
-    });
-    let list = names(left_out.map(|(seen, _)| seen));
-    let location =
-        format!("on the machine of {}, after stopping it and moving its data away", list.first()?);
-    let text = format!(
-        "a backup was restored on {}, but not on {}: {BOOTSTRAP_EFFECT}",
-        names([restored]).concat(),
-        list.join(", ")
-    );
-    let found = finding(Name::NoLeader, Severity::Bad, list, text);
-    Some(with_command(found, "quicraft snapshot restore FILE", &location))
 }
 
 /// The finding for writes that are blocked although enough voters are available.

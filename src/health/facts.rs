@@ -2,11 +2,12 @@
 //!
 //! Unknown values are `None`. A log index of 0 also means unknown, because logs start at index 1.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::client::{CertificateStatus, MemberInfo, MemberKind, RoleName, Status};
 use crate::proto::mode::Mode;
-use crate::proto::report::{Behind, Peer, Report};
+use crate::proto::report::{Behind, ClusterOrigin, Peer, Report};
 
 /// The state of a cluster, as seen by one observer.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +16,8 @@ pub struct ClusterState {
     pub observer: Option<u64>,
     /// The members, sorted by ID.
     pub members: Vec<MemberView>,
+    /// The nodes that a client has reached, but that are not among the members.
+    pub non_members: Vec<MemberView>,
 }
 
 /// One member's state, as seen by the observer.
@@ -142,9 +145,48 @@ impl ClusterState {
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
-    /// Whether another member has found that this member has the data of another cluster.
+    /// Whether this member belongs to a different cluster than another member.
     pub(super) fn is_foreign(&self, view: &MemberView) -> bool {
-        self.responding().any(|(_, report)| report.foreign_peers.contains(&view.member.name))
+        let name = &view.member.name;
+        let pairs = self.separated_pairs();
+        self.responding().any(|(_, report)| report.foreign_peers.contains(name))
+            || self.members.iter().any(|other| pairs.contains(&(&**name, &*other.member.name)))
+    }
+
+    /// The members, followed by the other nodes that the observer has reached.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().chain(&self.non_members)
+    }
+
+    fn reports_by_name(&self) -> impl Iterator<Item = (&str, &Report)> {
+        self.nodes().filter_map(|view| Some((&*view.member.name, view.report.as_ref().ok()?)))
+    }
+
+    /// The names of each two nodes that were bootstrapped or restored separately, in both orders.
+    pub(super) fn separated_pairs(&self) -> BTreeSet<(&str, &str)> {
+        let mut pairs = BTreeSet::new();
+        let mut by_key: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, report) in self.reports_by_name() {
+            for peer in &report.separate_peers {
+                pairs.extend([(name, &*peer.name), (&*peer.name, name)]);
+            }
+            // Nodes that reject each other's certificates never compare their origins themselves.
+            let Some(origin) = &report.origin else { continue };
+            let others = by_key.iter().filter(|(key, _)| **key != origin.key);
+            for &other in others.flat_map(|(_, names)| names) {
+                pairs.extend([(name, other), (other, name)]);
+            }
+            by_key.entry(&origin.key).or_default().push(name);
+        }
+        pairs
+    }
+
+    /// The origin of a node's cluster, according to that node or else to a peer.
+    pub(super) fn origin_of(&self, name: &str) -> Option<&ClusterOrigin> {
+        let own = self.reports_by_name().filter(|(node, _)| *node == name);
+        let peers = self.reports_by_name().flat_map(|(_, report)| &report.separate_peers);
+        let reported = peers.filter(|peer| peer.name == name).map(|peer| &peer.origin);
+        own.map(|(_, report)| &report.origin).chain(reported).flatten().next()
     }
 
     /// The member that has rejoined under this name, and replaces `view` once it has caught up.

@@ -6,6 +6,7 @@ use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::Quorum;
 use super::restart_hint::shell_quote;
+use super::separate_clusters::separate_clusters;
 use crate::proto::client::{RoleName, Status};
 use crate::proto::report::{Finding, Severity};
 use crate::text;
@@ -26,7 +27,8 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         }
         with_command(found, "quicraft node --rejoin", &location)
     });
-    foreign_peers(facts).or_else(|| split_brain(facts)).into_iter().chain(lost).collect()
+    let split = foreign_peers(facts).or_else(|| split_brain(facts));
+    split.or_else(|| separate_clusters(facts, quorum)).into_iter().chain(lost).collect()
 }
 
 /// The finding for the first member that has met peers of another cluster.

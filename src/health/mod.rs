@@ -35,6 +35,7 @@ mod links;
 mod quorum;
 mod resources;
 mod restart_hint;
+mod separate_clusters;
 #[cfg(test)]
 mod tests;
 

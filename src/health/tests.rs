@@ -33,17 +33,6 @@ fn a_healthy_cluster_gets_a_summary() {
 }
 
 #[test]
-fn a_voter_that_a_restore_left_out_is_identified() {
-    let restore = |it: &mut Report| {
-        (it.is_bootstrapping, it.status.commit_index) = (true, 5000 - it.status.node_id);
-    };
-    let facts = healthy(3).leaderless().with(1, restore).with(2, restore);
-    let shown = render(&facts);
-    assert!(shown.contains("no_leader: a backup was restored on n1, but not on n3:"), "{shown}");
-    assert!(render(&facts.with(3, restore)).contains("no leader has a quorum"));
-}
-
-#[test]
 fn down_and_unreachable_members_are_distinguished() {
     check(
         &healthy(3).dies(3),

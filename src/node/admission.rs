@@ -27,33 +27,24 @@ pub struct Admission {
     is_unused: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+/// Why a node rejects a peer's connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRejection {
     /// No known membership assigns this ID to a node with this name.
-    #[error("it is not a known member of this cluster")]
     Unknown,
     /// The member ID was permanently removed.
-    #[error("it was removed from the cluster")]
     Removed,
     /// The peer's name belongs to a removed member. The peer need not shut down, because a log
     /// entry that this node has not seen yet may have added the name again.
-    #[error("a node with this name was removed from the cluster and has not been added again")]
     Fenced,
     /// The connection is meant for another node, or for a former data directory of this node.
-    #[error("the connection is meant for another node")]
     Misdirected,
     /// The member has lost its data, or another process uses its certificate.
-    #[error(
-        "this member is registered with a different data directory: if the node has lost its \
-         data, it must rejoin as a new member; a copied or recreated directory must not replace it"
-    )]
     OtherData,
     /// The peer joined this node's cluster, but this node's data is older or was bootstrapped
     /// again.
-    #[error("the dialed node has lost the data of their cluster")]
     Outgrown,
     /// The nodes belong to different clusters.
-    #[error("it was bootstrapped with {theirs}; this node was bootstrapped with {own}")]
     BootstrapMismatch {
         /// The peer's bootstrap configuration.
         theirs: String,
@@ -61,29 +52,54 @@ pub enum PeerRejection {
         own: String,
     },
     /// The nodes continue the same backup at different revisions, and cannot agree on one.
-    #[error(
-        "it belongs to another restore of the same backup. If this persists, restore or replace \
-         the member that is not part of the current cluster: see \
-         `quicraft manual restore.md#the-first-revision`"
-    )]
     OtherRestore,
     /// The same initial members have formed two clusters, because one of them lost its data.
-    #[error(
-        "it belongs to another cluster with the same initial members, because a member was wiped \
-         or restored again: see `quicraft manual recover.md#split-brain`"
-    )]
     Foreign,
     /// The peer's binary is too old for the cluster's feature level.
-    #[error(
-        "it supports feature levels up to {supported}, and the cluster has level {level}: start it \
-         with a newer quicraft"
-    )]
     TooOld {
         /// The highest level that the peer advertises.
         supported: Level,
         /// The level of the cluster.
         level: Level,
     },
+}
+
+impl PeerRejection {
+    /// Explains why the node `receiver` has rejected `sender`. Both nodes log this text.
+    pub fn describe(&self, sender: &str, receiver: &str) -> String {
+        let cluster = format!("the cluster of {receiver}");
+        match self {
+            Self::Unknown => format!("{sender} is not a known member of {cluster}"),
+            Self::Removed => format!("{sender} was removed from {cluster}"),
+            Self::Fenced => {
+                format!("{sender} was removed from {cluster}, and has not been added again")
+            }
+            Self::Misdirected => {
+                format!("{sender} has reached {receiver}, but expects another member there")
+            }
+            Self::OtherData => format!(
+                "{sender} is registered with a different data directory in {cluster}: if {sender} \
+                 has lost its data, {sender} must rejoin as a new member"
+            ),
+            Self::Outgrown => format!("{receiver} has lost the data of the cluster of {sender}"),
+            Self::BootstrapMismatch { theirs, own } => format!(
+                "{sender} was bootstrapped with {theirs}; {receiver} was bootstrapped with {own}"
+            ),
+            Self::OtherRestore => format!(
+                "{sender} belongs to another restore of the same backup than {receiver}: if this \
+                 persists, see `quicraft manual restore.md#the-first-revision`"
+            ),
+            Self::Foreign => format!(
+                "{sender} belongs to another cluster with the same initial members as {cluster}, \
+                 because a member was wiped or restored again: see \
+                 `quicraft manual recover.md#split-brain`"
+            ),
+            Self::TooOld { supported, level } => format!(
+                "{sender} supports feature levels up to {supported}, and the cluster has level \
+                 {level}: start {sender} with a newer quicraft"
+            ),
+        }
+    }
 }
 
 impl Admission {
@@ -289,10 +305,14 @@ impl Admission {
         let theirs = hello.bootstrap.as_ref().filter(|it| !it.has_origin());
         let dialed = theirs.and_then(|it| it.members.get(&hello.to));
         self.latest.bootstrap.has_origin()
-            && self.is_bound()
-            && hello.to_data.is_none()
-            && hello.tail.0.bindings.is_empty()
+            && !hello.has_bindings()
             && dialed.is_some_and(|name| self.name_of(self.own) == Some(name))
+    }
+
+    /// Whether this node's cluster has formed, and the sender waits to bootstrap an empty one.
+    pub fn must_be_joined_by(&self, hello: &PeerHello) -> bool {
+        let theirs = hello.bootstrap.as_ref().filter(|it| Some(*it) != self.bootstrap());
+        self.is_bound() && !hello.has_bindings() && theirs.is_some_and(|it| !it.has_origin())
     }
 
     /// The ID of the member with this name.
@@ -671,7 +691,7 @@ mod tests {
         let said = |level| PeerHello { level: Level(level), ..hello(2, 1) };
         assert_eq!(admission.authorize(&said(3), "n2"), Ok(PeerState::Voter));
         assert_eq!(admission.authorize(&said(4), "n2"), Ok(PeerState::Voter));
-        let error = admission.authorize(&said(2), "n2").unwrap_err().to_string();
+        let error = admission.authorize(&said(2), "n2").unwrap_err().describe("n2", "n1");
         assert!(error.contains("up to 2") && error.contains("level 3"), "{error}");
         let query = PeerHello { to: NodeId(0), ..said(2) };
         assert_eq!(
@@ -686,10 +706,10 @@ mod tests {
         let admission = admission();
         let said = |names: &[&str]| PeerHello { bootstrap: Some(bootstrap(names)), ..hello(2, 1) };
         assert_eq!(admission.authorize(&said(&["n1", "n2", "n3"]), "n2"), Ok(PeerState::Voter));
-        let error = admission.authorize(&said(&["n2"]), "n2").unwrap_err().to_string();
-        assert!(error.contains("bootstrapped with n2 (id 1)") || error.contains("n2"), "{error}");
+        let error = admission.authorize(&said(&["n2"]), "n2").unwrap_err().describe("n2", "n1");
+        assert!(error.contains("n2 was bootstrapped with n2 (id 1)"), "{error}");
         assert!(
-            error.contains("this node was bootstrapped with n1 (id 1), n2 (id 2), n3 (id 3)"),
+            error.contains("n1 was bootstrapped with n1 (id 1), n2 (id 2), n3 (id 3)"),
             "{error}"
         );
         assert_eq!(

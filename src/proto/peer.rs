@@ -65,6 +65,11 @@ pub struct PeerHello {
 }
 
 impl PeerHello {
+    /// Whether the sender knows any member's data directory, so that its cluster has had a leader.
+    pub fn has_bindings(&self) -> bool {
+        self.to_data.is_some() || !self.tail.0.bindings.is_empty()
+    }
+
     /// The duration of the sender's lease promise in milliseconds; 0 if it makes none.
     pub fn promise_ms(&self) -> u64 {
         self.tail.0.promise_ms.unwrap_or(0)

@@ -98,6 +98,10 @@ pub struct Report {
     /// The peers that have the data of another cluster with the same members: their names, or their
     /// addresses if this cluster does not list them.
     pub foreign_peers: Vec<String>,
+    /// How the node's cluster started; `None` from older versions, and while that is unknown.
+    pub origin: Option<ClusterOrigin>,
+    /// The peers with which a connection has just failed because their cluster has another origin.
+    pub separate_peers: Vec<SeparatePeer>,
     /// Whether the node is waiting for the first election of a new cluster.
     pub is_bootstrapping: bool,
     /// The node's view of the other members; `None` from older versions.
@@ -106,6 +110,30 @@ pub struct Report {
     pub backup: Option<BackupReport>,
     /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
+}
+
+/// How a node's cluster was bootstrapped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterOrigin {
+    /// Nodes with different keys never form one cluster. The format is the same in all versions.
+    pub key: String,
+    /// A description of the initial members and their data.
+    pub bootstrap: String,
+    /// Whether the cluster started with the data of another one.
+    pub is_restored: bool,
+    /// Whether the node has had a leader, and so may have acknowledged writes.
+    pub is_formed: bool,
+}
+
+/// A peer that was bootstrapped or restored separately from the reporting node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SeparatePeer {
+    /// The peer's name.
+    pub name: String,
+    /// The origin in the peer's hello; `None` if the peer has only rejected a connection.
+    pub origin: Option<ClusterOrigin>,
 }
 
 /// Counts of rejections, by the limit that was reached.

@@ -50,10 +50,11 @@ pub enum Error {
     /// The store's hash differs from the other nodes' hashes.
     #[error(
         "this node's state diverged from its peers after entry {index}: it has {own:016x}, \
-         {others}. Shutting down to avoid serving incorrect data. Keep a copy of the data \
-         directory for a bug report, then remove it and start the node with --rejoin"
+         {others}. Shutting down to avoid serving incorrect data. If the other nodes have a \
+         quorum, move the data directory of {name} away, keep it for a bug report, and start \
+         {name} with --rejoin"
     )]
-    Diverged { index: Index, own: u64, others: String },
+    Diverged { name: String, index: Index, own: u64, others: String },
     /// An administrator permanently removed the node from the cluster.
     #[error(
         "this node was removed from the cluster, according to {by}; shutting down. It can no \

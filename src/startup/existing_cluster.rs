@@ -28,19 +28,26 @@ pub(super) async fn check_empty(file: &MemberFile, settings: &Settings, dir: &Et
         None if dir.is_refused(&file.cluster)? => "a peer reported it at an earlier start".into(),
         None => return Ok(()),
     };
+    let name = &file.name;
     let advice = format!(
-        "This member has no data: check --data-dir, and that its volume is mounted. If a \
-         majority has lost its data, start a surviving member with --force-new-cluster. To create \
-         an empty cluster, stop all members first, and delete {}",
+        "{name} has no data: check --data-dir, and that its volume is mounted. If the other \
+         members have just been restored, restore {name} from the same backup. If a majority has \
+         lost its data, start a surviving member with --force-new-cluster. To create an empty \
+         cluster, stop all members first, and delete {}",
         dir.refusal_file().display()
     );
-    Err(refusal(&why, &advice))
+    Err(refusal(name, &why, &advice))
 }
 
 /// Fails if a member whose etcd directory has never run would replace a running cluster.
 pub(super) async fn check_restored(file: &MemberFile, settings: &Settings) -> Result {
     let why = query_all(file, settings, &StartRequest::Restore).await?;
-    why.map_or(Ok(()), |why| Err(refusal(&why, RESTORED_ADVICE)))
+    let name = &file.name;
+    let advice = format!(
+        "The data of {name} has never been part of that cluster. To restore a backup, stop all \
+         members first"
+    );
+    why.map_or(Ok(()), |why| Err(refusal(name, &why, &advice)))
 }
 
 /// The reason why another initial member in `file` rules out a bootstrap, if one does.
@@ -62,11 +69,12 @@ async fn query_all(
     Ok(join_all(queries).await.into_iter().flatten().next())
 }
 
-fn refusal(why: &str, advice: &str) -> Error {
+fn refusal(name: &str, why: &str, advice: &str) -> Error {
     Error::Refused(format!(
-        "the cluster has already been bootstrapped: {why}. {advice}. To replace this member, run \
-         `etcdctl member remove` and `etcdctl member add`, and start it with an empty data \
-         directory and --initial-cluster-state=existing, with etcd if the cluster still runs etcd"
+        "the cluster has already been bootstrapped: {why}. {advice}. Otherwise, if the other \
+         members have a quorum, replace {name}: run `etcdctl member remove` and `etcdctl member \
+         add`, and start {name} with an empty data directory and --initial-cluster-state=existing, \
+         with etcd if the cluster still runs etcd"
     ))
 }
 
@@ -107,8 +115,6 @@ async fn query(
     }
 }
 
-const RESTORED_ADVICE: &str = "This member's data has never been part of that cluster. To restore \
-                               a backup, stop all members first";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -49,7 +49,8 @@ async fn serve(frontend: &Frontend, connection: Connection) {
             connection.close(Closing::CertificateInvalid.into(), reason);
         }
         () = service.membership.fenced(&caller.identity.who) => {
-            connection.close(Closing::Removed.into(), b"this node was removed from the cluster");
+            let reason = format!("{} was removed from the cluster", caller.identity.name());
+            connection.close(Closing::Removed.into(), reason.as_bytes());
         }
     }
 }

@@ -22,8 +22,16 @@ pub(crate) async fn collect(client: &Client) -> ClusterState {
 }
 
 async fn collect_once(client: &Client) -> ClusterState {
-    let probes = client.inspect_all().await;
-    ClusterState { observer: None, members: probes.into_iter().map(member_facts).collect() }
+    let mut probes = client.inspect_all().await;
+    // The first node may have listed the members of a cluster that the client has left since.
+    if probes.iter().map(|probe| &probe.status.member).ne(&client.members()) {
+        probes = client.inspect_all().await;
+    }
+    ClusterState {
+        observer: None,
+        members: probes.into_iter().map(member_facts).collect(),
+        non_members: client.inspect_non_members().await.into_iter().map(member_facts).collect(),
+    }
 }
 
 fn member_facts(probe: NodeReport) -> MemberView {

@@ -3,14 +3,24 @@
 use std::path::{self, Path};
 
 use super::failure::{Exit, Failure};
-use crate::datadir::{self, EtcdDir};
+use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::startup::{Error, Intent, Obstacle};
 use crate::{node, text, wal};
 
-/// How the operator of `quicraft etcd` replaces a member.
-pub(crate) const ADD_AGAIN: &str = "remove the member with `etcdctl member remove`, add it again \
-    with `etcdctl member add`, and start it with an empty --data-dir and \
-    --initial-cluster-state=existing";
+/// How the operator of `quicraft etcd` replaces a member. Only a quorum is sure to have its data.
+pub(crate) fn add_again(member: &str) -> String {
+    format!(
+        "If the other members have a quorum, remove {member} with `etcdctl member remove`, add it \
+         again with `etcdctl member add`, and start it with an empty --data-dir and \
+         --initial-cluster-state=existing"
+    )
+}
+
+/// The name of the member of `quicraft etcd` in `dir`, or else a description of that member.
+fn member_in(dir: &Path) -> String {
+    let file = MemberFile::read(&datadir::node_dir(dir));
+    file.map_or_else(|_| format!("the member in {}", dir.display()), |file| file.name)
+}
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
@@ -81,8 +91,34 @@ fn unused_restore(dir: &Path, intent: &Intent) -> Option<String> {
     ))
 }
 
+/// The advice for a member of `quicraft etcd`, where it differs from that for `quicraft node`.
+fn etcd_advice(dir: &Path, obstacle: &Obstacle) -> Option<String> {
+    Some(match obstacle {
+        Obstacle::LostWal => format!(
+            "keep a copy of the directory. {}. Otherwise restore a backup into another --data-dir",
+            add_again(&member_in(dir))
+        ),
+        Obstacle::Outdated => format!(
+            "move it aside, because it may hold other writes. If a restore omitted the member, \
+             restore it. {} (see \
+             `quicraft manual membership-rules.md#first-member-without-its-data`)",
+            add_again(&member_in(dir))
+        ),
+        Obstacle::Joining => {
+            "start it with --initial-cluster-state=existing and without --force-new-cluster, or \
+             delete member and member.joining to reset it"
+                .to_owned()
+        }
+        _ => return None,
+    })
+}
+
 fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
-    let has_etcd_flags = matches!(intent, Intent::Etcd { .. } | Intent::ToEtcd);
+    if matches!(intent, Intent::Etcd { .. } | Intent::ToEtcd)
+        && let Some(advice) = etcd_advice(dir, obstacle)
+    {
+        return format!("{} {obstacle}: {advice}", dir.display());
+    }
     let advice = match (obstacle, intent) {
         (Obstacle::NoData, Intent::ToEtcd) => "specify the member's --data-dir",
         (Obstacle::NoData, Intent::Force) if has_outdated_etcd(dir) => {
@@ -101,23 +137,11 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             "nothing was changed. To restore, move the directory away or choose another --data-dir"
         }
         (Obstacle::HasData, _) => return node::Error::NotEmpty(dir.to_owned()).to_string(),
-        (Obstacle::LostWal, _) if has_etcd_flags => &format!(
-            "if the other members have a quorum, {ADD_AGAIN}. Otherwise restore a backup into an \
-             empty --data-dir"
-        ),
         (Obstacle::LostWal, _) => {
             "if the other members have a quorum, run `quicraft node --rejoin`. Otherwise move the \
              directory away, and restore a backup (see `quicraft manual restore.md`)"
         }
-        (Obstacle::Outdated, _) if has_etcd_flags => &format!(
-            "move it aside, because it may hold other writes. If the other members have a quorum, \
-             {ADD_AGAIN} (see `quicraft manual membership-rules.md#first-member-without-its-data`)"
-        ),
         (Obstacle::Outdated, _) => return node::Error::Outdated(dir.to_owned()).to_string(),
-        (Obstacle::Joining, _) if has_etcd_flags => {
-            "start it with --initial-cluster-state=existing and without --force-new-cluster, or \
-             delete member and member.joining to reset it"
-        }
         (Obstacle::Joining, _) => {
             "resume with `quicraft node --join HOST:PORT`, or use an empty directory for a new \
              cluster"

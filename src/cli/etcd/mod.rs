@@ -142,10 +142,13 @@ fn run_node(
         Box::pin(async move {
             if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
                 forced::report(settings, &forced).iter().for_each(|line| warn!("{line}"));
-                warn!(
-                    "To add a member again, empty its data directory, and run `etcdctl member \
-                     add` or `quicraft member add NAME --peer URL`."
-                );
+                for name in &forced.others {
+                    warn!(
+                        "To add {name} again, move its data directory away and keep it, because \
+                         {name} may have the lost writes. Then run `etcdctl member add` or \
+                         `quicraft member add NAME --peer URL`."
+                    );
+                }
             }
             task::spawn(log_when_ready(overview));
             Ok(())
@@ -155,7 +158,7 @@ fn run_node(
         node::systemd_start().unwrap_or_else(|| Start { by: "etcd".into(), ..Start::default() });
     let launch = Launch { start, is_supervised: false, joins_late: false, standby };
     match node::launch(runtime, &config, launch, Box::new(prepare)) {
-        Err(startup::Error::Server(error)) => exit::on_stopped(error),
+        Err(startup::Error::Server(error)) => exit::on_stopped(error, &settings.name),
         ended => Ok(ended?),
     }
 }

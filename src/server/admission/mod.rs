@@ -8,6 +8,7 @@
 
 pub(super) mod dial_back;
 pub(super) mod path_probe;
+pub(super) mod separate_peers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 
+use self::separate_peers::SeparatePeers;
 use crate::lock::Mutex;
 use crate::node::{Admission, PeerRejection};
 use crate::pki::{self, IdentityKind};
@@ -45,6 +47,7 @@ pub struct AdmissionState {
     bootstrapped_peer: Mutex<Option<String>>,
     /// The peers that belong to another cluster, and when each last proved it.
     foreign_peers: Mutex<BTreeMap<String, Instant>>,
+    pub(super) separate_peers: SeparatePeers,
 }
 
 /// The remote node of a peer connection.
@@ -77,6 +80,7 @@ impl AdmissionState {
             shutdown_reason: Mutex::default(),
             bootstrapped_peer: Mutex::default(),
             foreign_peers: Mutex::default(),
+            separate_peers: SeparatePeers::default(),
         }
     }
 

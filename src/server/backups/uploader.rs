@@ -63,7 +63,7 @@ mod tests {
             };
             MemberView { member, report: Ok(report), round_trip: None }
         });
-        let facts = ClusterState { observer: None, members: members.collect() };
+        let facts = ClusterState { members: members.collect(), ..ClusterState::default() };
         let rank = choose(&BackupReports::following(&facts, &Schedule::default())).unwrap();
         (rank.id, rank.lacks_entries)
     }

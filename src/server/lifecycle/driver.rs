@@ -451,7 +451,7 @@ impl Driver {
                 .collect();
             let others = others.join(", ");
             if stops {
-                return Err(Error::Diverged { index, own, others });
+                return Err(Error::Diverged { name: self.service.name(), index, own, others });
             }
             tracing::error!(
                 "state hashes differ after entry {index}: this node has {own:016x}, {others}; \

@@ -101,7 +101,7 @@ impl Traffic {
         if accepted.clone().count() > ACCEPTED_MAX
             && let Some(oldest) = accepted.next()
         {
-            oldest.close(Closing::Replaced.into(), b"newer connections of this node");
+            oldest.close(Closing::Replaced.into(), b"replaced by newer connections");
         }
     }
 

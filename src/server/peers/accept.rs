@@ -88,29 +88,32 @@ impl PeerListener {
                 etcd_members::serve_start(&connection, peers, &self.service).await;
             }
             None => {
-                let code = match timeout(HELLO_TIMEOUT, read_hello(&connection)).await {
-                    Ok(Ok((hello, ..))) => self.on_other_cluster_name(&connection, &hello),
-                    Ok(Err(_)) | Err(_) => Closing::BootstrapMismatch,
+                let address = canonical(connection.remote_address()).to_string();
+                let (code, name) = match timeout(HELLO_TIMEOUT, read_hello(&connection)).await {
+                    Ok(Ok((hello, ..))) => {
+                        let name = initial_name(&hello).unwrap_or_else(|| address.clone());
+                        (self.on_other_cluster_name(address, &name, &hello), name)
+                    }
+                    Ok(Err(_)) | Err(_) => (Closing::BootstrapMismatch, address),
                 };
-                etcd_members::refuse_other_cluster(&connection, code, &self.service);
+                etcd_members::refuse_other_cluster(&connection, code, &name, &self.service);
             }
         }
     }
 
     /// Handles a hello from a cluster with another name, and returns the close code.
-    fn on_other_cluster_name(&self, connection: &Connection, hello: &PeerHello) -> Closing {
+    fn on_other_cluster_name(&self, by: String, name: &str, hello: &PeerHello) -> Closing {
         let admission = self.service.membership.admission.borrow().clone();
-        let by = canonical(connection.remote_address()).to_string();
         if admission.is_wiped_after_takeover(hello) {
             self.on_outgrown(by, hello);
         } else if admission.has_lost_data(hello, false) {
             self.service.membership.shut_down(Error::Superseded { by });
         }
-        self.on_bootstrap_mismatch(hello)
+        self.on_bootstrap_mismatch(name, hello)
     }
 
     /// Handles a hello from a cluster that was bootstrapped separately, and returns the close code.
-    fn on_bootstrap_mismatch(&self, hello: &PeerHello) -> Closing {
+    fn on_bootstrap_mismatch(&self, name: &str, hello: &PeerHello) -> Closing {
         let admission = self.service.membership.admission.borrow().clone();
         // Without etcd's flags, the sender cannot bootstrap without this node's vote.
         if self.etcd_peers.is_some() && admission.supersedes_bootstrap_of(hello) {
@@ -123,7 +126,10 @@ impl PeerListener {
                 self.service.membership.record_foreign_peer(name);
                 Closing::Foreign
             }
-            Some(_) | None => Closing::BootstrapMismatch,
+            Some(_) | None => {
+                self.service.membership.separate_peers.on_hello(&admission, name, hello);
+                Closing::BootstrapMismatch
+            }
         }
     }
 
@@ -167,8 +173,13 @@ impl PeerListener {
             let _ = timeout(HELLO_TIMEOUT, is_known).await;
         }
         let known = self.service.membership.admission.borrow().clone();
-        let claimed = known.name_of(hello.from).filter(|_| !is_name_certified);
-        let name = claimed.map_or(name, str::to_owned);
+        // Member IDs are comparable only between nodes with the same initial members.
+        let claimed = match known.bootstrap().zip(hello.bootstrap.as_ref()) {
+            _ if is_name_certified => None,
+            Some((own, theirs)) if own.members != theirs.members => initial_name(&hello),
+            Some(_) | None => known.name_of(hello.from).map(str::to_owned),
+        };
+        let name = claimed.unwrap_or(name);
         let peer = Arc::new(RemotePeer { hello, name, is_name_certified });
         self.serve_peer(connection, peer, Some(source.ip()), reader, frames).await;
     }
@@ -223,8 +234,9 @@ impl PeerListener {
         let known = admission.borrow_and_update().clone();
         if known.has_lost_data(&peer.hello, true) {
             membership.shut_down(Error::Superseded { by: peer.name.clone() });
-            let why = b"it starts empty, but is registered with a different data directory";
-            return connection.close(Closing::Misdirected.into(), why);
+            let own = self.service.name();
+            let why = format!("{own} is empty, but is registered with a different data directory");
+            return connection.close(Closing::Misdirected.into(), why.as_bytes());
         }
         if known.has_missed_bootstrap(&peer.hello) {
             membership.set_bootstrapped_peer(&peer.name);
@@ -302,14 +314,22 @@ impl PeerListener {
 
     fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
         let RemotePeer { hello: PeerHello { from, .. }, name, .. } = peer;
-        let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
+        let own = self.service.name();
+        let mut why = rejection.describe(name, &own);
+        let admission = self.service.membership.admission.borrow().clone();
+        if self.etcd_peers.is_none() && admission.must_be_joined_by(&peer.hello) {
+            // The advice comes first, because the peer truncates a long reason.
+            why =
+                format!("{name} has no data, and must join {own} with --join and --rejoin: {why}");
+        }
+        let text = format!("rejected node {name}, which claims ID {}: {why}", from.0);
         let code = self.on_rejection(peer, rejection);
         if *rejection == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
         } else {
             // Rate-limit by name rather than by ID, because a node can claim any number of IDs.
-            let key = format!("{name}: {rejection}");
+            let key = why.clone();
             let gate = Arc::clone(&self.service.limits.gates.peer);
             let is_joining = self.service.membership.is_admitted_soon(peer, rejection);
             task::spawn(async move {
@@ -318,7 +338,7 @@ impl PeerListener {
                 }
             });
         }
-        connection.close(code.into(), rejection.to_string().as_bytes());
+        connection.close(code.into(), why.as_bytes());
     }
 
     /// Acts on what a rejection proves, and returns the close code.
@@ -333,7 +353,7 @@ impl PeerListener {
             PeerRejection::Misdirected => Closing::Misdirected,
             PeerRejection::OtherData => Closing::OtherData,
             PeerRejection::BootstrapMismatch { .. } | PeerRejection::OtherRestore => {
-                self.on_bootstrap_mismatch(&peer.hello)
+                self.on_bootstrap_mismatch(&peer.name, &peer.hello)
             }
             PeerRejection::Foreign => {
                 self.service.membership.record_foreign_peer(&peer.name);
@@ -516,6 +536,11 @@ impl PeerListener {
             }
         }
     }
+}
+
+/// The name of a hello's sender, if it is an initial member of its cluster.
+fn initial_name(hello: &PeerHello) -> Option<String> {
+    Some(text::sanitize_fragment(hello.bootstrap.as_ref()?.members.get(&hello.from)?))
 }
 
 /// Reads the hello from the first stream. Also returns the stream and any further frames.

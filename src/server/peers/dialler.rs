@@ -134,12 +134,15 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    fn unreachable_reason(&self) -> Unreachable {
+    /// The reason for the report of the node `own`, which is read on other machines.
+    fn unreachable_reason(&self, own: &str) -> Unreachable {
         match self {
             Error::Transport(quic::Error::NothingListening { addr }) => Unreachable::closed(addr),
             Error::Transport(quic::Error::TimedOut { addr }) => Unreachable::timed_out(addr),
             Error::Transport(_) | Error::NoAddress => {
-                Unreachable { is_closed: false, why: self.to_string() }
+                let why =
+                    self.to_string().replace("our certificate", &format!("{own}'s certificate"));
+                Unreachable { is_closed: false, why }
             }
         }
     }
@@ -217,7 +220,9 @@ impl Dialler {
                 }
                 // Failures are expected after the peer has shut down.
                 Err(error) => {
-                    self.set_unreachable(Some(error.unreachable_reason()));
+                    self.set_unreachable(Some(
+                        error.unreachable_reason(&self.context.advertised.name),
+                    ));
                     if has_stopped {
                         tracing::debug!("cannot reach {name}: {error}");
                     } else {
@@ -242,6 +247,8 @@ impl Dialler {
             }
         } else if closed.error_code == Closing::Foreign.into() {
             membership.record_foreign_peer(&by);
+        } else if closed.error_code == Closing::BootstrapMismatch.into() {
+            membership.separate_peers.on_rejected_by(&by);
         } else if closed.error_code == Closing::OtherData.into() {
             // A node that its own cluster has bound keeps running, and reports the peer instead.
             membership.record_foreign_peer(&by);
@@ -284,7 +291,8 @@ impl Dialler {
                     Ok(up) => return (up, why),
                     Err(error) => {
                         if why == SILENT {
-                            self.set_unreachable(Some(error.unreachable_reason()));
+                            let own = &self.context.advertised.name;
+                            self.set_unreachable(Some(error.unreachable_reason(own)));
                         }
                         sleep(jittered(pause)).await;
                     }

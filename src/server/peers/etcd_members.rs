@@ -30,10 +30,18 @@ pub(super) async fn serve_start(connection: &Connection, peers: &EtcdPeers, serv
 }
 
 /// Closes a connection from a cluster with another name.
-pub(super) fn refuse_other_cluster(connection: &Connection, code: Closing, service: &Service) {
-    let why = "cluster ID mismatch: the members were bootstrapped with a different \
-               --initial-cluster or --initial-cluster-token, or from different snapshots";
-    refuse(connection, code, why, service);
+pub(super) fn refuse_other_cluster(
+    connection: &Connection,
+    code: Closing,
+    peer: &str,
+    service: &Service,
+) {
+    let why = format!(
+        "cluster ID mismatch: {peer} and {} were bootstrapped with a different --initial-cluster \
+         or --initial-cluster-token, or from different snapshots",
+        service.name()
+    );
+    refuse(connection, code, &why, service);
 }
 
 /// Closes the connection and returns `false`, unless its certificate is valid for the member.
@@ -83,7 +91,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
             member(service, service.node_id())
         }
         StartRequest::Bootstrap { cluster, name, .. } => match conflict(service, &cluster, &name) {
-            Some(why) => StartResponse::Rejected(why.to_owned()),
+            Some(why) => StartResponse::Rejected(why),
             None => member(service, service.node_id()),
         },
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
@@ -101,7 +109,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>
         {
-            StartResponse::Unavailable("this node belongs to another cluster".to_owned())
+            StartResponse::Unavailable(format!("{} belongs to another cluster", service.name()))
         }
         StartRequest::Join { name, urls, data, rejoins } => {
             let rejoins = rejoins.is_some();
@@ -138,18 +146,22 @@ fn has_new_token(service: &Service, cluster: &str, members: &[Contact]) -> bool 
 }
 
 /// Why the member `name` must not bootstrap `cluster` with an empty data directory.
-fn conflict(service: &Service, cluster: &str, name: &str) -> Option<&'static str> {
+fn conflict(service: &Service, cluster: &str, name: &str) -> Option<String> {
     let id = NodeId(service.members().iter().find(|member| member.name == name)?.id);
     let admission = service.membership.admission.borrow().clone();
-    if admission.is_bootstrapping() {
+    if admission.data_of(id).is_some() {
+        Some(format!("reports that {name} has started before"))
+    } else if service.credentials().identity().cluster == cluster {
         None
-    } else if admission.data_of(id).is_some() {
-        Some("reports that this member has started before")
+    } else if admission
+        .bootstrap()
+        .is_some_and(|it| it.has_origin() && it.members.contains_key(&id))
+    {
+        Some(format!("was restored from a backup, and {name} only needs the same restore"))
+    } else if admission.is_bootstrapping() {
+        None
     } else {
-        (service.credentials().identity().cluster != cluster).then_some(
-            "lists this member, but has another --initial-cluster (cluster ID mismatch), or was \
-             restored from a snapshot that this member needs too",
-        )
+        Some(format!("lists {name}, but has another --initial-cluster (cluster ID mismatch)"))
     }
 }
 

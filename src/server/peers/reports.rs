@@ -23,6 +23,7 @@ use crate::proto::users::AlarmKind;
 use crate::raft::NodeId;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::admin::client_list::expiring_clients;
+use crate::server::admission::separate_peers::own_origin;
 use crate::server::{Service, TransferState};
 use crate::task;
 use crate::{diagnostics, disk, quic, text};
@@ -39,7 +40,7 @@ pub(crate) async fn collect_reports(service: &Arc<Service>, last: Duration) -> C
             // Use a blocking thread, so that a hung disk cannot delay health probes.
             let report = task::spawn_blocking(move || own_report(&service, query));
             queries.spawn(async move {
-                let why = "it is shutting down".to_owned();
+                let why = "is shutting down".to_owned();
                 let report = report.await.map_err(|_| Unreachable { is_closed: false, why });
                 MemberView { member, report, round_trip: None }
             });
@@ -65,7 +66,7 @@ pub(crate) async fn collect_reports(service: &Arc<Service>, last: Duration) -> C
     }
     let mut members = queries.join_all().await;
     members.sort_by_key(|seen| seen.member.id);
-    ClusterState { observer: Some(own), members }
+    ClusterState { observer: Some(own), members, non_members: Vec::new() }
 }
 
 /// Records the statistics of the past second.
@@ -145,21 +146,27 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         expiring_clients: expiring_clients(service, now_ms),
         uptime_ms: Some(service.monitoring.started.elapsed().as_millis() as u64),
         lost_address: service.monitoring.lost_address.lock().clone(),
-        is_bootstrapping: awaits_first_election(service),
-        foreign_peers: foreign_peers(service),
         peers: Some(peers(service, steady_ms)),
         backup: service.monitoring.backups.report(numbers.log_base),
         findings: service.monitoring.findings.newest().findings,
+        ..cluster_identity(service)
     }
 }
 
-fn awaits_first_election(service: &Service) -> bool {
-    service.membership.is_bootstrapping() && service.membership.bootstrapped_peer().is_none()
-}
-
-fn foreign_peers(service: &Service) -> Vec<String> {
+/// The fields of a report that show which cluster this node and its peers belong to.
+fn cluster_identity(service: &Service) -> Report {
+    let membership = &service.membership;
+    let admission = membership.admission.borrow().clone();
     // Only an incoming connection has been authorized. A dial succeeds before it is rejected.
-    service.membership.foreign_peers(|id| service.monitoring.traffic.reversible(id).is_some())
+    let is_connected = |id| service.monitoring.traffic.reversible(id).is_some();
+    let has_connected = |name: &str| admission.id_of(name).is_some_and(is_connected);
+    Report {
+        is_bootstrapping: admission.is_bootstrapping() && membership.bootstrapped_peer().is_none(),
+        foreign_peers: membership.foreign_peers(is_connected),
+        origin: own_origin(&admission),
+        separate_peers: membership.separate_peers.current(has_connected),
+        ..Report::default()
+    }
 }
 
 fn uses_tcp(service: &Service, peer: NodeId) -> bool {
@@ -204,12 +211,12 @@ async fn request_report(
     let response = streams::request(connection, &query, REPORT_BYTES_MAX).await;
     let response = response.map_err(|error| match error {
         quic::Error::Lost(_) => text::sanitize_fragment(&error.to_string()),
-        _ => "it does not support health reports: is it running an older version?".to_owned(),
+        _ => "sends no health reports, and may run an older version".to_owned(),
     })?;
     let report: Option<Report> = serde_json::from_slice(&response.body).ok();
     let is_its_own =
         |report: &Report| response.kind == FrameKind::Report && report.status.node_id == id.0;
-    report.filter(is_its_own).ok_or_else(|| "it sent an invalid report".to_owned())
+    report.filter(is_its_own).ok_or_else(|| "sent an invalid report".to_owned())
 }
 
 /// Responds to a peer's request for a report.

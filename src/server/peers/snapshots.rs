@@ -61,14 +61,14 @@ pub(crate) enum Error {
     Stalled,
     #[error("the sender is not the leader of the current term")]
     NotFromLeader,
-    #[error("{bytes} bytes exceed this node's limit of {max}")]
+    #[error("{bytes} bytes exceed the receiver's limit of {max}")]
     TooLarge { bytes: u64, max: u64 },
     #[error(
-        "its {bytes} bytes do not fit on the receiver's disk: free some space there, for example \
-         by removing a lost-N directory"
+        "the snapshot's {bytes} bytes do not fit on the receiver's disk: see \
+         `quicraft manual recover.md#the-disk-is-full`"
     )]
     NoSpace { bytes: u64 },
-    #[error("the snapshot at index {index} fits on the disk only without this node's snapshot")]
+    #[error("the snapshot at index {index} fits on the disk only without the receiver's own")]
     NeedsOwnSpace { index: Index },
 }
 

@@ -39,9 +39,10 @@ impl Service {
     /// further corrupt files beforehand.
     pub(crate) async fn describe_lost_values(&self, search: fn(&Reader)) -> Option<String> {
         let reader = self.corrupt_reader()?;
+        let node = self.name();
         let list = move || {
             search(&reader);
-            describe(reader.lost_values())
+            describe(&node, reader.lost_values())
         };
         spawn_blocking(list).await.ok()?
     }
@@ -52,7 +53,7 @@ impl Service {
     }
 }
 
-fn describe(mut lost: impl Iterator<Item = LostValue>) -> Option<String> {
+fn describe(node: &str, mut lost: impl Iterator<Item = LostValue>) -> Option<String> {
     let name = |LostValue { want, revision, .. }| {
         format!("{:.KEY_CHARS_MAX$} at revision {revision}", want.from.escape_ascii().to_string())
     };
@@ -60,7 +61,7 @@ fn describe(mut lost: impl Iterator<Item = LostValue>) -> Option<String> {
     let count = counted((names.len() + lost.count()) as u64, "value");
     (!names.is_empty()).then(|| {
         format!(
-            "this node cannot read {count}. To save the other keys with --skip-unreadable, see \
+            "{node} cannot read {count}. To save the other keys with --skip-unreadable, see \
              `quicraft manual recover.md#values-are-unreadable`. The first unreadable keys: {}",
             names.join(", ")
         )

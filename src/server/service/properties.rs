@@ -11,6 +11,11 @@ use crate::store::snapshot::Label;
 use crate::unix_time::unix_ms;
 
 impl Service {
+    /// This node's name, for a message that is read on another machine.
+    pub(crate) fn name(&self) -> String {
+        self.credentials().identity().name().to_owned()
+    }
+
     /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
         let is_full = self.full_member().is_some();

@@ -8,16 +8,16 @@ use harness::machines::{Machines, Node};
 use serde_json::Value;
 
 /// The machine with the CA and the admin certificate.
-pub(super) const ADMIN: usize = 9;
+pub(crate) const ADMIN: usize = 9;
 
-pub(super) struct FileCluster {
-    pub(super) nodes: BTreeMap<usize, Node>,
-    pub(super) machines: Machines,
+pub(crate) struct FileCluster {
+    pub(crate) nodes: BTreeMap<usize, Node>,
+    pub(crate) machines: Machines,
 }
 
 impl FileCluster {
     /// Starts these initial members, and writes `key`.
-    pub(super) fn bootstrap(members: &[usize]) -> FileCluster {
+    pub(crate) fn bootstrap(members: &[usize]) -> FileCluster {
         let mut cluster = FileCluster { nodes: BTreeMap::new(), machines: Machines::on_loopback() };
         cluster.ok(ADMIN, "quicraft cert init && quicraft cert client --role admin");
         cluster.ok(ADMIN, "echo 'endpoints = [\"10.0.0.1:7001\"]' >certs/client.toml");
@@ -32,7 +32,7 @@ impl FileCluster {
     }
 
     /// Gives a node its certificates, and a `node.toml` that lists `members`.
-    pub(super) fn configure(&self, number: usize, members: &[usize]) {
+    pub(crate) fn configure(&self, number: usize, members: &[usize]) {
         let name = format!("n{number}");
         let dir = self.machines.machine(number);
         fs::create_dir_all(dir.join("certs")).unwrap();
@@ -52,30 +52,30 @@ impl FileCluster {
     }
 
     /// Adds a node that lists only itself.
-    pub(super) fn join(&mut self, number: usize) {
+    pub(crate) fn join(&mut self, number: usize) {
         self.configure(number, &[number]);
         self.start(number, "quicraft node --join 10.0.0.1:7001");
     }
 
-    pub(super) fn start(&mut self, number: usize, line: &str) {
+    pub(crate) fn start(&mut self, number: usize, line: &str) {
         self.nodes.remove(&number);
         let line = format!("exec {}", self.localize(line));
         self.nodes.insert(number, Node::spawn(&self.machines.machine(number), &line));
     }
 
-    pub(super) fn start_all(&mut self, numbers: &[usize]) {
+    pub(crate) fn start_all(&mut self, numbers: &[usize]) {
         numbers.iter().for_each(|&number| self.start(number, "quicraft node"));
     }
 
     /// Saves `../cluster.snap`, and kills all nodes.
-    pub(super) fn back_up_and_stop(&mut self) {
+    pub(crate) fn back_up_and_stop(&mut self) {
         self.until(ADMIN, "quicraft snapshot save ../cluster.snap --overwrite", "");
         until_durable(&self.machines.machine(ADMIN), "n1");
         self.nodes.clear();
     }
 
     /// Replaces a node's data with `../cluster.snap`.
-    pub(super) fn restore(&self, number: usize, flags: &str) -> String {
+    pub(crate) fn restore(&self, number: usize, flags: &str) -> String {
         self.ok(
             number,
             &format!("rm -rf data && quicraft snapshot restore ../cluster.snap {flags}"),
@@ -83,7 +83,7 @@ impl FileCluster {
     }
 
     /// Waits until the cluster is healthy, has exactly these voters, and has `key`.
-    pub(super) fn until_healthy(&self, voters: &[usize]) {
+    pub(crate) fn until_healthy(&self, voters: &[usize]) {
         let expected: Vec<String> = voters.iter().map(|number| format!("n{number}")).collect();
         let check = "quicraft status --check -o json 2>/dev/null";
         run_until(&self.machines.machine(ADMIN), check, |status| {
@@ -97,29 +97,29 @@ impl FileCluster {
         self.until(ADMIN, "quicraft get key", "value");
     }
 
-    pub(super) fn ok(&self, number: usize, line: &str) -> String {
+    pub(crate) fn ok(&self, number: usize, line: &str) -> String {
         let (is_ok, output) = run(&self.machines.machine(number), &self.localize(line));
         assert!(is_ok, "{line}: {output}");
         output
     }
 
     /// Runs a command that must exit with code 4.
-    pub(super) fn refused(&self, number: usize, line: &str) -> String {
+    pub(crate) fn refused(&self, number: usize, line: &str) -> String {
         self.ok(number, &format!("timeout 60 {line}; test $? = 4"))
     }
 
     /// Repeats a command until it succeeds and prints `text`.
-    pub(super) fn until(&self, number: usize, line: &str, text: &str) -> String {
+    pub(crate) fn until(&self, number: usize, line: &str, text: &str) -> String {
         let text = self.localize(text);
         run_until(&self.machines.machine(number), &self.localize(line), |it| it.contains(&text))
     }
 
-    pub(super) fn localize(&self, text: &str) -> String {
+    pub(crate) fn localize(&self, text: &str) -> String {
         text.replace("10.0.0", &self.machines.net)
     }
 }
 
 #[track_caller]
-pub(super) fn assert_contains(output: &str, text: &str) {
+pub(crate) fn assert_contains(output: &str, text: &str) {
     assert!(output.contains(text), "no {text:?} in: {output}");
 }

@@ -2,7 +2,7 @@
 
 mod disaster_recovery;
 mod export_import;
-mod file_cluster;
+pub(crate) mod file_cluster;
 mod members;
 mod point_in_time;
 mod restore;

@@ -479,7 +479,7 @@ async fn a_wiped_first_member_stops_and_keeps_its_writes_until_it_is_forced() {
     first.launch(&["--force-new-cluster"]);
     first.put("forced", "").await;
     second.launch(&[]);
-    first.logs("it was bootstrapped with").await;
+    first.logs("; a was bootstrapped with").await;
     assert!(first.has("late").await);
 }
 
@@ -513,7 +513,7 @@ async fn a_member_of_a_former_cluster_does_not_stop_a_recreated_one() {
     first.launch(&[]);
     first.add(&stale, true).await;
     stale.launch(&[]);
-    first.logs("it was removed from the cluster").await;
+    first.logs("was removed from the cluster of b").await;
     first.put("anew", "").await;
     assert!(stale.has("kept").await && !stale.has("anew").await);
 }

@@ -89,6 +89,56 @@ async fn a_restored_member_that_starts_late_restores_the_quorum() {
     late.shell("cd data/member/quicraft && test ! -e lost-1 && test ! -e forced.new");
 }
 
+#[tokio::test]
+async fn members_with_no_restore_or_another_one_are_told_to_restore() {
+    let mut all = ["a", "b", "c"].map(|name| new_member(name, "http"));
+    let list = initial_cluster(&all);
+    let restore = |member: &mut DropIn, flags: &str| {
+        member.kill9();
+        let flags = format!("--data-dir data --name {} {list} {flags}", member.name);
+        member.shell(&format!("$0 snapshot restore '{BACKUP}' {flags}"));
+        member.launch(&[&list]);
+    };
+    let [a, b, c] = &mut all;
+    restore(a, "");
+    a.logs("ready: last log index").await;
+    // The other members are a majority, and could bootstrap an empty cluster.
+    for member in [&mut *b, c] {
+        member.launch(&[&list]);
+        assert_rejected(member).await;
+        member.logs(&format!("restore {} from the same backup", member.name)).await;
+    }
+    restore(b, "");
+    restore(c, "--skip-revisions 5");
+    assert!(a.has("count").await);
+    for member in [&*a, c] {
+        let finding = "c belongs to a different restore than a";
+        let status = member
+            .until_status(&["--check"], |it| it.contains(finding) && it.contains("restore c with"))
+            .await;
+        assert!(status.code != Some(0) && !status.contains("not started"), "{status:?}");
+    }
+    c.wipe();
+    restore(c, "");
+    a.until_status(&["--check"], |it| it.code == Some(0)).await;
+}
+
+#[tokio::test]
+async fn an_outdated_initial_cluster_is_reported_with_the_list_to_use() {
+    let [mut a, mut b] = ["a", "b"].map(|name| new_member(name, "http"));
+    grow(&mut a, &mut b).await;
+    a.shell(&format!("$0 snapshot save b.snap --timeout 60s --endpoints http://{}", a.client));
+    let restore = |list: &str| {
+        a.shell(&format!(
+            "rm -rf new; $0 snapshot restore b.snap --data-dir new --name a {list} 2>&1"
+        ))
+    };
+    let output = restore(&initial_cluster([&a]));
+    assert!(output.contains("b is a voter in the backup, but is not listed"), "{output}");
+    let output = restore(output.lines().find(|it| it.starts_with("--initial-cluster")).unwrap());
+    assert!(output.contains("members a, b") && !output.contains("differs"), "{output}");
+}
+
 async fn connect(member: &DropIn) -> Client {
     let client = Client::builder().endpoints([member.client.to_string()]).timeout(WAIT_TIMEOUT);
     client.etcd_port(EtcdCredentials::default()).connect().await.unwrap()

@@ -29,7 +29,9 @@ async fn a_survivor_that_cannot_be_dialed_stops_wiped_members_permanently() {
     wiped.iter_mut().for_each(|member| member.launch(&[&list, NO_ELECTION]));
     for member in &mut *wiped {
         assert_rejected(member).await;
-        member.logs("according to c, this member has already been bootstrapped").await;
+        member
+            .logs(&format!("according to c, {} has already been bootstrapped", member.name))
+            .await;
     }
     survivor.kill9();
     for member in wiped {

@@ -168,7 +168,7 @@ async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
     }
     for i in 0..3 {
         let log = cluster.log(i);
-        let logged = log.lines().filter(|line| line.contains("it was bootstrapped with")).count();
+        let logged = log.lines().filter(|line| line.contains("; n1 was bootstrapped with")).count();
         assert!(logged <= 4, "the mismatch should be logged once per peer: {log}");
         assert!(i == 0 || logged > 0, "the mismatch should be logged: {log}");
         assert!(cluster.is_running(i));

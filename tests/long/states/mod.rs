@@ -14,6 +14,7 @@ mod down;
 mod errors;
 mod members;
 mod network;
+mod separate_clusters;
 mod simulated;
 mod single_node;
 mod systemd;

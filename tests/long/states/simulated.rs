@@ -85,7 +85,11 @@ async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
             let report = Ok(serde_json::from_slice(&node.facts?).unwrap());
             Some(MemberView { member: node.status.member, report, round_trip: None })
         });
-        let state = ClusterState { observer: None, members: members.collect::<Option<_>>()? };
+        let state = ClusterState {
+            observer: None,
+            members: members.collect::<Option<_>>()?,
+            non_members: Vec::new(),
+        };
         // A link to a node that has just started is not reported as down.
         let mut reports = state.members.iter().flat_map(|view| &view.report);
         let has_settled = reports.all(|report| report.uptime_ms >= Some(2000));

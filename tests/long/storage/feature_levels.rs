@@ -84,7 +84,7 @@ async fn a_member_below_the_cluster_feature_level_is_rejected(mode: Bootstrap) {
     encode_frame(&mut bytes, FrameKind::PeerHello, 0, |body| encode(&hello, body));
     connection.open_uni().await.unwrap().write_all(&bytes).await.unwrap();
     let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await;
-    let line = "it supports feature levels up to 0, and the cluster has level ";
+    let line = " supports feature levels up to 0, and the cluster has level ";
     assert!(closed.unwrap().to_string().contains(line));
     // Log lines are written asynchronously.
     until(line, async || cluster.log(0).contains(line).then_some(())).await;
@@ -101,7 +101,7 @@ async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     cluster.spawn(0);
     let (connection, _) = accept(endpoint.accept().await.unwrap()).await.unwrap();
     connection.accept_uni().await.unwrap();
-    let reason = "it supports feature levels up to 1, and the cluster has level 2";
+    let reason = " supports feature levels up to 1, and the cluster has level 2";
     connection.close(Closing::TooOld.into(), reason.as_bytes());
     assert_eq!(cluster.exit(0).await.code(), Some(UPGRADE_REQUIRED), "{}", cluster.log(0));
     let log = cluster.log(0);

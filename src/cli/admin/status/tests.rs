@@ -31,7 +31,11 @@ fn facts() -> ClusterState {
     let report = Ok(Report { status, ..Report::default() });
     let gone = Err(Unreachable::closed("127.0.0.1:7002"));
     let seen = |id, report| MemberView { member: member(id), report, round_trip: None };
-    ClusterState { observer: None, members: vec![seen(1, report), seen(2, gone)] }
+    ClusterState {
+        observer: None,
+        members: vec![seen(1, report), seen(2, gone)],
+        non_members: Vec::new(),
+    }
 }
 
 #[test]
