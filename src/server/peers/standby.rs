@@ -84,8 +84,8 @@ async fn respond(
                 if peers.proves(&connection, source, &query.peer_urls).await {
                     handler(query, wants_offer)
                 } else {
-                    let why = "rejects the hosts in this member's peer certificate";
-                    StartResponse::Unavailable(why.to_owned())
+                    let why = format!("rejects the hosts in the peer certificate from {source}");
+                    StartResponse::Unavailable(why)
                 }
             }
             StartRequest::Bootstrap { .. } | StartRequest::Restore => {

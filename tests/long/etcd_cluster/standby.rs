@@ -227,7 +227,7 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     node.launch(&[]);
     a.logs("does not forward this request").await;
     a.logs("no longer runs etcd").await;
-    a.logs("d runs a Quicraft cluster that this member cannot join").await;
+    a.logs("d runs a Quicraft cluster that a cannot join").await;
     node.kill9();
     // A member that fails its check does not complete the majority.
     unfit.launch(&[]);

@@ -415,9 +415,11 @@ impl Standby {
                 && !(is_bound(response) && self.has_offered()?)
             {
                 let why = format!(
-                    "Quicraft has taken over the cluster, and {}. Remove the member if it is still \
-                     listed, run `etcdctl member add`, and start it with an empty data directory",
-                    text::sanitize_line(why)
+                    "Quicraft has taken over the cluster, and {}. If that cluster has a quorum, \
+                     remove {name} if it is still listed, run `etcdctl member add`, and start \
+                     {name} with an empty data directory",
+                    text::sanitize_line(why),
+                    name = self.file.name
                 );
                 return Err(refusal(self.takeover.dir.root(), &why));
             }

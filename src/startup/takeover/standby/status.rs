@@ -25,8 +25,9 @@ pub(super) fn describe(
         (name_of(state, id), text::sanitize_line(why.unwrap_or(ABSENT)))
     };
     let absent = own.peer_urls.keys().copied().filter(|id| !ids.contains(id));
+    let own_name = name_of(state, own.member);
     let position =
-        format!("This member has last term {}, last index {}", own.last_term, own.last_index);
+        format!("{own_name} has last term {}, last index {}", own.last_term, own.last_index);
     let mut notes = advice(state, own, &ids).to_vec();
     if is_supervised && own.stage == StandbyStage::Unfenced {
         notes = vec![
@@ -36,11 +37,11 @@ pub(super) fn describe(
         // The next step is not another restart.
         notes.pop();
     }
-    notes.extend(obstacles.iter().map(|why| format!("This member is not ready: {why}")));
+    notes.extend(obstacles.iter().map(|why| format!("{own_name} is not ready: {why}")));
     let pending = others.iter().filter(|it| it.1 == Verdict::Pending);
     notes.extend(pending.map(|(other, _)| {
         let name = name_of(state, other.member);
-        format!("Waiting for {name} to connect to this member's peer URL and compare its data")
+        format!("Waiting for {name} to connect to {own_name}'s peer URL and compare its data")
     }));
     notes.push(position);
     StandbyStatus {
@@ -70,12 +71,13 @@ pub(super) fn conflicts(
         .iter()
         .find(|(_, it)| matches!(it, StartResponse::Unavailable(why) if why == NOT_SUCCESSOR));
     let foreign = foreign.map(|((id, _), _)| {
+        let other = name_of(state, *id);
+        let own = name_of(state, state.member_id);
         format!(
-            "{} runs a Quicraft cluster that this member cannot join with its data. If that member \
-             was wiped, or was left out of a return to etcd, stop it. Only if its cluster has a \
-             quorum and the current data, run `etcdctl member remove` and `etcdctl member add` for \
-             this member, and start it with an empty data directory",
-            name_of(state, *id)
+            "{other} runs a Quicraft cluster that {own} cannot join with its data. If {other} was \
+             wiped, or was left out of a return to etcd, stop {other}. Only if the cluster of \
+             {other} has a quorum and the current data, run `etcdctl member remove` and `etcdctl \
+             member add` for {own}, and start {own} with an empty data directory"
         )
     });
     different.chain(foreign).collect()
