@@ -13,7 +13,7 @@
 //! - An upload succeeds only after the object has been read back. A backup counts only once its
 //!   manifest exists, which is written last.
 //! - No operation on one timeline modifies another timeline or mixes their data.
-//! - Recovery never skips a log entry.
+//! - Recovery never skips a log entry, and an incomplete listing is an error.
 //! - Credentials come only from the environment, and never appear in an object or an error.
 
 mod archive;

@@ -20,7 +20,7 @@ pub struct Options {
     pub timeout: Duration,
     /// How long an S3 request is retried after throttling, timeouts and server errors.
     pub retry_timeout: Duration,
-    /// The most names that one scan of a directory returns. A larger directory is scanned again.
+    /// The number of names that a listing holds in memory. A longer listing is read in pages.
     pub names_max: usize,
     /// The `AWS_*` environment variables; by default, read from this process.
     pub env: Vec<(String, String)>,

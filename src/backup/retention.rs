@@ -132,13 +132,31 @@ impl Target {
         Ok(retained)
     }
 
+    /// Lists the backup directory. A snapshot or a manifest that lacks the other is deleted, so the
+    /// other is also looked up by name, in case the listing has omitted it.
+    fn paired_backup_objects(&self, timeline: &Timeline) -> Result<Vec<Object>, Error> {
+        let mut objects = self.backup_objects(timeline)?;
+        let listed: BTreeSet<_> = objects.iter().map(|object| object.name.clone()).collect();
+        for name in listed.iter().filter_map(|it| counterpart(it)).filter(|it| !listed.contains(it))
+        {
+            match self.backend.open(&format!("{}/{name}", timeline.backups_dir())) {
+                Ok(found) => {
+                    objects.push(Object { name, bytes: found.bytes(), modified_ms: u64::MAX });
+                }
+                Err(error) if error.affects_one_object() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(objects)
+    }
+
     fn expired(
         &self,
         timeline: &Timeline,
         retention: Retention,
         now_ms: u64,
     ) -> Result<Expired, Error> {
-        let objects = self.backup_objects(timeline)?;
+        let objects = self.paired_backup_objects(timeline)?;
         let names = manifest_names(&objects);
         let Listing { backups, unreadable, .. } = self.listing(timeline, &objects, &names)?;
         let mut backups: Vec<_> =
@@ -186,6 +204,14 @@ impl Target {
             }
         }
         Ok(expired)
+    }
+}
+
+/// The name of a snapshot's manifest, or of a manifest's snapshot.
+fn counterpart(name: &str) -> Option<String> {
+    match name.strip_suffix(SNAPSHOT_SUFFIX) {
+        Some(stem) => Some(format!("{stem}{MANIFEST_SUFFIX}")),
+        None => Some(format!("{}{SNAPSHOT_SUFFIX}", name.strip_suffix(MANIFEST_SUFFIX)?)),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod fixture;
 mod formats;
+mod listings;
 mod merging;
 mod metadata;
 mod model;

@@ -2,7 +2,7 @@
 //!
 //! It checks the access key but not the signature, and also serves the instance metadata API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -40,6 +40,27 @@ pub enum Fault {
     },
 }
 
+/// A way in which the server's listings differ from S3's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListingQuirk {
+    IgnoresStartAfter,
+    IgnoresDelimiter,
+    /// The first request with each token is answered with the first page.
+    StartsOver,
+    /// Each page is preceded by a truncated page without keys.
+    EmptyPages,
+    ShortPages,
+    Descending,
+    /// The last page has a token too.
+    FinalToken,
+    /// Every request is answered with the first page.
+    IgnoresTokens,
+    OmitsTokens,
+    EmptyTokens,
+    /// The keys with this suffix are not listed.
+    Hides(&'static str),
+}
+
 pub struct FakeS3 {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -55,6 +76,9 @@ struct Shared {
 #[derive(Default)]
 struct State {
     fault: Fault,
+    quirks: Vec<ListingQuirk>,
+    /// The continuation tokens that the server has received.
+    tokens: BTreeSet<String>,
     is_stopped: bool,
     requests: u64,
     connections: u64,
@@ -118,6 +142,10 @@ impl FakeS3 {
     pub fn set_fault(&self, fault: Fault) {
         self.shared.lock().fault = fault;
         self.shared.changed.notify_all();
+    }
+
+    pub fn set_listing_quirks(&self, quirks: &[ListingQuirk]) {
+        self.shared.lock().quirks = quirks.to_vec();
     }
 
     /// Waits until [`Fault::Stall`] holds a request.
@@ -303,37 +331,71 @@ impl State {
         )
     }
 
-    fn list(&self, query: &BTreeMap<String, String>) -> Response {
+    fn list(&mut self, query: &BTreeMap<String, String>) -> Response {
+        use ListingQuirk as Quirk;
         let parameter = |name: &str| query.get(name).map_or("", String::as_str);
-        let prefix = parameter("prefix");
-        let after = parameter("start-after").max(parameter("continuation-token"));
-        let mut entries = BTreeMap::new();
-        for (key, object) in &self.objects {
-            match key.strip_prefix(prefix).map(|rest| rest.split_once('/')) {
-                Some(Some((dir, _))) => entries.insert(format!("{prefix}{dir}/"), None),
-                Some(None) => entries.insert(key.clone(), Some(object)),
-                None => None,
-            };
+        let has = |quirk| self.quirks.contains(&quirk);
+        let mut token = parameter("continuation-token");
+        let is_new_token = self.tokens.insert(token.to_owned());
+        if has(Quirk::IgnoresTokens) || has(Quirk::StartsOver) && is_new_token {
+            token = "";
         }
-        entries.retain(|name, _| name.as_str() > after);
-        let mut xml = "<ListBucketResult>".to_owned();
-        for (name, object) in entries.iter().take(PAGE_KEYS) {
-            let _ = match object {
-                None => write!(xml, "<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
-                Some((bytes, time)) => write!(
-                    xml,
-                    "<Contents><Key>{name}</Key><Size>{}</Size><LastModified>{}</LastModified>\
+        // A token consists of `start-after`, the last listed key, and the size of the last page.
+        let (after, last, last_size) = match token.split('|').collect::<Vec<_>>()[..] {
+            [after, last, size] => (after, last, size),
+            _ if has(Quirk::IgnoresStartAfter) => ("", "", ""),
+            _ => (parameter("start-after"), "", ""),
+        };
+        let entries = self.entries(parameter("prefix"));
+        let mut keys: Vec<_> =
+            entries.keys().map(String::as_str).filter(|it| *it > after).collect();
+        if has(Quirk::Descending) {
+            keys.retain(|key| last.is_empty() || *key < last);
+            keys.reverse();
+        } else {
+            keys.retain(|key| *key > last);
+        }
+        let size = match last_size {
+            size if size != "0" && has(Quirk::EmptyPages) => 0,
+            _ if has(Quirk::ShortPages) => 3,
+            _ => PAGE_KEYS,
+        };
+        let is_truncated = keys.len() > size;
+        keys.truncate(size);
+        let mut xml = format!("<ListBucketResult><IsTruncated>{is_truncated}</IsTruncated>");
+        xml.extend(keys.iter().map(|key| entries[*key].as_str()));
+        if has(Quirk::EmptyTokens) {
+            xml += "<NextContinuationToken></NextContinuationToken>";
+        } else if (is_truncated || has(Quirk::FinalToken)) && !has(Quirk::OmitsTokens) {
+            let next = format!("{after}|{}|{size}", keys.last().unwrap_or(&last));
+            let _ = write!(xml, "<NextContinuationToken>{next}</NextContinuationToken>");
+        }
+        ok(xml + "</ListBucketResult>")
+    }
+
+    /// The XML elements of the objects and directories with a prefix, by key.
+    fn entries(&self, prefix: &str) -> BTreeMap<String, String> {
+        let mut entries = BTreeMap::new();
+        for (key, (bytes, time)) in &self.objects {
+            let Some(rest) = key.strip_prefix(prefix) else { continue };
+            let hides = |it: &_| matches!(it, ListingQuirk::Hides(suffix) if key.ends_with(suffix));
+            if let Some((dir, _)) = rest.split_once('/')
+                && !self.quirks.contains(&ListingQuirk::IgnoresDelimiter)
+            {
+                let dir = format!("{prefix}{dir}/");
+                let xml = format!("<CommonPrefixes><Prefix>{dir}</Prefix></CommonPrefixes>");
+                entries.insert(dir, xml);
+            } else if !self.quirks.iter().any(hides) {
+                let xml = format!(
+                    "<Contents><Key>{key}</Key><Size>{}</Size><LastModified>{}</LastModified>\
                      </Contents>",
                     bytes.len(),
                     humantime::format_rfc3339_millis(*time)
-                ),
-            };
+                );
+                entries.insert(key.clone(), xml);
+            }
         }
-        if let Some(last) = entries.keys().nth(PAGE_KEYS - 1).filter(|_| entries.len() > PAGE_KEYS)
-        {
-            let _ = write!(xml, "<NextContinuationToken>{last}</NextContinuationToken>");
-        }
-        ok(xml + "</ListBucketResult>")
+        entries
     }
 }
 

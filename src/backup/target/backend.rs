@@ -17,8 +17,8 @@ pub(crate) trait Backend: Send + Sync {
     /// Reads a whole object. One that exceeds `bytes_max` is corrupt.
     fn get(&self, key: &str, bytes_max: u64) -> Result<Bytes, Error>;
     fn open(&self, key: &str) -> Result<Box<dyn ObjectReader>, Error>;
-    /// Returns the first objects in `dir` whose names sort after `after`.
-    fn list(&self, dir: &str, after: &str) -> Result<Page, Error>;
+    /// Returns the next objects in `dir`. A page of any length may have a successor.
+    fn list(&self, dir: &str, cursor: &Cursor) -> Result<Page, Error>;
     /// The sorted names of the top-level directories.
     fn list_dirs(&self) -> Result<Vec<String>, Error>;
     /// Deletes objects, in any order. A missing object is not an error.
@@ -39,13 +39,27 @@ pub(crate) trait ObjectReader: Send + Sync {
 pub(crate) struct Page {
     /// The objects in name order.
     pub(crate) objects: Box<dyn Iterator<Item = Result<Object, Error>>>,
-    /// The name after which the listing continues, unless it is complete.
-    pub(crate) next: Option<String>,
+    /// Where the listing continues, unless it is complete.
+    pub(crate) next: Option<Cursor>,
 }
 
 impl Page {
-    pub(super) fn empty(next: Option<String>) -> Page {
+    pub(super) fn empty(next: Option<Cursor>) -> Page {
         Page { objects: Box::new(std::iter::empty()), next }
+    }
+}
+
+/// A position in a listing.
+pub(crate) struct Cursor {
+    /// Only names that sort after this string remain to be listed.
+    pub(super) after: String,
+    /// The continuation token of an S3 server.
+    pub(super) token: Option<String>,
+}
+
+impl Cursor {
+    pub(super) fn after(after: String) -> Cursor {
+        Cursor { after, token: None }
     }
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
-use super::backend::{Backend, Object, ObjectReader, Page, Source, TOO_LARGE};
+use super::backend::{Backend, Cursor, Object, ObjectReader, Page, Source, TOO_LARGE};
 use crate::backup::error::Error;
 use crate::disk::{NewFile, PacedWriter, parent};
 use crate::unix_time::unix_ms;
@@ -104,7 +104,7 @@ impl Backend for Directory {
         }
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Page, Error> {
+    fn list(&self, dir: &str, cursor: &Cursor) -> Result<Page, Error> {
         let path = self.root.join(dir);
         let entries = match fs::read_dir(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -115,7 +115,7 @@ impl Backend for Directory {
         let mut names = Vec::new();
         for entry in entries {
             let name = entry.map_err(failed("list", &path))?.file_name().into_string();
-            names.extend(name.ok().filter(|name| name.as_str() > after));
+            names.extend(name.ok().filter(|name| *name > cursor.after));
             if names.len() / 2 == self.names_max {
                 names.select_nth_unstable(self.names_max);
                 names.truncate(self.names_max);
@@ -123,7 +123,7 @@ impl Backend for Directory {
         }
         names.sort_unstable();
         names.truncate(self.names_max);
-        let next = names.get(self.names_max - 1).cloned();
+        let next = names.get(self.names_max - 1).cloned().map(Cursor::after);
         let objects = names.into_iter().filter_map(move |name| stat(&path, name).transpose());
         Ok(Page { objects: Box::new(objects), next })
     }

@@ -5,6 +5,7 @@
 mod backend;
 mod directory;
 mod http;
+mod listing;
 mod response;
 mod s3;
 mod snapshot_file;
@@ -15,8 +16,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::backend::Page;
 pub(super) use self::backend::{Backend, Object, ObjectReader};
+use self::backend::{Cursor, Page};
 use self::directory::Directory;
 use self::s3::Bucket;
 use self::snapshot_file::SnapshotFile;
@@ -151,21 +152,22 @@ impl Target {
         let _ = self.backend.delete(&[key.to_owned()]);
     }
 
-    /// Iterates over the objects in `dir` whose names sort after `after`, one page at a time.
+    /// Iterates over the objects in `dir` whose names sort after `after`, in name order. Every
+    /// operation finds its objects here, so a restore sees the objects that were verified.
     pub(super) fn objects(
         &self,
         dir: String,
         after: String,
     ) -> impl Iterator<Item = Result<Object, Error>> {
-        let mut page = Page::empty(Some(after));
+        let mut page = Page::empty(Some(Cursor::after(after)));
         std::iter::from_fn(move || {
             loop {
                 if let Some(object) = page.objects.next() {
                     return Some(object);
                 }
-                let after = page.next.take()?;
-                match self.options.check_cancelled().and_then(|()| self.backend.list(&dir, &after))
-                {
+                let cursor = page.next.take()?;
+                let proceed = self.options.check_cancelled();
+                match proceed.and_then(|()| self.backend.list(&dir, &cursor)) {
                     Ok(next) => page = next,
                     Err(error) => return Some(Err(error)),
                 }

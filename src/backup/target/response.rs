@@ -11,6 +11,10 @@ use http::response::Parts;
 use http::{Method, Response, StatusCode};
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 
+/// The element of a listing that `object_store` ignores, as an extension of the response.
+#[derive(Clone, Copy)]
+pub(super) struct IsTruncated(pub(super) bool);
+
 /// Passes a response on to `object_store`, or converts it to an error. Only errors of the kind
 /// `Request` are retried, in addition to the statuses 408, 429 and 5xx.
 pub(super) fn validate(
@@ -22,8 +26,15 @@ pub(super) fn validate(
     if head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE) {
         head.status = StatusCode::PARTIAL_CONTENT;
     }
-    let is_for_s3 = request.headers().contains_key(AUTHORIZATION)
+    if is_listing(request)
+        && let Some(text) = element(&String::from_utf8_lossy(&body), "IsTruncated")
+    {
+        let is_truncated = matches!(&*text.trim().to_lowercase(), "true" | "1");
+        head.extensions.insert(IsTruncated(is_truncated));
+    }
+    let is_signed = request.headers().contains_key(AUTHORIZATION)
         && request.headers().contains_key("x-amz-date");
+    let is_for_s3 = is_signed || is_listing(request);
     if head.status.is_success() && (!is_for_s3 || is_expected(request, &head, &body)) {
         return Ok(HttpResponse::from_parts(head, body.into()));
     }
@@ -50,11 +61,8 @@ pub(super) fn validate(
 
 /// Whether a response with a successful status is what the request asks for.
 fn is_expected(request: &HttpRequest, head: &Parts, body: &[u8]) -> bool {
-    if request.uri().query().is_some_and(|query| query.contains("list-type=")) {
-        let document = String::from_utf8_lossy(body);
-        let can_continue = element(&document, "IsTruncated") != Some("true")
-            || element(&document, "NextContinuationToken").is_some();
-        return document.contains("<ListBucket") && can_continue;
+    if is_listing(request) {
+        return String::from_utf8_lossy(body).contains("<ListBucket");
     }
     match *request.method() {
         _ if head.status == StatusCode::PARTIAL_CONTENT => true,
@@ -66,6 +74,10 @@ fn is_expected(request: &HttpRequest, head: &Parts, body: &[u8]) -> bool {
         }
         _ => !String::from_utf8_lossy(body).contains("<Error"),
     }
+}
+
+fn is_listing(request: &HttpRequest) -> bool {
+    request.uri().query().is_some_and(|query| query.contains("list-type="))
 }
 
 /// The text of the first XML element with this name.

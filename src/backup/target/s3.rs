@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
-use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
+use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
@@ -22,8 +22,9 @@ use scopeguard::ScopeGuard;
 use tokio::runtime::Runtime;
 use tracing::dispatcher::{Dispatch, with_default};
 
-use super::backend::{Backend, Object, ObjectReader, Page, Source, TOO_LARGE};
+use super::backend::{Backend, Cursor, ObjectReader, Page, Source, TOO_LARGE};
 use super::http::{Client, root_cause};
+use super::listing::Lister;
 use crate::backup::error::Error;
 use crate::backup::location::{Location, is_plain_name, parse_endpoint};
 use crate::backup::names::UPLOAD_SUFFIX;
@@ -40,6 +41,7 @@ pub(super) struct Bucket {
     /// The key prefix: empty, or ending in a slash.
     prefix: String,
     put_mode: PutMode,
+    names_max: usize,
     /// Whether the environment has no credentials, so that the instance's role is used.
     uses_instance_role: bool,
     cancel: Arc<AtomicBool>,
@@ -102,6 +104,7 @@ impl Bucket {
             location: location.clone(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             put_mode,
+            names_max: options.names_max,
             uses_instance_role,
             cancel: Arc::clone(&options.cancel),
         })
@@ -210,24 +213,14 @@ impl Bucket {
         }
     }
 
-    /// Requests the next page of the directory `dir` that is not empty.
-    fn page(
-        &self,
-        dir: &str,
-        mut options: PaginatedListOptions,
-    ) -> Result<PaginatedListResult, Error> {
+    fn lister<'a>(&'a self, dir: &'a str) -> Lister<'a> {
         let slash = if dir.is_empty() { "" } else { "/" };
-        let prefix = format!("{}{dir}{slash}", self.prefix);
-        options.delimiter = Some("/".into());
-        options.offset = options.offset.map(|after| format!("{prefix}{after}"));
-        loop {
-            let request = self.store.list_paginated(Some(&prefix), options.clone());
-            let page = self.run("list", dir, request)?;
-            let is_empty = page.result.objects.is_empty() && page.result.common_prefixes.is_empty();
-            if !is_empty || page.page_token.is_none() || page.page_token == options.page_token {
-                return Ok(page);
-            }
-            options.page_token = page.page_token;
+        Lister {
+            prefix: format!("{}{dir}{slash}", self.prefix),
+            url: self.url(dir),
+            request: Box::new(move |prefix, options| {
+                self.run("list", dir, self.store.list_paginated(Some(prefix), options))
+            }),
         }
     }
 
@@ -335,35 +328,12 @@ impl Backend for Bucket {
         }))
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Page, Error> {
-        let offset = Some(after.to_owned()).filter(|after| !after.is_empty());
-        let page = self.page(dir, PaginatedListOptions { offset, ..Default::default() })?;
-        // Some tools create an empty object with the directory's name.
-        let own = self.path(dir)?;
-        let found = page.result.objects.iter().filter(|found| found.location != own);
-        let objects = found.map(|found| Object {
-            name: found.location.filename().unwrap_or_default().to_owned(),
-            bytes: found.size,
-            modified_ms: found.last_modified.timestamp_millis().try_into().unwrap_or(u64::MAX),
-        });
-        let objects: Vec<_> = objects.filter(|object| object.name.as_str() > after).collect();
-        let next = page.page_token.and(objects.last()).map(|last| last.name.clone());
-        Ok(Page { objects: Box::new(objects.into_iter().map(Ok)), next })
+    fn list(&self, dir: &str, cursor: &Cursor) -> Result<Page, Error> {
+        self.lister(dir).objects(cursor, self.names_max)
     }
 
     fn list_dirs(&self) -> Result<Vec<String>, Error> {
-        let mut names = Vec::new();
-        let mut page_token = None;
-        loop {
-            let options = PaginatedListOptions { page_token, ..Default::default() };
-            let page = self.page("", options.clone())?;
-            let dirs = page.result.common_prefixes.iter();
-            names.extend(dirs.filter_map(|dir| dir.filename().map(str::to_owned)));
-            page_token = page.page_token;
-            if page_token.is_none() || page_token == options.page_token {
-                return Ok(names);
-            }
-        }
+        self.lister("").dirs()
     }
 
     fn delete(&self, keys: &[String]) -> Result<(), Error> {

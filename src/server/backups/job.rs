@@ -86,5 +86,5 @@ pub(super) async fn call_target<T: Send + 'static>(
 
 /// How long a request is retried before its error is reported. The tasks then repeat it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limits a directory listing to about 5 MiB.
+/// Limits a page of a listing to about 5 MiB.
 const NAMES_MAX: usize = 24_000;
