@@ -1,4 +1,4 @@
-//! TLS for dialing an etcd client port, configured as `etcdctl` is.
+//! TLS for dialing an etcd client port, configured as `etcdctl` is, or an S3 server.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -43,6 +43,14 @@ pub fn etcd_client(
         Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
         None => builder.with_no_client_auth(),
     })
+}
+
+/// A verifier that accepts the same servers as a Go client that trusts these certificates.
+#[cfg(feature = "storage")]
+pub(crate) fn external_verifier(
+    trusted: Vec<CertificateDer<'static>>,
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(EtcdVerifier { external: External::trusting(trusted), skips_verification: false })
 }
 
 /// Loads the files for [`etcd_client`], and offers these ALPN protocols.

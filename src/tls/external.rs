@@ -86,6 +86,14 @@ impl External {
         Ok(External { key, roots, authorities, trusted, revoked, files: files.clone() })
     }
 
+    /// Trusts these certificates for servers, ignoring any that are malformed.
+    #[cfg(feature = "storage")]
+    pub(super) fn trusting(mut trusted: Vec<CertificateDer<'static>>) -> External {
+        let mut roots = RootCertStore::empty();
+        trusted.retain(|certificate| roots.add(certificate.clone()).is_ok());
+        External { roots: Some(Arc::new(roots)), trusted, ..External::default() }
+    }
+
     /// Verifies a client's chain against the trusted CAs, if there are any, and then applies
     /// [`External::check_allowed`] to it.
     ///

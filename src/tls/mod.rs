@@ -220,6 +220,8 @@ mod etcd_client;
 mod etcd_peers;
 pub use etcd_client::etcd_client;
 pub(crate) use etcd_client::etcd_connector;
+#[cfg(feature = "storage")]
+pub(crate) use etcd_client::external_verifier;
 #[cfg(feature = "server")]
 pub use etcd_peers::{PeerFiles, PeerTls};
 

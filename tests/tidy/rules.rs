@@ -21,8 +21,8 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("diagnostics", &["text.rs", "metrics", "disk", "wal", "datadir"]),
     ("store", &["raft", "disk", "proto"]),
     ("migration", &["text.rs", "raft", "disk", "bolt", "proto", "wal", "datadir", "store"]),
-    ("backup", &["raft", "disk", "proto", "wal", "store"]),
     ("tls", &["pki"]),
+    ("backup", &["raft", "disk", "proto", "wal", "store", "tls"]),
     ("quic", &["text.rs", "proto", "pki", "tls"]),
     ("enrollment", &["text.rs", "proto", "pki", "tls"]),
     (

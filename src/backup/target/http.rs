@@ -24,12 +24,14 @@ use object_store::client::{
     HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
+use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::CertificateDer;
 
 use super::response;
 use crate::backup::options::Options;
 use crate::task::Boxed;
+use crate::tls::{describe, external_verifier};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 type Pool = legacy::Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>;
@@ -145,9 +147,11 @@ impl Client {
         if let Some(pool) = self.pool.get() {
             return Ok(pool);
         }
+        let trusted = if is_tls { self.trusted_certificates()? } else { Vec::new() };
         let tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(if is_tls { self.roots()? } else { RootCertStore::empty() })
+            .dangerous()
+            .with_custom_certificate_verifier(external_verifier(trusted))
             .with_no_client_auth();
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
@@ -160,17 +164,19 @@ impl Client {
         Ok(self.pool.get_or_init(|| pool))
     }
 
-    fn roots(&self) -> Result<RootCertStore> {
+    fn trusted_certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         let found = match &self.ca_bundle {
             Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
             None => rustls_native_certs::load_native_certs(),
         };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(found.certs);
-        if roots.is_empty() {
-            return Err(NO_ROOTS.into());
+        match &self.ca_bundle {
+            _ if !found.certs.is_empty() => Ok(found.certs),
+            Some(file) => {
+                let file = file.display();
+                Err(format!("AWS_CA_BUNDLE: {file} is unreadable or has no PEM certificate").into())
+            }
+            None => Err(NO_ROOTS.into()),
         }
-        Ok(roots)
     }
 }
 
@@ -181,7 +187,14 @@ async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Result
 
 /// The message of the innermost source of an error.
 pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
+    if let Some(tls) = error.downcast_ref() {
+        return describe(tls);
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref().and_then(io::Error::get_ref) {
+        Some(wrapped) => root_cause(wrapped),
+        None => error.source().map_or_else(|| error.to_string(), root_cause),
+    }
 }
 
 const AGENT: &str = concat!("quicraft/", env!("CARGO_PKG_VERSION"));

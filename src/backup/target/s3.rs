@@ -178,8 +178,8 @@ impl Bucket {
             _ if cause.contains("redirect") || cause.contains("AuthorizationHeaderMalformed") => {
                 "; set AWS_REGION, or append ?region=NAME to the URL".to_owned()
             }
-            _ if cause.contains("UnknownIssuer") => {
-                "; set AWS_CA_BUNDLE to the server's CA certificate".to_owned()
+            _ if cause.contains("trusted CA") => {
+                "; set AWS_CA_BUNDLE to the server's CA or self-signed certificate".to_owned()
             }
             _ if cause.contains("HTTP 501") => {
                 "; if the server lacks conditional writes, set AWS_CONDITIONAL_PUT=disabled".into()
