@@ -185,9 +185,16 @@ fn errors_about_credentials_do_not_contain_them() {
     let disabled = ("AWS_EC2_METADATA_DISABLED", "true");
     let secret = ("AWS_SECRET_ACCESS_KEY", "SECRET-1\n");
     let key = ("AWS_ACCESS_KEY_ID", ACCESS_KEY);
+    let encryption = |mode| ("AWS_SERVER_SIDE_ENCRYPTION", mode);
+    let customer_key = ("AWS_SSE_CUSTOMER_KEY_BASE64", "SECRET-6");
     for (variables, reason) in [
         (vec![], "no credentials; set AWS_ACCESS_KEY_ID"),
         (vec![secret], "AccessKeyId"),
+        (vec![key, secret, customer_key], "requires AWS_SERVER_SIDE_ENCRYPTION=sse-c"),
+        (vec![key, secret, encryption("sse-c"), customer_key], "must be 32 bytes"),
+        (vec![key, secret, encryption("sse-c")], "must be 32 bytes"),
+        (vec![key, secret, encryption("SECRET-7")], "must be AES256"),
+        (vec![key, secret, encryption("AES256")], "did not confirm that it encrypted"),
         (vec![key, secret, ("AWS_SESSION_TOKEN", "SECRET-\n2")], "AWS_SESSION_TOKEN is invalid"),
         (vec![key, secret, ("AWS_ENDPOINT_URL", "http://a:SECRET-3@b")], "AWS_ENDPOINT_URL is"),
         (

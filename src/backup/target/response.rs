@@ -36,9 +36,15 @@ pub(super) fn validate(
         && request.headers().contains_key("x-amz-date");
     let is_for_s3 = is_signed || is_listing(request);
     if head.status.is_success() && (!is_for_s3 || is_expected(request, &head, &body)) {
+        if ignores_encryption(request, &head) {
+            return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(NOT_ENCRYPTED)));
+        }
         return Ok(HttpResponse::from_parts(head, body.into()));
     }
     let document = String::from_utf8_lossy(&body);
+    if document.contains("<ListAllMyBucketsResult") {
+        return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(NO_BUCKET_IN_HOST)));
+    }
     let is_code = |it: &&str| it.len() <= 64 && it.chars().all(|c| c.is_alphanumeric() || c == '.');
     let code = element(&document, "Code").filter(is_code);
     // The other elements quote the signed request, including the session token.
@@ -76,6 +82,14 @@ fn is_expected(request: &HttpRequest, head: &Parts, body: &[u8]) -> bool {
     }
 }
 
+/// Whether the server has created an object without confirming the requested encryption.
+fn ignores_encryption(request: &HttpRequest, head: &Parts) -> bool {
+    let is_unconfirmed =
+        |name: &str| request.headers().contains_key(name) && !head.headers.contains_key(name);
+    let creates_object = request.method() == Method::PUT && request.uri().query().is_none();
+    creates_object && ENCRYPTION_HEADERS.into_iter().any(is_unconfirmed)
+}
+
 fn is_listing(request: &HttpRequest) -> bool {
     request.uri().query().is_some_and(|query| query.contains("list-type="))
 }
@@ -89,7 +103,12 @@ fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
 fn redact(message: &str, request: &HttpRequest) -> String {
     let header = |name: &str| request.headers().get(name)?.to_str().ok();
     let field = |name| header("authorization")?.split_once(name)?.1.split(['/', ',']).next();
-    let secrets = [header("x-amz-security-token"), field("Credential="), field("Signature=")];
+    let secrets = [
+        header("x-amz-security-token"),
+        header("x-amz-server-side-encryption-customer-key"),
+        field("Credential="),
+        field("Signature="),
+    ];
     let mut message = message.replace("&#39;", "'").replace("&apos;", "'").replace("&quot;", "\"");
     for secret in secrets.into_iter().flatten() {
         message = message.replace(secret, "[redacted]");
@@ -110,4 +129,10 @@ const TRANSIENT_CODES: [&str; 9] = [
     "Throttling",
     "ThrottlingException",
 ];
+const ENCRYPTION_HEADERS: [&str; 2] =
+    ["x-amz-server-side-encryption", "x-amz-server-side-encryption-customer-algorithm"];
+const NOT_ENCRYPTED: &str = "the server did not confirm that it encrypted the object; use a server \
+    that supports encryption, or unset AWS_SERVER_SIDE_ENCRYPTION";
+const NO_BUCKET_IN_HOST: &str = "the endpoint does not identify a bucket; with \
+    AWS_VIRTUAL_HOSTED_STYLE_REQUEST, it must have the form https://BUCKET.HOST";
 const MESSAGE_CHARS_MAX: usize = 400;

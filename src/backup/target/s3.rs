@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
@@ -44,6 +45,8 @@ pub(super) struct Bucket {
     names_max: usize,
     /// Whether the environment has no credentials, so that the instance's role is used.
     uses_instance_role: bool,
+    /// Whether objects are encrypted with a key from the environment (SSE-C).
+    has_customer_key: bool,
     cancel: Arc<AtomicBool>,
 }
 
@@ -57,6 +60,7 @@ impl Bucket {
             let found = options.env.iter().find(|(found, _)| found == name);
             found.map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
         };
+        check_encryption(variable(ENCRYPTION), variable(CUSTOMER_KEY)).map_err(invalid)?;
         let mut builder = from_environment(&options.env).map_err(invalid)?;
         for (key, value) in [(Key::S3Endpoint, endpoint), (Key::Region, region)] {
             if let Some(value) = value {
@@ -106,6 +110,7 @@ impl Bucket {
             put_mode,
             names_max: options.names_max,
             uses_instance_role,
+            has_customer_key: variable(CUSTOMER_KEY).is_some(),
             cancel: Arc::clone(&options.cancel),
         })
     }
@@ -161,6 +166,10 @@ impl Bucket {
         // A 404 without an error code may come from a proxy whose server is down.
         let is_absent = matches!(error, object_store::Error::NotFound { .. })
             && (op == "delete" || op == "read" && cause.contains("NoSuchKey"));
+        // Servers report a wrong key like a missing permission.
+        let may_be_wrong_key = op == "read"
+            && (self.has_customer_key && has_any(&["AccessDenied", "HTTP 400"])
+                || cause.contains("Server Side Encryption"));
         let hint = match cause {
             _ if cause.contains("NoSuchBucket") => "; create the bucket first".to_owned(),
             _ if is_absent => return Error::Missing { url },
@@ -177,6 +186,13 @@ impl Bucket {
             }
             _ if cause.contains("redirect") || cause.contains("AuthorizationHeaderMalformed") => {
                 "; set AWS_REGION, or append ?region=NAME to the URL".to_owned()
+            }
+            _ if may_be_wrong_key => {
+                let reason = format!(
+                    "{cause}; the encryption key may be wrong or missing: {ENCRYPTION} and \
+                     {CUSTOMER_KEY} must have the values with which the backups were written"
+                );
+                return Error::Request { op, url, reason };
             }
             _ if cause.contains("trusted CA") => {
                 "; set AWS_CA_BUNDLE to the server's CA or self-signed certificate".to_owned()
@@ -443,6 +459,21 @@ fn from_environment(env: &[(String, String)]) -> Result<AmazonS3Builder, String>
     Ok(builder)
 }
 
+/// Validates the encryption variables. `object_store` would ignore a key without `sse-c`, and
+/// upload unencrypted backups.
+fn check_encryption(mode: Option<&str>, key: Option<&str>) -> Result<(), String> {
+    let is_valid = |key| BASE64_STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 32);
+    match (mode, key) {
+        (None | Some("AES256" | "aws:kms" | "aws:kms:dsse"), None) => Ok(()),
+        (Some("sse-c"), Some(key)) if is_valid(key) => Ok(()),
+        (Some("sse-c"), _) => Err(format!(
+            "{CUSTOMER_KEY} must be 32 bytes in base64, as printed by `openssl rand -base64 32`"
+        )),
+        (_, Some(_)) => Err(format!("{CUSTOMER_KEY} requires {ENCRYPTION}=sse-c")),
+        (_, None) => Err(format!("{ENCRYPTION} must be AES256, sse-c, aws:kms or aws:kms:dsse")),
+    }
+}
+
 /// Whether the environment provides keys, a web identity or a container's role.
 fn has_credentials(builder: &AmazonS3Builder) -> bool {
     let has = |key| builder.get_config_value(&key).is_some();
@@ -453,6 +484,8 @@ fn has_credentials(builder: &AmazonS3Builder) -> bool {
         || has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile)
 }
 
+const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
+const CUSTOMER_KEY: &str = "AWS_SSE_CUSTOMER_KEY_BASE64";
 const SET_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment";
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
