@@ -172,7 +172,10 @@ fn remedy(source: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "; under systemd, add the directory to the unit's ReadWritePaths="
         }
-        io::ErrorKind::PermissionDenied => "; grant access to the user that runs quicraft",
+        io::ErrorKind::PermissionDenied => {
+            "; grant access to the user that runs quicraft, and use the same user ID (UID) on all \
+             machines, because only their owner can access backups"
+        }
         _ => "",
     }
 }
