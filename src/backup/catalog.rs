@@ -124,10 +124,16 @@ impl Target {
     /// Lists a timeline's backups, without reading their snapshots.
     ///
     /// # Errors
-    /// If the target cannot be read.
+    /// If the target cannot be read, or the encryption key fits no backup.
     pub fn backups(&self, timeline: &Timeline) -> Result<Listing, Error> {
         let objects = self.backup_objects(timeline)?;
-        self.listing(timeline, &objects, &manifest_names(&objects))
+        let mut listing = self.listing(timeline, &objects, &manifest_names(&objects))?;
+        if listing.backups.is_empty()
+            && let Some(error) = listing.corrupt.pop_if(|error| error.is_wrong_key())
+        {
+            return Err(error);
+        }
+        Ok(listing)
     }
 
     /// The index of the oldest backup, and the newest backup that [`Target::backups`] would list.

@@ -30,6 +30,13 @@ pub enum Error {
     /// The target is available, but denies access to this object or has moved it to cold storage.
     #[error("cannot read {url}: {reason}")]
     Unreadable { url: String, reason: String },
+    /// The server has rejected the SSE-C key for this object, or requires one.
+    #[error(
+        "cannot read {url}: {reason}; the encryption key may be wrong or missing: \
+         AWS_SERVER_SIDE_ENCRYPTION and AWS_SSE_CUSTOMER_KEY_BASE64 must have the values with \
+         which the backups were written"
+    )]
+    WrongKey { url: String, reason: String },
     #[error("cannot write {url}: {reason}; free some space, or retain fewer backups")]
     Full { url: String, reason: String },
     #[error("{url} is missing")]
@@ -136,7 +143,11 @@ impl Error {
 
     /// Whether the error concerns one object rather than the target, so that others can be used.
     pub fn affects_one_object(&self) -> bool {
-        self.is_lost() || matches!(self, Error::Unreadable { .. })
+        self.is_lost() || matches!(self, Error::Unreadable { .. } | Error::WrongKey { .. })
+    }
+
+    pub(super) fn is_wrong_key(&self) -> bool {
+        matches!(self, Error::WrongKey { .. })
     }
 
     /// Classifies a failure to read the object at `url`.

@@ -123,7 +123,7 @@ impl Target {
                     let replay = Replay::new(loaded, backup.time_ms, target, options.clone(), url);
                     return Ok((backup, replay));
                 }
-                Err(error) if error.affects_one_object() => corrupt.push(error.to_string()),
+                Err(error) if error.affects_one_object() => corrupt.push(error),
                 Err(error) => return Err(error),
             }
         }
@@ -132,7 +132,11 @@ impl Target {
             let requested = target.to_string();
             return Err(Error::BeforeFirstBackup { requested, url, time, revision });
         }
-        Err(Error::NoIntactBackup(corrupt.join("; ")))
+        if corrupt.iter().all(Error::is_wrong_key) {
+            return Err(corrupt.remove(0));
+        }
+        let causes: Vec<_> = corrupt.iter().map(Error::to_string).collect();
+        Err(Error::NoIntactBackup(causes.join("; ")))
     }
 
     /// Loads a backup, unless its first sections show that it does not fit in memory.

@@ -96,6 +96,17 @@ impl Target {
         Ok(())
     }
 
+    /// Checks that this machine has the encryption key with which the timeline was prepared.
+    ///
+    /// # Errors
+    /// [`Error::WrongKey`], or if the target is unavailable.
+    pub fn check_key(&self, timeline: &Timeline, marker: u64) -> Result<(), Error> {
+        match self.backend.get(&marker_key(timeline, marker), MARKER_CONTENT.len() as u64) {
+            Err(error) if error.affects_one_object() && !error.is_wrong_key() => Ok(()),
+            found => found.map(drop),
+        }
+    }
+
     /// Writes the marker again if it was deleted. Only for a machine that has passed
     /// [`Target::check`], and so is known to see the right target.
     ///

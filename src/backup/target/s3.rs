@@ -168,7 +168,8 @@ impl Bucket {
             && (op == "delete" || op == "read" && cause.contains("NoSuchKey"));
         // Servers report a wrong key like a missing permission.
         let may_be_wrong_key = op == "read"
-            && (self.has_customer_key && has_any(&["AccessDenied", "HTTP 400"])
+            && (self.has_customer_key
+                && has_any(&["AccessDenied", "InvalidRequest", "InvalidArgument"])
                 || cause.contains("Server Side Encryption"));
         let hint = match cause {
             _ if cause.contains("NoSuchBucket") => "; create the bucket first".to_owned(),
@@ -187,13 +188,7 @@ impl Bucket {
             _ if cause.contains("redirect") || cause.contains("AuthorizationHeaderMalformed") => {
                 "; set AWS_REGION, or append ?region=NAME to the URL".to_owned()
             }
-            _ if may_be_wrong_key => {
-                let reason = format!(
-                    "{cause}; the encryption key may be wrong or missing: {ENCRYPTION} and \
-                     {CUSTOMER_KEY} must have the values with which the backups were written"
-                );
-                return Error::Request { op, url, reason };
-            }
+            _ if may_be_wrong_key => return Error::WrongKey { url, reason: cause.to_owned() },
             _ if cause.contains("trusted CA") => {
                 "; set AWS_CA_BUNDLE to the server's CA or self-signed certificate".to_owned()
             }

@@ -74,6 +74,7 @@ pub(super) async fn flush<F: Future<Output = Option<CommittedEntries>>>(
     read: impl Fn(u64) -> F,
 ) -> Result<(), String> {
     let flushed = async {
+        job.check_key().await?;
         let range = if known.is_some() { known } else { resume(job).await? };
         let mut after = range.ok_or("the target has no backup yet")?.last;
         let applied = read(u64::MAX).await.ok_or(OVERLOADED)?.applied;

@@ -91,6 +91,7 @@ fn is_due(known: &BackupReport, now_ms: u64) -> bool {
 /// Takes a snapshot, uploads it, and reads it back.
 async fn take(job: &Job) -> Result<Backup, String> {
     let started = Instant::now();
+    job.check_key().await?;
     let _permit = job.transfer.acquire().await;
     let file = open_snapshot(job).await?;
     let time_ms = wall_clock_ms();

@@ -45,6 +45,16 @@ impl Job {
         Timeline { cluster: self.schedule.cluster.clone(), id }
     }
 
+    /// Keeps a node that has not passed its check of the target from uploading objects with the
+    /// wrong encryption key, or without encryption.
+    pub(super) async fn check_key(&self) -> Result<(), String> {
+        if self.update(|state| state.has_seen_marker) {
+            return Ok(());
+        }
+        let nonce = self.schedule.destination.nonce;
+        self.with_target(move |target, timeline| target.check_key(timeline, nonce)).await
+    }
+
     /// Runs `work` on the target, on a blocking thread.
     pub(super) async fn with_target<T: Send + 'static>(
         &self,
