@@ -13,6 +13,7 @@ use quicraft::raft::Index;
 
 use crate::deployment::{Deployment, SPARE};
 use crate::server::{Endpoint, Product};
+use crate::wait::until;
 
 test_each_server!(
     a_long_archive_is_restored_completely_before_and_after_merging,
@@ -50,12 +51,12 @@ fn a_long_archive_is_restored_completely_before_and_after_merging(product: Produ
 
     it.restart("");
     it.server.until_count(".pack", |count| count == 2);
-    it.server.until_count(".seg", |count| count < 100);
+    it.server.until_count(".seg", |count| count < PAGE_KEYS);
     check(&it);
 }
 
 fn pruning_deletes_only_expired_backups_and_their_segments(product: Product) {
-    let mut it = Deployment::start(product, Endpoint::Http);
+    let it = Deployment::start(product, Endpoint::Http);
     it.enable("");
     let days = ["2020-01-15", "2020-02-01", "2020-02-10", "2020-02-20"];
     let mut points = Vec::new();
@@ -63,24 +64,24 @@ fn pruning_deletes_only_expired_backups_and_their_segments(product: Product) {
         points.push((it.put(day, keys), it.contents(1)));
         it.run(&format!("quicraft snapshot save {day}.snap"));
     }
-    it.until_archived();
+    let today = it.put("today", 1);
+    it.run("quicraft backup now");
     it.run("quicraft backup disable");
     it.server.edit(|copy| {
         backdate(copy, &it.machines.machine(1), &days);
         split_segments(copy);
     });
-    it.restart("");
+    it.server.until_count(".seg", |count| count > PAGE_KEYS);
 
-    let today = it.put("today", 1);
     it.enable("--keep-hourly 0 --keep-daily 2 --keep-monthly 2");
-    it.until_status(|status| status["last_backup"]["revision"] == today);
     it.server.until_count(".snap", |count| count == 3);
-    it.server.until_count(".seg", |count| count < 100);
     let listed = it.list();
     let backups = listed["backups"].as_array().unwrap();
     let revisions: Vec<_> = backups.iter().map(|it| it["revision"].as_u64().unwrap()).collect();
     assert_eq!(revisions, [points[1].0, points[3].0, today]);
-    assert_eq!(listed["archived"][0]["first"], backups[0]["index"]);
+    until("the archive to start at the oldest backup", || {
+        it.list()["archived"][0]["first"] == backups[0]["index"]
+    });
     it.run("quicraft backup verify");
     let expired = it.restore_line(&format!("--revision {}", points[0].0));
     it.assert_refused(SPARE, &expired, "before the oldest backup");
@@ -130,16 +131,18 @@ fn split_segments(copy: &Path) {
     }
 }
 
-/// Replaces the backups with the files `DAY.snap` in `dir`, as if they were taken on these days.
+/// Replaces the first backup with the files `DAY.snap` in `dir`, as if taken on these days.
 fn backdate(copy: &Path, dir: &Path, days: &[&str]) {
     let (target, timeline) = open(copy);
-    let parent = target.backups(&timeline).unwrap().backups[0].parent;
-    fs::remove_dir_all(copy.join(format!("{timeline}/backups"))).unwrap();
+    let first = target.backups(&timeline).unwrap().backups.remove(0);
+    for suffix in ["json", "snap"] {
+        fs::remove_file(copy.join(format!("{timeline}/backups/{}.{suffix}", first.name))).unwrap();
+    }
     for day in days {
         let time = humantime::parse_rfc3339(&format!("{day}T12:00:00Z")).unwrap();
         let time_ms = time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
         let mut snapshot = File::open(dir.join(format!("{day}.snap"))).unwrap();
-        target.upload_backup(&timeline, time_ms, parent, &mut snapshot).unwrap();
+        target.upload_backup(&timeline, time_ms, first.parent, &mut snapshot).unwrap();
     }
 }
 
