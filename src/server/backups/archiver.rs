@@ -99,7 +99,8 @@ pub(super) async fn refill(job: &Job, mut after: u64, last: Index) -> Result<(),
         let needed = batches.iter().filter(|batch| batch.first_index() <= last);
         let batches: Vec<_> =
             needed.map(|it| it.slice(it.first_index(), it.last_index().min(last))).collect();
-        after = batches.last().ok_or("they are not in this node's WAL")?.last_index().0;
+        let missing = || format!("the entries are not in {}'s WAL", job.service.name());
+        after = batches.last().ok_or_else(missing)?.last_index().0;
         upload(job, batches, None).await?;
     }
     Ok(())
@@ -210,7 +211,8 @@ async fn upload_next(
         if after < job.service.stats().log_base {
             return Ok(Upload::Purged);
         }
-        return Err(format!("cannot read the entries after index {after} from this node's WAL"));
+        let name = job.service.name();
+        return Err(format!("cannot read the entries after index {after} from {name}'s WAL"));
     };
     let Some(last) = batches.last().map(Batch::last_index) else { return Ok(Upload::NoChanges) };
     if last == applied && !has_changes(&batches) {

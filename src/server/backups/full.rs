@@ -145,9 +145,10 @@ async fn open_snapshot(job: &Job) -> Result<SnapshotReader, String> {
         }
     };
     let index = retry_until(Instant::now() + SNAPSHOT_TIMEOUT, request).await;
+    let name = job.service.name();
     let index = index.map_err(|refusal| match refusal {
-        Refusal::NoSpace => "cannot write a snapshot: free space on this node's disk",
-        _ => "cannot take a snapshot: this node has no leader, or is overloaded",
+        Refusal::NoSpace => format!("cannot write a snapshot: free space on {name}'s disk"),
+        _ => format!("cannot take a snapshot: {name} has no leader, or is overloaded"),
     })?;
     let opened = SnapshotReader::open_backup(&job.service, index, false).await;
     opened.map_err(|it| unreadable(job, &it))
@@ -174,7 +175,7 @@ fn unreadable(job: &Job, error: &SourceError) -> String {
     if error.is_corruption() {
         job.service.inbox.update(|input| input.snapshot_is_corrupt = true);
     }
-    format!("cannot read this node's snapshot: {error}")
+    format!("cannot read {}'s snapshot: {error}", job.service.name())
 }
 
 /// How often a node checks whether a backup is due, and updates the progress of one.
