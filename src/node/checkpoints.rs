@@ -102,7 +102,7 @@ impl Node {
     /// Whether snapshot files are written at full speed, although that delays the WAL's fsyncs.
     pub(super) fn is_snapshot_urgent(&self) -> bool {
         let is_awaited = !self.delayed.is_empty() || !self.waiters.snapshots.is_empty();
-        is_awaited || self.maintenance.is_urgent(self.store.unsaved_bytes())
+        is_awaited || self.maintenance.is_urgent(self.store.unevicted_bytes())
     }
 
     fn select(&self, selection: Selection, since: u64, is_full: bool) -> Option<Compaction> {

@@ -308,7 +308,7 @@ impl Node {
         let exempt = |limit: &StoreLimit| self.store.uncached_bytes_with(limit.cache_bytes);
         let is_joining = |id: NodeId, limit: &StoreLimit| {
             let bytes = self.store.counted_bytes_with(limit.cache_bytes);
-            let reclaimable = || self.store.reclaimable_bytes().saturating_sub(exempt(limit));
+            let reclaimable = || self.store.superseded_bytes().saturating_sub(exempt(limit));
             membership.learners.get(&id).is_some_and(|learner| !learner.manual)
                 && self.is_running(id)
                 && bytes.saturating_sub(reclaimable()) <= limit.bytes_max

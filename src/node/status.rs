@@ -29,7 +29,7 @@ pub struct Stats {
     pub sessions: u64,
     /// Bytes of the store that are unused or needed only by older revisions.
     pub dead_bytes: u64,
-    /// The store's memory beyond its counted size: unsaved values, and replaced shards.
+    /// The store's memory beyond its counted size: unevicted values, and replaced shards.
     pub transient_bytes: u64,
     /// How much larger the store would be without compression, and with its live values in memory.
     pub saved_bytes: u64,
@@ -79,10 +79,10 @@ impl Node {
             operations: self.store.operations(),
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
-            dead_bytes: usage.store.dead,
-            transient_bytes: self.store.unsaved_bytes() + self.store.retired_bytes(),
+            dead_bytes: usage.store.cheap_superseded,
+            transient_bytes: self.store.unevicted_bytes() + self.store.retired_bytes(),
             saved_bytes: self.store.saved_bytes()
-                + self.store.uncached_bytes().saturating_sub(usage.store.leftover),
+                + self.store.uncached_bytes().saturating_sub(usage.store.known_garbage),
             store_available_bytes: self.maintenance.store_available_bytes(usage),
             restorable_bytes: self.maintenance.restorable_bytes(usage),
             dictionaries: self.store.used_dictionaries(),

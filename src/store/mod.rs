@@ -387,15 +387,15 @@ impl Store {
 
     /// Estimates the bytes that aggressive memory compactions would free if all history were
     /// discarded. More accurate than [`Store::dead_bytes`] for many small keys.
-    pub fn reclaimable_bytes(&self) -> u64 {
+    pub fn superseded_bytes(&self) -> u64 {
         self.space.sum(|writer| {
-            writer.reclaimable_bytes().max(writer.dead_bytes()) + writer.values().fragmented_bytes()
+            writer.superseded_bytes().max(writer.dead_bytes()) + writer.values().fragmented_bytes()
         })
     }
 
     /// The bytes of obsolete long values that the last memory compactions left for later ones.
-    pub fn leftover_bytes(&self) -> u64 {
-        self.space.sum(|writer| writer.values().leftover_bytes())
+    pub fn known_garbage_bytes(&self) -> u64 {
+        self.space.sum(|writer| writer.values().known_garbage_bytes())
     }
 
     /// Whether outcomes of sessionless writes are cached and waiting to expire.

@@ -53,8 +53,8 @@ pub(super) struct Backpressure {
     floor_bytes: u64,
     /// The size of the shards at the start of the round that applying is waiting for.
     pub(super) forced_from: Option<u64>,
-    /// The size of the unsaved values when they first exceeded their limit at a failed snapshot.
-    unsaved_at_failure: u64,
+    /// The size of the unevicted values when they first exceeded their limit at a failed snapshot.
+    unevicted_at_failure: u64,
     pin: Option<Pin>,
 }
 
@@ -79,7 +79,7 @@ impl Maintenance {
         own_bytes: u64,
         saved_bytes: u64,
     ) -> Result<(), Refusal> {
-        let saved_before = usage.store.saved + pending.saved_bytes;
+        let saved_before = usage.store.compression_savings + pending.saved_bytes;
         let max = usage.bytes_max_at(saved_before);
         let bytes = usage.store.bytes + pending.store_bytes;
         // The write that fills the store may exceed the limit by one value.
@@ -96,14 +96,15 @@ impl Maintenance {
 
     /// Whether a write must wait until the running job has made progress or has freed memory.
     pub(crate) fn must_delay(&self, usage: &Usage, pending: Growth, own_bytes: u64) -> bool {
-        let (bytes, unsaved) = (usage.store.bytes + pending.store_bytes, usage.store.unsaved);
+        let (bytes, unevicted) = (usage.store.bytes + pending.store_bytes, usage.store.unevicted);
         let own_bytes = own_bytes.min(self.settings.value_bytes_max as u64);
         let is_ahead = bytes
             > self.compaction_bytes_max.unwrap_or(u64::MAX).min(self.paced_bytes_max)
-            || bytes + own_bytes > usage.bytes_max_at(usage.store.saved + pending.saved_bytes)
+            || bytes + own_bytes
+                > usage.bytes_max_at(usage.store.compression_savings + pending.saved_bytes)
             || self.entries_after_snapshot(usage) / 3 >= self.settings.memory.snapshot_entries;
         let must_evict =
-            unsaved > 0 && unsaved + pending.store_bytes > self.unsaved_bytes_max(usage);
+            unevicted > 0 && unevicted + pending.store_bytes > self.unevicted_bytes_max(usage);
         usage.is_leader && (self.is_running() && is_ahead || must_evict)
     }
 
@@ -140,53 +141,55 @@ impl Maintenance {
         if self.must_compact(usage) || self.has_outgrown_pin(usage) || bytes > copy_max {
             return None;
         }
-        let unsaved = usage.store.unsaved;
-        if self.blocks_applying(usage, unsaved) {
+        let unevicted = usage.store.unevicted;
+        if self.blocks_applying(usage, unevicted) {
             // While snapshots fail, deletes and compactions are still applied.
-            let is_unchanged = self.failures > 0 && unsaved <= self.backpressure.unsaved_at_failure;
+            let is_unchanged =
+                self.failures > 0 && unevicted <= self.backpressure.unevicted_at_failure;
             return is_unchanged.then_some(bytes + EXCESS_BYTES);
         }
         let used = usage.store.counted() + usage.store.retired;
         let free = self.ceiling_bytes().saturating_sub(used);
-        let step =
-            free.max(self.limit_bytes() / RECLAIM_DIVISOR).min(self.disk_apply_bytes_max(usage)?);
+        let step = free
+            .max(self.limit_bytes() / NOTICEABLE_DIVISOR)
+            .min(self.disk_apply_bytes_max(usage)?);
         Some(bytes.saturating_add(step).min(copy_max))
     }
 
-    fn blocks_applying(&self, usage: &Usage, unsaved_bytes: u64) -> bool {
-        unsaved_bytes / 5 > self.unsaved_bytes_max(usage) / 4
+    fn blocks_applying(&self, usage: &Usage, unevicted_bytes: u64) -> bool {
+        unevicted_bytes / 5 > self.unevicted_bytes_max(usage) / 4
     }
 
     /// Lets entries that add no long values pass, because the snapshot has failed.
-    pub(super) fn tolerate_unsaved(&mut self, usage: &Usage) {
-        let tolerated = self.backpressure.unsaved_at_failure;
+    pub(super) fn tolerate_unevicted(&mut self, usage: &Usage) {
+        let tolerated = self.backpressure.unevicted_at_failure;
         if self.failures == 0 || !self.blocks_applying(usage, tolerated) {
-            self.backpressure.unsaved_at_failure = usage.store.unsaved;
+            self.backpressure.unevicted_at_failure = usage.store.unevicted;
         }
     }
 
     /// The most memory for values beyond the cache, which the next snapshot will evict.
-    pub(super) fn unsaved_bytes_max(&self, usage: &Usage) -> u64 {
+    pub(super) fn unevicted_bytes_max(&self, usage: &Usage) -> u64 {
         let limit = self.limit_bytes();
         limit.saturating_sub(usage.store.counted()).max(limit / 8)
     }
 
     /// Whether a snapshot must start now, so that it evicts values before they reach that limit.
     pub(super) fn should_evict(&self, usage: &Usage) -> bool {
-        usage.store.unsaved > self.unsaved_bytes_max(usage) / 4 && self.now >= self.retry_at
+        usage.store.unevicted > self.unevicted_bytes_max(usage) / 4 && self.now >= self.retry_at
     }
 
     /// Whether the store is so far above its limit that it must be compacted before it grows.
     pub(super) fn must_compact(&self, usage: &Usage) -> bool {
         usage.store.counted() > self.ceiling_bytes()
             && self.now >= self.compaction_retry_at
-            && usage.store.reclaimable > self.limit_bytes() / RECLAIM_DIVISOR
+            && usage.store.superseded > self.limit_bytes() / NOTICEABLE_DIVISOR
     }
 
     /// Evaluates the last compaction round. Call while none is running, before the next is planned.
     pub(super) fn settle_forced_round(&mut self, usage: &Usage) {
         let counted = usage.store.counted();
-        let least = self.limit_bytes() / RECLAIM_DIVISOR;
+        let least = self.limit_bytes() / NOTICEABLE_DIVISOR;
         let left = self.last_round.store_bytes;
         let state = &mut self.backpressure;
         let freed = state.forced_from.take().map(|from| from.saturating_sub(left));
@@ -203,7 +206,7 @@ impl Maintenance {
     /// Whether the store has grown noticeably while readers hold needed memory. Entries that add
     /// little are still applied, so that a follower keeps serving reads.
     fn has_outgrown_pin(&self, usage: &Usage) -> bool {
-        let allowance = self.limit_bytes() / RECLAIM_DIVISOR;
+        let allowance = self.limit_bytes() / NOTICEABLE_DIVISOR;
         let has_grown = |pin: Pin| usage.store.counted() > pin.store_bytes + allowance;
         self.backpressure.pin.is_some_and(has_grown)
     }
@@ -252,5 +255,6 @@ impl Maintenance {
 const EXCESS_BYTES: u64 = 1 << 20;
 /// The memory of a tombstone and its change log entry.
 const TOMBSTONE_BYTES: u64 = 32;
-/// Applying waits for a compaction only if that may free 1/64 of the store.
-const RECLAIM_DIVISOR: u64 = 64;
+/// Applying waits only for a compaction that may free 1/64 of the limit, and may add as much to a
+/// store that is above the limit.
+const NOTICEABLE_DIVISOR: u64 = 64;

@@ -298,16 +298,16 @@ impl Maintenance {
     }
 
     /// Whether writes may soon wait for the running snapshot.
-    pub(super) fn is_urgent(&self, unsaved_bytes: u64) -> bool {
+    pub(super) fn is_urgent(&self, unevicted_bytes: u64) -> bool {
         self.wants_disk_space()
             || self.log_bytes >= BURST_BYTES / 16
-            || unsaved_bytes > self.settings.store_bytes_max / 32
+            || unevicted_bytes > self.settings.store_bytes_max / 32
     }
 
     pub(super) fn on_checkpoint_failed(&mut self, usage: &Usage) {
         self.checkpoint = CheckpointState::Idle;
         (self.reclaim.has_unused_files, self.reclaim.defragmentation) = (true, None);
-        self.tolerate_unsaved(usage);
+        self.tolerate_unevicted(usage);
         self.retry_at = self.now + (RETRY_TICKS << self.failures.min(RETRY_DOUBLINGS));
         self.failures += 1;
     }

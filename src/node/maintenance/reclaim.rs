@@ -131,9 +131,9 @@ impl Maintenance {
 
     /// Whether a reclaiming round is due. The less disk space is left, the less garbage may stay.
     pub(super) fn has_garbage(&self, usage: &Usage) -> bool {
-        let Measures { bytes, garbage, reclaimable, oldest, .. } = usage.store;
+        let Measures { bytes, estimated_garbage: garbage, superseded, oldest, .. } = usage.store;
         let is_much = if !self.disk.has_headroom() {
-            garbage.max(reclaimable) >= bytes / 256
+            garbage.max(superseded) >= bytes / 256
         } else if self.disk.is_tight {
             garbage >= bytes / 16
         } else {
@@ -163,7 +163,7 @@ impl Maintenance {
     /// new writes, so that no entry has to wait for it.
     pub(super) fn step_bytes_max(&self, usage: &Usage) -> u64 {
         let by_time = STEP_BYTES_MAX.max(usage.store.mutable / 2);
-        let step = by_time.min(self.unsaved_bytes_max(usage) / 2).max(VALUE_FILE_BYTES);
+        let step = by_time.min(self.unevicted_bytes_max(usage) / 2).max(VALUE_FILE_BYTES);
         step.saturating_sub(self.reclaim.copied_bytes).min(self.copy_bytes_max(usage))
     }
 

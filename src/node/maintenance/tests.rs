@@ -59,7 +59,8 @@ fn disk(free_bytes: u64) -> DiskUsage {
 fn compact_history(usage: &mut Usage, garbage: u64) {
     let store = &mut usage.store;
     (store.oldest, store.is_worth_compacting) = (store.revision, true);
-    (store.garbage, store.dead, store.reclaimable) = (garbage, garbage, garbage);
+    (store.estimated_garbage, store.cheap_superseded, store.superseded) =
+        (garbage, garbage, garbage);
 }
 
 type Change = fn(&mut Maintenance, &mut Usage);
@@ -105,7 +106,7 @@ const ROWS: &[(Option<Reason>, bool, Change)] = &[
         planner.on_activity(30 << 20);
         planner.advance(300);
     }),
-    (Some(Reason::Eviction), true, |_, usage| usage.store.unsaved = 250 * MIB),
+    (Some(Reason::Eviction), true, |_, usage| usage.store.unevicted = 250 * MIB),
     (Some(Reason::Replay), true, |planner, _| planner.on_activity(32 << 20)),
     (Some(Reason::Replay), true, |_, usage| usage.store.changes = 140_000),
 ];

@@ -78,7 +78,7 @@ impl Maintenance {
     /// Whether a snapshot must evict values before the next compaction. Compactions copy values
     /// from files into memory, which would block writes for the rest of a long round.
     pub(super) fn should_interrupt_round(&self, usage: &Usage, reason: Reason) -> bool {
-        let is_worthwhile = usage.store.unsaved >= self.replay_bytes_max(usage);
+        let is_worthwhile = usage.store.unevicted >= self.replay_bytes_max(usage);
         !self.is_corrupt
             && self.now >= self.retry_at
             && (self.should_evict(usage)
@@ -93,7 +93,8 @@ impl Maintenance {
         let bytes_max = usage.bytes_max().min(self.disk.headroom.bytes());
         let is_plentiful = (SELECTIVE_BYTES_MIN..bytes_max / 2).contains(&usage.store.bytes);
         // Copying values frees neither memory nor quota while they exceed the cache.
-        let is_aggressive = usage.is_nearly_full() && usage.store.leftover >= usage.exempt_bytes;
+        let is_aggressive =
+            usage.is_nearly_full() && usage.store.known_garbage >= usage.exempt_bytes;
         match reason {
             Reason::Garbage => Selection::Reclaim { space_is_needed: self.wants_disk_space() },
             Reason::Eviction | Reason::Replay => Selection::Profitable,
@@ -162,7 +163,7 @@ impl Maintenance {
     /// space that the last round left.
     fn should_compact(&self, usage: &Usage) -> bool {
         if usage.store.oldest <= self.last_round.oldest {
-            return self.has_leftover_values(usage) && self.may_compact_aggressively(usage);
+            return self.has_known_garbage(usage) && self.may_compact_aggressively(usage);
         }
         let (max, before) = (usage.bytes_max(), self.last_round.store_bytes);
         usage.store.bytes >= before + (max.saturating_sub(before) / 2).max(max / 64)
@@ -176,9 +177,10 @@ impl Maintenance {
     pub(crate) fn is_under_pressure(&self, usage: &Usage) -> bool {
         let max = usage.bytes_max();
         usage.is_nearly_full()
-            && self.discardable(usage, usage.store.dead.min(usage.history_bytes())) > max / 16
+            && self.discardable(usage, usage.store.cheap_superseded.min(usage.history_bytes()))
+                > max / 16
             || self.may_compact_aggressively(usage)
-                && self.discardable(usage, usage.history_bytes()) > max / RECLAIM_DIVISOR
+                && self.discardable(usage, usage.history_bytes()) > max / FULL_STORE_GAIN_DIVISOR
     }
 
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
@@ -191,7 +193,7 @@ impl Maintenance {
             || has_new_revisions && self.is_under_pressure(usage)
             || self.settings.retention.is_strict() && usage.is_full() && has_compacted
             || usage.awaits_member_compaction
-            || self.has_leftover_values(usage)
+            || self.has_known_garbage(usage)
     }
 
     /// Whether to report a full store. A loaded store has not yet counted its compacted values.
@@ -203,14 +205,14 @@ impl Maintenance {
     /// Estimates how much the store can grow if it discards as much history as it may.
     pub(crate) fn store_available_bytes(&self, usage: &Usage) -> StoredBytes {
         let freed = self.discardable(usage, usage.history_bytes());
-        let max = usage.bytes_max_at(usage.store.saved);
+        let max = usage.bytes_max_at(usage.store.compression_savings);
         StoredBytes(max.saturating_add(freed).saturating_sub(usage.store.bytes))
     }
 
     /// An upper bound on how much of its history the store has space to write again. Compression
     /// and value files save at most as much of those values as they save in the whole store.
     pub(crate) fn restorable_bytes(&self, usage: &Usage) -> PlainBytes {
-        let (saved, exempt) = (usage.store.saved, usage.exempt_bytes);
+        let (saved, exempt) = (usage.store.compression_savings, usage.exempt_bytes);
         let freed = StoredBytes(self.discardable(usage, usage.history_bytes()));
         let kept = StoredBytes(usage.store.bytes).saturating_sub(freed);
         let memory = StoredBytes(usage.memory_max()) + StoredBytes(exempt);
@@ -238,11 +240,11 @@ impl Maintenance {
     }
 
     /// Whether the last compaction of a full store left enough dead values in memory for another.
-    fn has_leftover_values(&self, usage: &Usage) -> bool {
+    fn has_known_garbage(&self, usage: &Usage) -> bool {
         usage.is_full()
             && self.disk.has_headroom()
-            && usage.store.leftover.saturating_sub(usage.exempt_bytes)
-                > usage.bytes_max() / LEFTOVER_DIVISOR
+            && usage.store.known_garbage.saturating_sub(usage.exempt_bytes)
+                > usage.bytes_max() / KNOWN_GARBAGE_DIVISOR
     }
 }
 
@@ -262,8 +264,8 @@ const CHANGE_BYTES: u64 = 256;
 const TOMBSTONES_MIN: u64 = 10_000;
 const TOMBSTONE_TICKS: u64 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
-const RECLAIM_DIVISOR: u64 = 4096;
+const FULL_STORE_GAIN_DIVISOR: u64 = 4096;
 /// A full store is compacted again if dead values still exceed 1/256 of its size limit.
-const LEFTOVER_DIVISOR: u64 = 256;
+const KNOWN_GARBAGE_DIVISOR: u64 = 256;
 /// Limits how often a full store is compacted: a one-second pause for each 64 MiB of keys.
 const BYTES_PER_TICK: u64 = (64 << 20) / 100;

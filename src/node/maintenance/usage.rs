@@ -41,7 +41,7 @@ impl Usage {
     /// the memory limit at its ratio of total size to memory.
     pub(super) fn bytes_max(&self) -> u64 {
         let bytes = self.store.bytes;
-        let compression = CompressionRatio::of(StoredBytes(bytes), self.store.saved);
+        let compression = CompressionRatio::of(StoredBytes(bytes), self.store.compression_savings);
         let memory = match self.exempt_bytes {
             0 => self.memory_max(),
             exempt => (self.memory_max() as f64 * (bytes as f64 / (bytes - exempt) as f64)) as u64,
@@ -57,13 +57,14 @@ impl Usage {
 
     /// The size of the shards at which the quota is used up. Compacted values do not count.
     pub(super) fn shard_quota(&self) -> Option<PlainBytes> {
-        let Measures { leftover, overhead, .. } = self.store;
-        self.quota.map(|quota| (quota + PlainBytes(leftover)).saturating_sub(PlainBytes(overhead)))
+        let Measures { known_garbage, overhead, .. } = self.store;
+        self.quota
+            .map(|quota| (quota + PlainBytes(known_garbage)).saturating_sub(PlainBytes(overhead)))
     }
 
     /// The old versions and deleted keys that count against a limit.
     pub(super) fn history_bytes(&self) -> u64 {
-        self.store.reclaimable.saturating_sub(self.store.leftover.min(self.exempt_bytes))
+        self.store.superseded.saturating_sub(self.store.known_garbage.min(self.exempt_bytes))
     }
 
     pub(super) fn memory_max(&self) -> u64 {

@@ -1,8 +1,8 @@
 //! Divides the size of the store into memory and files.
 //!
 //! Long values beyond [`Options::cache_bytes`](crate::store::Options::cache_bytes) are *uncached*.
-//! They do not count against the memory limit, although they are *unsaved*, and still in memory,
-//! until the next snapshot evicts them. The node limits the unsaved values separately.
+//! They do not count against the memory limit, although they are *unevicted*, and still in memory,
+//! until the next snapshot evicts them. The node limits the unevicted values separately.
 
 use crate::proto::level;
 use crate::store::keys::extents::EXTENT_BYTES;
@@ -31,7 +31,7 @@ impl Store {
         self.options.cache_bytes
     }
 
-    pub fn unsaved_bytes(&self) -> u64 {
+    pub fn unevicted_bytes(&self) -> u64 {
         self.uncached_bytes().saturating_sub(self.evicted_bytes())
     }
 
@@ -45,7 +45,7 @@ impl Store {
         self.space.writers().iter().any(|writer| writer.arena().extents().has_corrupt())
     }
 
-    /// The memory of the shards with a full cache and no unsaved values.
+    /// The memory of the shards with a full cache and no unevicted values.
     pub fn memory_bytes(&self) -> u64 {
         self.bytes() - self.uncached_bytes()
     }
@@ -55,7 +55,7 @@ impl Store {
     /// # Errors
     /// [`Error::Scratch`].
     pub fn maybe_spill(&mut self, scratch: &Scratch) -> Result<(), Error> {
-        let is_due = self.unsaved_bytes() > EXTENT_BYTES as u64;
+        let is_due = self.unevicted_bytes() > EXTENT_BYTES as u64;
         if is_due { scratch.evict_all(&mut self.space) } else { Ok(()) }
     }
 }

@@ -26,12 +26,12 @@ impl Store {
     }
 
     /// Estimates the bytes in the store's files that no readable revision needs.
-    pub fn garbage_bytes(&self) -> u64 {
+    pub fn estimated_garbage_bytes(&self) -> u64 {
         self.space.sum(|writer| self.shard_garbage_bytes(writer)) + self.space.abandoned_bytes
     }
 
     pub(super) fn shard_garbage_bytes(&self, writer: &ShardWriter) -> u64 {
-        self.expired_bytes(writer) + writer.values().leftover_bytes()
+        self.expired_bytes(writer) + writer.values().known_garbage_bytes()
     }
 
     /// Accounts for the files that a completed checkpoint has written, and the values it evicted.
@@ -43,7 +43,7 @@ impl Store {
 
     /// Accounts for the values that an incomplete checkpoint has evicted.
     pub fn on_eviction(&mut self) {
-        if self.unsaved_bytes() > 0 {
+        if self.unevicted_bytes() > 0 {
             self.space.measure();
         }
     }

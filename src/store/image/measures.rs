@@ -18,20 +18,20 @@ pub struct Measures {
     /// The arenas and `metadata`, which any snapshot may have to write again.
     pub mutable: u64,
     /// What compression saves.
-    pub saved: u64,
+    pub compression_savings: u64,
     /// The values beyond the cache that are in memory until a snapshot evicts them.
-    pub unsaved: u64,
+    pub unevicted: u64,
     /// The most that the next snapshot writes, and the long values among that.
     pub unwritten: u64,
     pub unwritten_value: u64,
     /// Old versions and deleted keys, readable or not.
-    pub reclaimable: u64,
-    /// The part of `reclaimable` that is cheap to free.
-    pub dead: u64,
+    pub superseded: u64,
+    /// The part of `superseded` that a compaction frees without copying nearly full extents.
+    pub cheap_superseded: u64,
     /// An estimate of what no readable revision needs.
-    pub garbage: u64,
-    /// The part of `garbage` that compactions have counted exactly, and left in the extents.
-    pub leftover: u64,
+    pub estimated_garbage: u64,
+    /// The part of `estimated_garbage` that compactions have counted, and left in the extents.
+    pub known_garbage: u64,
     /// The memory of replaced shards that readers still hold.
     pub retired: u64,
     /// The value files that only those shards use.
@@ -69,14 +69,14 @@ impl Store {
             metadata: self.metadata_bytes(),
             overhead: self.overhead_bytes(),
             mutable: self.mutable_bytes(),
-            saved: self.saved_bytes(),
-            unsaved: self.unsaved_bytes(),
+            compression_savings: self.saved_bytes(),
+            unevicted: self.unevicted_bytes(),
             unwritten: self.unwritten_bytes(),
             unwritten_value: self.unwritten_value_bytes(),
-            reclaimable: self.reclaimable_bytes(),
-            dead: self.dead_bytes(),
-            garbage: self.garbage_bytes(),
-            leftover: self.leftover_bytes(),
+            superseded: self.superseded_bytes(),
+            cheap_superseded: self.dead_bytes(),
+            estimated_garbage: self.estimated_garbage_bytes(),
+            known_garbage: self.known_garbage_bytes(),
             retired: self.retired_bytes(),
             reclaim_step: self.reclaim_step_bytes(),
             bytes: self.bytes(),

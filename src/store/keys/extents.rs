@@ -108,7 +108,7 @@ pub(crate) struct ValueWriter {
     next: u32,
     bytes: u64,
     fragmented_bytes: u64,
-    leftover_bytes: u64,
+    known_garbage_bytes: u64,
 }
 
 impl ValueAt {
@@ -407,8 +407,8 @@ impl ValueWriter {
     }
 
     /// The bytes of obsolete values that the last memory compaction left in the extents.
-    pub(crate) fn leftover_bytes(&self) -> u64 {
-        self.leftover_bytes
+    pub(crate) fn known_garbage_bytes(&self) -> u64 {
+        self.known_garbage_bytes
     }
 
     /// Adds the [`ValueWriter::fragmented_bytes`] recorded in a snapshot.
@@ -419,7 +419,7 @@ impl ValueWriter {
     /// Takes the counts of obsolete value bytes from `image`, a compacted copy of the same shard.
     pub(crate) fn adopt_dead_stats(&mut self, image: &ValueWriter) {
         self.fragmented_bytes = image.fragmented_bytes;
-        self.leftover_bytes = image.leftover_bytes;
+        self.known_garbage_bytes = image.known_garbage_bytes;
     }
 
     /// Appends the concatenation of two slices as one value. Returns `None` if the allocation
@@ -480,7 +480,7 @@ impl ValueWriter {
         let bytes = extent.bytes();
         let number = self.number(extents, extent)?;
         self.bytes += bytes;
-        self.leftover_bytes += dead;
+        self.known_garbage_bytes += dead;
         self.fragmented_bytes += if is_full { dead } else { 0 };
         Some(number)
     }

@@ -35,7 +35,7 @@ pub(crate) struct ShardWriter {
     positions: VecDeque<Position>,
     counts: SizeCounts,
     /// The bytes of superseded versions and deleted keys.
-    reclaimable_bytes: u64,
+    superseded_bytes: u64,
     /// How much larger all versions in the shard would be without compression.
     pub(crate) saved_bytes: u64,
     /// The dictionaries that the shard's versions may use, including the dead versions.
@@ -108,7 +108,7 @@ impl ShardWriter {
             next_split,
             positions,
             counts,
-            reclaimable_bytes: 0,
+            superseded_bytes: 0,
             saved_bytes: 0,
             dictionaries: DictionarySet::ALL,
             changes,
@@ -183,8 +183,8 @@ impl ShardWriter {
     }
 
     /// A lower bound on the bytes that a memory compaction would free if history were discarded.
-    pub(crate) fn reclaimable_bytes(&self) -> u64 {
-        self.reclaimable_bytes
+    pub(crate) fn superseded_bytes(&self) -> u64 {
+        self.superseded_bytes
     }
 
     /// Estimates the memory held by old versions and deleted keys, excluding what a memory
@@ -197,7 +197,7 @@ impl ShardWriter {
     /// Estimates the bytes that a memory compaction would free if all history were discarded. More
     /// accurate than [`Self::dead_bytes`] for many small keys.
     pub(crate) fn compactable_bytes(&self) -> u64 {
-        self.reclaimable_bytes.max(self.dead_bytes()) + self.changes.count() * CHANGE_BYTES
+        self.superseded_bytes.max(self.dead_bytes()) + self.changes.count() * CHANGE_BYTES
     }
 
     /// The number of puts and deletes logged since the shard was created, compacted or loaded.
@@ -346,13 +346,13 @@ impl ShardWriter {
         if let Some(LiveVersion { value_bytes, .. }) = live {
             self.counts.keys -= 1;
             self.counts.live_bytes -= (key.bytes.len() + value_bytes) as u64;
-            self.reclaimable_bytes += VERSION_BYTES_MIN + value_bytes as u64;
+            self.superseded_bytes += VERSION_BYTES_MIN + value_bytes as u64;
         }
         let node_bytes = NODE_BYTES_MIN + key.bytes.len() as u64;
         if header.tombstone {
-            self.reclaimable_bytes += VERSION_BYTES_MIN + node_bytes;
+            self.superseded_bytes += VERSION_BYTES_MIN + node_bytes;
         } else if was_removed {
-            self.reclaimable_bytes = self.reclaimable_bytes.saturating_sub(node_bytes);
+            self.superseded_bytes = self.superseded_bytes.saturating_sub(node_bytes);
         }
         if !header.tombstone {
             self.counts.keys += 1;
@@ -465,20 +465,20 @@ impl ShardWriter {
     pub(crate) fn share(&mut self, extent: ExtentRef, dead: u64, is_full: bool) -> Option<u32> {
         let extents = self.writer.arena().extents();
         let number = self.values.share(extents, extent, dead, is_full)?;
-        self.reclaimable_bytes += if is_full { 0 } else { dead };
+        self.superseded_bytes += if is_full { 0 } else { dead };
         Some(number)
     }
 
     /// Corrects the estimate of reclaimable memory from a compacted copy that was then discarded.
     pub(crate) fn adopt_dead_stats(&mut self, image: &ShardWriter) {
-        self.reclaimable_bytes = image.reclaimable_bytes;
+        self.superseded_bytes = image.superseded_bytes;
         self.unsplit_bytes = self.unsplit_bytes.max(image.unsplit_bytes);
         self.values.adopt_dead_stats(&image.values);
     }
 
     /// Adds `bytes`, a snapshot's count of obsolete data, to the estimate of reclaimable memory.
     pub(crate) fn add_dead(&mut self, bytes: u64) {
-        self.reclaimable_bytes += bytes;
+        self.superseded_bytes += bytes;
     }
 
     /// The revision of the key's newest version; 0 if it has none.

@@ -117,7 +117,7 @@ fn repeated_compactions_without_writes_converge() {
     assert!(bytes < live + live / 3, "{bytes} bytes for {live}");
     // Aggressive compactions, as used in a full store, reclaim almost all obsolete values.
     let mut rounds = 0;
-    while client.store.reclaimable_bytes() > bytes / 100 {
+    while client.store.superseded_bytes() > bytes / 100 {
         assert!(compact_aggressively(&mut client) && rounds < 50, "round {rounds}");
         rounds += 1;
     }

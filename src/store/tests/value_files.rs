@@ -20,7 +20,7 @@ const KEYS: u64 = 1000;
 fn saved() -> Fixture {
     let mut fixture = Fixture::of(Client::of(newest(CACHED)));
     (0..KEYS).for_each(|key| fixture.put(key * 37 % KEYS));
-    assert!(fixture.client.store.unsaved_bytes() > 0);
+    assert!(fixture.client.store.unevicted_bytes() > 0);
     save(&mut fixture);
     fixture
 }
@@ -29,7 +29,7 @@ fn save(fixture: &mut Fixture) -> u64 {
     fixture.set(b"short", b"");
     let (info, _) = fixture.save();
     fixture.client.store.on_checkpoint();
-    assert_eq!(fixture.client.store.unsaved_bytes(), 0);
+    assert_eq!(fixture.client.store.unevicted_bytes(), 0);
     info.bytes
 }
 
@@ -59,7 +59,7 @@ fn splits_share_files_and_compactions_free_them() {
     let (revision, bytes) = (old_reader.latest(), save(&mut fixture));
     compact_round(&mut fixture.client.store);
     assert!(fixture.client.store.shards() > 2);
-    assert_eq!(fixture.client.store.unsaved_bytes(), 0, "the split has copied values");
+    assert_eq!(fixture.client.store.unevicted_bytes(), 0, "the split has copied values");
     assert!(save(&mut fixture) < bytes / 8 * 9, "a file is listed several times");
     for _ in 0..12 {
         restart(&mut fixture);
@@ -162,12 +162,12 @@ fn an_urgent_snapshot_evicts_as_it_writes_and_keeps_those_files_if_it_fails() {
     (0..KEYS).for_each(|key| fixture.put(key));
     let store = &mut fixture.client.store;
     let first = Arc::clone(store.space.writers()[0].arena().extents().iter().next().unwrap());
-    let (meta, unsaved) = (store.describe([0; 16]).meta, store.unsaved_bytes());
+    let (meta, unevicted) = (store.describe([0; 16]).meta, store.unevicted_bytes());
     let pace = Pace { urgent: Arc::new(true.into()), ..Pace::default() };
     let mut cancel = || pace.cancel.store(first.is_evicted(), Ordering::Relaxed);
     assert!(store.checkpoint().write(&fixture.dir, &meta, &pace, &mut cancel).is_err());
     store.on_eviction();
-    assert!(store.unsaved_bytes() < unsaved);
+    assert!(store.unevicted_bytes() < unevicted);
     assert_eq!(fixture.dir.names().unwrap(), [file_name(&fixture, 0, "a")]);
     save(&mut fixture);
     restart(&mut fixture);

@@ -206,8 +206,8 @@ impl Store {
     /// that the obsolete versions are spread evenly over the revisions.
     pub(crate) fn expired_bytes(&self, writer: &ShardWriter) -> u64 {
         let values = writer.values();
-        let leftover = values.leftover_bytes().saturating_sub(values.fragmented_bytes());
-        let obsolete = writer.compactable_bytes().saturating_sub(leftover);
+        let known_garbage = values.known_garbage_bytes().saturating_sub(values.fragmented_bytes());
+        let obsolete = writer.compactable_bytes().saturating_sub(known_garbage);
         let since = |revision: u64| u128::from(revision.saturating_sub(writer.compacted_below));
         let expired = u128::from(obsolete) * since(self.space.shards().oldest());
         (expired / since(self.revision.0).max(1)) as u64
@@ -217,7 +217,7 @@ impl Store {
     fn headroom(&self) -> u64 {
         self.options
             .split_bytes_max
-            .saturating_sub(self.memory_bytes() + self.unsaved_bytes() + self.retired_bytes)
+            .saturating_sub(self.memory_bytes() + self.unevicted_bytes() + self.retired_bytes)
     }
 
     /// Like [`Store::headroom`], but enough for one shard even in a store that is above its limit,
