@@ -59,7 +59,9 @@ impl Node {
         }
         self.compacted.append(&mut input.compacted);
         input.checkpoints.drain(..).for_each(|done| self.on_checkpoint(done, output));
-        input.remainder.take().into_iter().for_each(|it| self.maintenance.disk.on_remainder(it));
+        if let Some(remainder) = input.remainder.take() {
+            self.maintenance.disk.on_remainder(remainder);
+        }
         // The corruption may have been found in a snapshot that has just been rewritten.
         if std::mem::take(&mut input.snapshot_is_corrupt) {
             self.maintenance.on_corruption();
@@ -78,6 +80,7 @@ impl Node {
         output.unused_arenas.append(&mut self.store.take_unused());
         self.waiters.respond(self.maintenance.newest_index(), self.maintenance.is_corrupt());
         let usage = self.usage();
+        self.maintenance.check_invariants(&usage);
         if let Some(result) = self.maintenance.finish_defragmentation(&usage) {
             self.waiters.on_defragmented(&result);
         }

@@ -96,7 +96,8 @@ impl Maintenance {
 
     /// Whether a write must wait until the running job has made progress or has freed memory.
     pub(crate) fn must_delay(&self, usage: &Usage, pending: Growth, own_bytes: u64) -> bool {
-        let (bytes, unevicted) = (usage.store.bytes + pending.store_bytes, usage.store.unevicted);
+        let bytes = usage.store.bytes + pending.store_bytes;
+        let unevicted = usage.store.unevicted;
         let own_bytes = own_bytes.min(self.settings.value_bytes_max as u64);
         let is_ahead = bytes
             > self.compaction_bytes_max.unwrap_or(u64::MAX).min(self.paced_bytes_max)

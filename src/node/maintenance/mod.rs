@@ -208,7 +208,8 @@ impl Maintenance {
     }
 
     fn start_round(&mut self, usage: &Usage) -> Option<Round> {
-        let (compaction, snapshot) = (self.compaction_reason(usage), self.snapshot_reason(usage));
+        let compaction = self.compaction_reason(usage);
+        let snapshot = self.snapshot_reason(usage);
         let reason = compaction.or(snapshot)?;
         let is_for_growth = self.is_log_long(usage)
             || self.backlog_reason(usage).is_some()
@@ -239,12 +240,16 @@ impl Maintenance {
 
     /// Skips the remaining compactions of the round.
     pub(super) fn end_compactions(&mut self) {
-        self.round.iter_mut().for_each(|round| round.left = 0);
+        if let Some(round) = &mut self.round {
+            round.left = 0;
+        }
     }
 
     /// It copies at most `disk_bytes` out of files, while the shards may grow to `bytes_max`.
     pub(super) fn on_compaction_started(&mut self, disk_bytes: u64, bytes_max: u64) {
-        self.round.iter_mut().for_each(|round| round.has_compacted = true);
+        if let Some(round) = &mut self.round {
+            round.has_compacted = true;
+        }
         self.compaction_bytes_max = Some(bytes_max);
         self.on_copy_measured(disk_bytes);
     }
@@ -255,7 +260,8 @@ impl Maintenance {
 
     /// `freed_bytes` is `None` if the store has declined the copy.
     pub(super) fn on_compacted(&mut self, copy: CopyReport, freed_bytes: Option<u64>) {
-        (self.compaction_bytes_max, self.freeing_until) = (None, self.now + FREEING_TICKS);
+        self.compaction_bytes_max = None;
+        self.freeing_until = self.now + FREEING_TICKS;
         self.reclaim.on_compacted(copy, freed_bytes.is_some());
         self.compaction_retry_at = 0;
         let Some(freed) = freed_bytes else { return };
@@ -284,9 +290,11 @@ impl Maintenance {
             && (self.wants_disk_space()
                 || self.disk.may_displace_key_copies(usage.store.unwritten));
         let layout = Layout { copies, replaces_older, is_rewrite: self.is_corrupt };
-        (self.checkpoint, self.started_with) = (CheckpointState::Writing(layout), Some(copies));
+        self.checkpoint = CheckpointState::Writing(layout);
+        self.started_with = Some(copies);
         self.previous_base_bytes = self.base.bytes;
-        (self.base, self.log_bytes) = (usage.store, 0);
+        self.base = usage.store;
+        self.log_bytes = 0;
         self.reclaim.has_unused_files = false;
         layout
     }
@@ -306,7 +314,8 @@ impl Maintenance {
 
     pub(super) fn on_checkpoint_failed(&mut self, usage: &Usage) {
         self.checkpoint = CheckpointState::Idle;
-        (self.reclaim.has_unused_files, self.reclaim.defragmentation) = (true, None);
+        self.reclaim.has_unused_files = true;
+        self.reclaim.defragmentation = None;
         self.tolerate_unevicted(usage);
         self.retry_at = self.now + (RETRY_TICKS << self.failures.min(RETRY_DOUBLINGS));
         self.failures += 1;
@@ -314,7 +323,8 @@ impl Maintenance {
 
     /// Returns the index up to which this node no longer needs its log; `None` if `at` is obsolete.
     pub(super) fn on_snapshot(&mut self, at: SnapshotAt) -> Option<Index> {
-        (self.failures, self.reclaim.copied_bytes) = (0, 0);
+        self.failures = 0;
+        self.reclaim.copied_bytes = 0;
         self.reclaim.settled_at = self.now + u64::from(SETTLE_TICKS);
         let state = std::mem::replace(&mut self.checkpoint, CheckpointState::Idle);
         let CheckpointState::Writing(layout) = state else { return None };
@@ -368,6 +378,31 @@ impl Maintenance {
     /// The index of the newest snapshot, or 0 if there is none.
     pub(super) fn newest_index(&self) -> Index {
         self.newest.as_ref().map_or(Index(0), |at| at.index)
+    }
+
+    /// Checks the planner's state against itself and against the node, in every turn.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub(super) fn check_invariants(&self, usage: &Usage) {
+        let Usage { store, applied, .. } = usage;
+        let newest = self.newest_index();
+        assert!(self.older <= newest, "snapshot {} is not older than {newest}", self.older);
+        assert!(newest <= *applied, "snapshot {newest} is after the applied index {applied}");
+        assert!(self.base.changes <= store.changes, "the last checkpoint belongs to another store");
+        assert!(store.cheap_superseded <= store.superseded, "inconsistent measures: {store:?}");
+        assert!(store.known_garbage <= store.estimated_garbage, "inconsistent measures: {store:?}");
+
+        let latest = self.active_at.max(self.last_round.started_at).max(self.reclaim.started_at);
+        assert!(latest <= self.now, "an event at tick {latest} is after tick {}", self.now);
+
+        let is_compacting = self.compaction_bytes_max.is_some();
+        let reserves_space = self.reclaim.planned_bytes > 0;
+        assert!(is_compacting || !reserves_space, "disk space is reserved without a compaction");
+        if let Some(round) = &self.round {
+            assert!(round.compactions <= store.compactions, "the round belongs to another store");
+            assert!(round.has_compacted || !is_compacting, "a compaction runs outside the round");
+        }
     }
 
     fn is_writing(&self) -> bool {

@@ -19,7 +19,7 @@ pub(super) struct Reclaim {
     has_more: bool,
     /// The least disk space that the round lacked in order to replace any file.
     lacked_bytes: Option<u64>,
-    started_at: u64,
+    pub(super) started_at: u64,
     /// Whether that round also copied the files that are nearly full.
     was_thorough: bool,
     /// The most that the running compaction copies out of files.
@@ -52,13 +52,17 @@ impl Reclaim {
     }
 
     pub(super) fn on_round(&mut self, now: u64, oldest: Revision, is_thorough: bool) {
-        (self.started_at, self.was_thorough) = (now, is_thorough);
-        (self.examined, self.has_more, self.lacked_bytes) = (oldest, false, None);
+        self.started_at = now;
+        self.was_thorough = is_thorough;
+        self.examined = oldest;
+        self.has_more = false;
+        self.lacked_bytes = None;
     }
 
     pub(super) fn on_compaction_failed(&mut self) {
         self.has_more = true;
-        (self.planned_bytes, self.defragmentation) = (0, None);
+        self.planned_bytes = 0;
+        self.defragmentation = None;
     }
 
     pub(super) fn on_compacted(&mut self, copy: CopyReport, is_adopted: bool) {
@@ -88,11 +92,14 @@ impl Reclaim {
 impl Maintenance {
     /// Starts freeing the disk space of all compacted revisions. A failed job ends that.
     pub(crate) fn defragment(&mut self, usage: &Usage) {
-        let (oldest, left_bytes) = (usage.store.oldest, usage.store.bytes);
+        let oldest = usage.store.oldest;
+        let left_bytes = usage.store.bytes;
         let snapshot = self.newest_index();
         self.reclaim.defragmentation = Some(Defragmentation { oldest, left_bytes, snapshot });
-        (self.reclaim.has_more, self.reclaim.has_unused_files) = (true, true);
-        (self.retry_at, self.compaction_retry_at) = (0, 0);
+        self.reclaim.has_more = true;
+        self.reclaim.has_unused_files = true;
+        self.retry_at = 0;
+        self.compaction_retry_at = 0;
     }
 
     /// The result of the defragmentation, if it has just run out of work.
@@ -199,7 +206,8 @@ impl Maintenance {
     }
 
     fn would_free_wal(&self, usage: &Usage) -> bool {
-        let (log_bytes, newest) = (self.log_bytes, self.newest_index());
+        let log_bytes = self.log_bytes;
+        let newest = self.newest_index();
         // Another snapshot does not free the entries that are retained for a member. It does free a
         // segment that has outlived its purged entries, because it was active during the purge.
         let is_retained = usage.log_base < newest && usage.newest_frees_wal;

@@ -165,7 +165,8 @@ impl Maintenance {
         if usage.store.oldest <= self.last_round.oldest {
             return self.has_known_garbage(usage) && self.may_compact_aggressively(usage);
         }
-        let (max, before) = (usage.bytes_max(), self.last_round.store_bytes);
+        let max = usage.bytes_max();
+        let before = self.last_round.store_bytes;
         usage.store.bytes >= before + (max.saturating_sub(before) / 2).max(max / 64)
             || self.is_under_pressure(usage)
             || self.may_compact_aggressively(usage)
@@ -212,7 +213,8 @@ impl Maintenance {
     /// An upper bound on how much of its history the store has space to write again. Compression
     /// and value files save at most as much of those values as they save in the whole store.
     pub(crate) fn restorable_bytes(&self, usage: &Usage) -> PlainBytes {
-        let (saved, exempt) = (usage.store.compression_savings, usage.exempt_bytes);
+        let saved = usage.store.compression_savings;
+        let exempt = usage.exempt_bytes;
         let freed = StoredBytes(self.discardable(usage, usage.history_bytes()));
         let kept = StoredBytes(usage.store.bytes).saturating_sub(freed);
         let memory = StoredBytes(usage.memory_max()) + StoredBytes(exempt);
