@@ -375,11 +375,6 @@ impl Store {
         (self.retired_bytes, self.retired_file_bytes) = (arenas + bytes(false), bytes(true));
     }
 
-    /// Whether the memory of any replaced shard or discarded compacted copy is yet to be freed.
-    pub fn has_retired(&self) -> bool {
-        !self.retired.is_empty()
-    }
-
     /// Removes and returns the retired arenas that have no readers left.
     pub fn take_unused(&mut self) -> Vec<UnusedArena> {
         let unused = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
