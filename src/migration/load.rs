@@ -73,21 +73,21 @@ pub fn load(
     let mut import = Import::new(options(bytes, &digest))?;
     let embedded = EmbeddedMetadata::read(&database, &mut import)?;
     let (label, warning) = (embedded.label.clone(), embedded.warning());
-    let users = embedded.with_accounts(Accounts::read(&database)?);
+    let metadata = embedded.with_accounts(Accounts::read(&database)?);
     // The label's time is outdated once etcd has recorded members in the database.
     let is_unchanged = count(&database, MEMBERS)? == 0;
     let found = ImportSummary {
         bytes,
         leases: leases(&database, &mut import)?,
-        users: users.users.len() as u64,
-        roles: users.roles.len() as u64,
-        has_auth: users.has_auth,
+        users: metadata.users.len() as u64,
+        roles: metadata.roles.len() as u64,
+        has_auth: metadata.has_auth,
         cluster: label.as_ref().map(|label| label.cluster.clone()),
         label: label.filter(|_| is_unchanged),
         warning,
         alarms: count(&database, ALARMS)?,
     };
-    import.set_metadata(users);
+    import.set_metadata(metadata);
     let oldest = compacted(&database)?.unwrap_or_default();
     let mut builder = Builder::unlimited(import, scratch);
     keys(&database, None, &mut builder)?;

@@ -69,17 +69,17 @@ pub(super) enum Proof {
 }
 
 impl User {
-    pub(super) fn of(users: &ClusterMetadata, name: String, proof: Proof) -> User {
-        User { name, proof, login_revision: users.revision, auth_revision: users.revision }
+    pub(super) fn of(metadata: &ClusterMetadata, name: String, proof: Proof) -> User {
+        User { name, proof, login_revision: metadata.revision, auth_revision: metadata.revision }
     }
 
     /// Whether the login is not revoked, as it is by a password change.
-    fn is_logged_in(&self, users: &ClusterMetadata) -> bool {
+    fn is_logged_in(&self, metadata: &ClusterMetadata) -> bool {
         match &self.proof {
             Proof::Certificate => true,
-            Proof::Token(digests) => users.user_of(&digests.id) == Some(&*self.name),
+            Proof::Token(digests) => metadata.user_of(&digests.id) == Some(&*self.name),
             Proof::Jwt(_, hash) => {
-                users.users.get(&self.name).is_some_and(|it| it.password == *hash)
+                metadata.users.get(&self.name).is_some_and(|it| it.password == *hash)
             }
         }
     }
@@ -371,10 +371,10 @@ impl Call {
     }
 
     /// Gives the call the permissions that `user` has in `users`.
-    pub(super) fn act_as(&mut self, mut user: User, users: &ClusterMetadata) {
-        user.auth_revision = users.revision;
-        let permissions = users.has_auth.then(|| Arc::new(permissions_of(users, &user.name)));
-        let login = if users.has_auth { user.login() } else { Login::Anonymous };
+    pub(super) fn act_as(&mut self, mut user: User, metadata: &ClusterMetadata) {
+        user.auth_revision = metadata.revision;
+        let permissions = metadata.has_auth.then(|| Arc::new(permissions_of(metadata, &user.name)));
+        let login = if metadata.has_auth { user.login() } else { Login::Anonymous };
         let mut caller = self.caller.on_behalf_of(login, permissions);
         caller.load = self.budget.load_of_user(&user.name);
         (self.caller, self.user) = (Arc::new(caller), Ok(Some(user)));
@@ -386,19 +386,19 @@ impl Call {
     /// # Errors
     /// If the client must log in: its password has changed, or authentication has been enabled.
     pub(super) fn refresh_auth(&mut self) -> Result<()> {
-        let Some(users) = self.service().metadata() else { return Ok(()) };
-        let is_toggled = users.has_auth != self.caller.user().is_some();
+        let Some(metadata) = self.service().metadata() else { return Ok(()) };
+        let is_toggled = metadata.has_auth != self.caller.user().is_some();
         let user = match &self.user {
-            Ok(Some(user)) if is_toggled || user.auth_revision != users.revision => {
-                (!users.has_auth || user.is_logged_in(&users)).then(|| user.clone())
+            Ok(Some(user)) if is_toggled || user.auth_revision != metadata.revision => {
+                (!metadata.has_auth || user.is_logged_in(&metadata)).then(|| user.clone())
             }
             Ok(None) if is_toggled => {
                 let name = self.caller.certificate_user.as_deref();
-                name.map(|name| User::of(&users, name.to_owned(), Proof::Certificate))
+                name.map(|name| User::of(&metadata, name.to_owned(), Proof::Certificate))
             }
             Ok(_) | Err(_) => return Ok(()),
         };
-        self.act_as(user.ok_or_else(|| self.auth_changed())?, &users);
+        self.act_as(user.ok_or_else(|| self.auth_changed())?, &metadata);
         Ok(())
     }
 
@@ -420,16 +420,17 @@ impl Call {
     /// # Errors
     /// If they have changed. The client then retries.
     pub(super) fn recheck_auth(&self) -> Result<()> {
-        self.service().metadata().map_or(Ok(()), |users| self.check_auth(&users))
+        self.service().metadata().map_or(Ok(()), |metadata| self.check_auth(&metadata))
     }
 
     /// Checks that the given auth state still grants the permissions that the call started with.
-    fn check_auth(&self, users: &ClusterMetadata) -> Result<()> {
+    fn check_auth(&self, metadata: &ClusterMetadata) -> Result<()> {
         let is_same = match &self.user {
-            _ if !users.has_auth => true,
+            _ if !metadata.has_auth => true,
             Ok(Some(user)) => self.caller.user().is_some_and(|permissions| {
-                users.revision == user.auth_revision
-                    || user.is_logged_in(users) && *permissions == permissions_of(users, &user.name)
+                metadata.revision == user.auth_revision
+                    || user.is_logged_in(metadata)
+                        && *permissions == permissions_of(metadata, &user.name)
             }),
             Ok(None) => false,
             Err(_) => true,

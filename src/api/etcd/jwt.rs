@@ -70,13 +70,15 @@ impl Claims {
     /// `users` must be up to date if the token has a later revision.
     pub(super) fn is_current(
         &self,
-        users: &ClusterMetadata,
+        metadata: &ClusterMetadata,
         jwt: &Jwt,
         accesses_keys: bool,
     ) -> bool {
-        let has_password = || self.login.is_some() && self.login == login(users, &self.username);
-        match self.revision.cmp(&users.revision) {
-            Ordering::Less => (!accesses_keys || users.is_root(&self.username)) && has_password(),
+        let has_password = || self.login.is_some() && self.login == login(metadata, &self.username);
+        match self.revision.cmp(&metadata.revision) {
+            Ordering::Less => {
+                (!accesses_keys || metadata.is_root(&self.username)) && has_password()
+            }
             // A restored cluster can reach the same revision with other users.
             Ordering::Equal => self.login.is_none() || has_password(),
             // The token predates a restore, unless its issuer cannot know the revision.
@@ -85,8 +87,8 @@ impl Claims {
     }
 }
 
-fn login(users: &ClusterMetadata, name: &str) -> Option<String> {
-    let hash = users.users.get(name)?.password.as_ref()?;
+fn login(metadata: &ClusterMetadata, name: &str) -> Option<String> {
+    let hash = metadata.users.get(name)?.password.as_ref()?;
     Some(BASE64_STANDARD.encode(token_digest(&hash.0)))
 }
 
@@ -142,12 +144,12 @@ impl Jwt {
     }
 
     /// Issues a token to a user whose password was verified against `users`.
-    pub(super) fn issue(&self, users: &ClusterMetadata, username: String) -> Result<String> {
+    pub(super) fn issue(&self, metadata: &ClusterMetadata, username: String) -> Result<String> {
         let exp = jsonwebtoken::get_current_timestamp().saturating_add(self.ttl.as_secs());
         self.sign(&Claims {
-            login: login(users, &username),
+            login: login(metadata, &username),
             username,
-            revision: users.revision,
+            revision: metadata.revision,
             exp,
         })
     }

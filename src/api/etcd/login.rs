@@ -28,13 +28,13 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap, accesses_
         // The client has just enrolled. If this node cannot catch up, it can access no key.
         Box::pin(call.try_catch_up()).await;
     }
-    let users = match call.service().metadata().filter(|_| has_started) {
-        Some(users) if !users.has_auth => return,
-        Some(users) => Ok(users),
+    let metadata = match call.service().metadata().filter(|_| has_started) {
+        Some(metadata) if !metadata.has_auth => return,
+        Some(metadata) => Ok(metadata),
         None => Err(errors::NO_LEADER.into()),
     };
-    match Box::pin(find(call, headers, users, accesses_keys)).await {
-        Ok((user, users)) => call.act_as(user, &users),
+    match Box::pin(find(call, headers, metadata, accesses_keys)).await {
+        Ok((user, metadata)) => call.act_as(user, &metadata),
         Err(status) => {
             // The call has no permissions that could be withdrawn.
             call.caller = Arc::new(call.caller.on_behalf_of(Login::Exempt, Some(Arc::default())));
@@ -46,30 +46,30 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap, accesses_
 async fn find(
     call: &Call,
     headers: &HeaderMap,
-    users: Result<Arc<ClusterMetadata>>,
+    metadata: Result<Arc<ClusterMetadata>>,
     accesses_keys: bool,
 ) -> Result<(User, Arc<ClusterMetadata>)> {
-    let mut users = users?;
+    let mut metadata = metadata?;
     let (name, proof) = match (token(headers), &call.shared.jwt) {
         (Some(token), Some(jwt)) => {
             let claims = jwt.verify(token)?;
-            if claims.revision > users.revision {
+            if claims.revision > metadata.revision {
                 // This node may lag behind the node that has issued the token.
-                users = call.metadata().await?;
+                metadata = call.metadata().await?;
             }
-            if !claims.is_current(&users, jwt, accesses_keys) {
+            if !claims.is_current(&metadata, jwt, accesses_keys) {
                 return Err(errors::AUTH_OLD_REVISION.into());
             }
-            let hash = users.users.get(&claims.username).and_then(|user| user.password.clone());
+            let hash = metadata.users.get(&claims.username).and_then(|user| user.password.clone());
             (claims.username, Proof::Jwt(token.to_owned(), hash))
         }
         (Some(token), None) => {
             let digests = TokenDigests::of(token);
-            if users.user_of(&digests.id).is_none() {
+            if metadata.user_of(&digests.id).is_none() {
                 // This node may not yet have applied a token that another node has issued.
-                users = call.metadata().await?;
+                metadata = call.metadata().await?;
             }
-            let name = users.user_of(&digests.id);
+            let name = metadata.user_of(&digests.id);
             let name = name.filter(|_| call.shared.tokens.touch(token, &digests));
             (name.ok_or(errors::INVALID_TOKEN)?.to_owned(), Proof::Token(digests))
         }
@@ -78,7 +78,7 @@ async fn find(
             (name.to_owned(), Proof::Certificate)
         }
     };
-    Ok((User::of(&users, name, proof), users))
+    Ok((User::of(&metadata, name, proof), metadata))
 }
 
 /// Waits for WAL replay to restore etcd's users and roles. Returns false on timeout.

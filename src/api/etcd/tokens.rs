@@ -92,13 +92,13 @@ impl Tokens {
 
     /// The registered signer of a user. If the cell is empty, the caller registers a new one:
     /// registering a revoked signer again would make its tokens valid again.
-    pub(super) fn signer(&self, users: &ClusterMetadata, name: &str) -> Arc<OnceCell<Signer>> {
+    pub(super) fn signer(&self, metadata: &ClusterMetadata, name: &str) -> Arc<OnceCell<Signer>> {
         let mut signers = self.signers.lock();
-        if signers.len() > 2 * users.users.len() {
-            signers.retain(|name, _| users.users.contains_key(name));
+        if signers.len() > 2 * metadata.users.len() {
+            signers.retain(|name, _| metadata.users.contains_key(name));
         }
         let cell = signers.entry(name.to_owned()).or_default();
-        if cell.get().is_some_and(|signer| users.user_of(&signer.digest()).is_none()) {
+        if cell.get().is_some_and(|signer| metadata.user_of(&signer.digest()).is_none()) {
             *cell = Arc::default();
         }
         Arc::clone(cell)

@@ -31,23 +31,28 @@ pub enum Proof<'a> {
 
 impl Service {
     /// Returns the caller of a connection whose `proof` was verified against `users`.
-    pub fn log_in(&self, connected: &Caller, users: &ClusterMetadata, proof: &Proof<'_>) -> Caller {
+    pub fn log_in(
+        &self,
+        connected: &Caller,
+        metadata: &ClusterMetadata,
+        proof: &Proof<'_>,
+    ) -> Caller {
         let (user, token, is_confirmed) = match *proof {
             Proof::Anonymous | Proof::Certificate => (None, None, true),
             Proof::CertificateOf(user) => (Some(user), None, true),
             Proof::Password { user, is_current } => (Some(user), Some(NO_TOKEN), is_current),
         };
-        let user = user.map(|name| User::of(users, name));
+        let user = user.map(|name| User::of(metadata, name));
         let mut caller = connected.clone();
         caller.watch_memory = None;
         if let Some(User { name, permissions, .. }) = &user {
-            let login = Login::User { name: name.clone(), token, auth_revision: users.revision };
+            let login = Login::User { name: name.clone(), token, auth_revision: metadata.revision };
             caller = caller.on_behalf_of(login, Some(Arc::clone(permissions))).with_user_sessions();
         }
         if matches!(proof, Proof::Anonymous) {
             caller.privileges = Privileges::ANONYMOUS;
         }
-        let (valid_version, is_confirmed) = (users.version().into(), is_confirmed.into());
+        let (valid_version, is_confirmed) = (metadata.version().into(), is_confirmed.into());
         caller.login = Some(Arc::new(ConnectionLogin { user, valid_version, is_confirmed }));
         caller
     }

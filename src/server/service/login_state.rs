@@ -28,9 +28,13 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn of(users: &ClusterMetadata, name: &str) -> User {
-        let password = users.users.get(name).and_then(|user| user.password.clone());
-        User { name: name.to_owned(), password, permissions: Arc::new(permissions_of(users, name)) }
+    pub(super) fn of(metadata: &ClusterMetadata, name: &str) -> User {
+        let password = metadata.users.get(name).and_then(|user| user.password.clone());
+        User {
+            name: name.to_owned(),
+            password,
+            permissions: Arc::new(permissions_of(metadata, name)),
+        }
     }
 }
 
@@ -43,13 +47,13 @@ impl ConnectionLogin {
     }
 
     pub(super) fn is_valid(&self, rules: &AccessRules) -> bool {
-        let Some(users) = rules.newer_than(self.valid_version.load(Ordering::Acquire)) else {
+        let Some(metadata) = rules.newer_than(self.valid_version.load(Ordering::Acquire)) else {
             return true;
         };
-        let is_valid = users.has_auth == self.user.is_some()
-            && self.user.as_ref().is_none_or(|user| *user == User::of(&users, &user.name));
+        let is_valid = metadata.has_auth == self.user.is_some()
+            && self.user.as_ref().is_none_or(|user| *user == User::of(&metadata, &user.name));
         if is_valid {
-            self.valid_version.fetch_max(users.version(), Ordering::AcqRel);
+            self.valid_version.fetch_max(metadata.version(), Ordering::AcqRel);
         }
         is_valid
     }

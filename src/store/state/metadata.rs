@@ -452,26 +452,26 @@ mod tests {
 
     #[test]
     fn root_cannot_be_removed_while_auth_is_enabled() {
-        let mut users = ClusterMetadata::default();
-        assert_eq!(users.apply(&MetadataOp::Enable), refused(UsersRefusal::RootUserMissing));
-        assert_eq!(users.apply(&add_user(ROOT)), Outcome::Done);
-        assert_eq!(users.apply(&MetadataOp::Enable), refused(UsersRefusal::RootRoleMissing));
-        assert_eq!(users.apply(&grant(ROOT, ROOT)), Outcome::Done, "the root role is built in");
-        assert_eq!(users.apply(&MetadataOp::Enable), Outcome::Done);
+        let mut metadata = ClusterMetadata::default();
+        assert_eq!(metadata.apply(&MetadataOp::Enable), refused(UsersRefusal::RootUserMissing));
+        assert_eq!(metadata.apply(&add_user(ROOT)), Outcome::Done);
+        assert_eq!(metadata.apply(&MetadataOp::Enable), refused(UsersRefusal::RootRoleMissing));
+        assert_eq!(metadata.apply(&grant(ROOT, ROOT)), Outcome::Done, "the root role is built in");
+        assert_eq!(metadata.apply(&MetadataOp::Enable), Outcome::Done);
         let name = ROOT.to_owned();
         for op in [
             MetadataOp::DeleteUser { name: name.clone() },
             MetadataOp::DeleteRole { name: name.clone() },
             MetadataOp::RevokeRole { user: name.clone(), role: name },
         ] {
-            assert_eq!(users.apply(&op), refused(UsersRefusal::Invalid), "{op:?}");
+            assert_eq!(metadata.apply(&op), refused(UsersRefusal::Invalid), "{op:?}");
         }
-        assert!(users.is_root(ROOT) && users.has_auth);
+        assert!(metadata.is_root(ROOT) && metadata.has_auth);
     }
 
     #[test]
     fn only_permission_changes_increment_the_auth_revision() {
-        let mut users = ClusterMetadata::default();
+        let mut metadata = ClusterMetadata::default();
         let role = "reader".to_owned();
         let keys = KeyRange::between(b"a", Some(b"b")).into();
         let permission = Permission { reads: true, writes: false, keys };
@@ -487,52 +487,52 @@ mod tests {
             (MetadataOp::SetUrl { member: 1, url: Some("http://a:1".to_owned()) }, 5),
             (MetadataOp::Disable, 6),
         ] {
-            assert_eq!(users.apply(&op), Outcome::Done, "{op:?}");
-            assert_eq!(users.revision, revision, "{op:?}");
+            assert_eq!(metadata.apply(&op), Outcome::Done, "{op:?}");
+            assert_eq!(metadata.revision, revision, "{op:?}");
         }
-        assert_eq!(users.user_of(&[7; 32]), None, "disabling authentication revokes tokens");
+        assert_eq!(metadata.user_of(&[7; 32]), None, "disabling authentication revokes tokens");
     }
 
     #[test]
     fn urls_are_limited_in_number_and_length() {
-        let mut users = ClusterMetadata::default();
+        let mut metadata = ClusterMetadata::default();
         let set = |member, bytes| MetadataOp::SetUrl { member, url: Some("u".repeat(bytes)) };
-        assert_eq!(users.apply(&set(0, URL_BYTES_MAX + 1)), refused(UsersRefusal::Invalid));
+        assert_eq!(metadata.apply(&set(0, URL_BYTES_MAX + 1)), refused(UsersRefusal::Invalid));
         for member in 0..URLS_MAX as u64 {
-            assert_eq!(users.apply(&set(member, URL_BYTES_MAX)), Outcome::Done);
+            assert_eq!(metadata.apply(&set(member, URL_BYTES_MAX)), Outcome::Done);
         }
-        assert_eq!(users.apply(&set(URLS_MAX as u64, 1)), refused(UsersRefusal::Full));
-        assert_eq!(users.apply(&set(0, 1)), Outcome::Done, "the member already has an entry");
+        assert_eq!(metadata.apply(&set(URLS_MAX as u64, 1)), refused(UsersRefusal::Full));
+        assert_eq!(metadata.apply(&set(0, 1)), Outcome::Done, "the member already has an entry");
     }
 
     #[test]
     fn a_login_copies_few_of_the_other_tokens() {
-        let mut users = ClusterMetadata::default();
+        let mut metadata = ClusterMetadata::default();
         for op in [add_user(ROOT), grant(ROOT, ROOT), MetadataOp::Enable] {
-            assert_eq!(users.apply(&op), Outcome::Done);
+            assert_eq!(metadata.apply(&op), Outcome::Done);
         }
         let log_in = |digest| MetadataOp::AddToken { user: ROOT.to_owned(), digest };
-        users.apply(&log_in([1; 32]));
-        let before = users.clone();
-        users.apply(&log_in([2; 32]));
-        assert!(Arc::ptr_eq(&users.tokens[&1], &before.tokens[&1]));
-        assert_eq!((users.user_of(&[2; 32]), before.user_of(&[2; 32])), (Some(ROOT), None));
+        metadata.apply(&log_in([1; 32]));
+        let before = metadata.clone();
+        metadata.apply(&log_in([2; 32]));
+        assert!(Arc::ptr_eq(&metadata.tokens[&1], &before.tokens[&1]));
+        assert_eq!((metadata.user_of(&[2; 32]), before.user_of(&[2; 32])), (Some(ROOT), None));
     }
 
     #[test]
     fn a_password_change_revokes_only_that_users_tokens() {
-        let mut users = ClusterMetadata::default();
+        let mut metadata = ClusterMetadata::default();
         for op in [add_user(ROOT), grant(ROOT, ROOT), add_user("eve"), MetadataOp::Enable] {
-            assert_eq!(users.apply(&op), Outcome::Done);
+            assert_eq!(metadata.apply(&op), Outcome::Done);
         }
         for (user, digest) in [(ROOT, [1; 32]), ("eve", [2; 32])] {
-            users.apply(&MetadataOp::AddToken { user: user.to_owned(), digest });
+            metadata.apply(&MetadataOp::AddToken { user: user.to_owned(), digest });
         }
         let name = "eve".to_owned();
         let password = Secret("hash".to_owned());
-        users.apply(&MetadataOp::ChangePassword { name, password });
-        assert_eq!((users.user_of(&[1; 32]), users.user_of(&[2; 32])), (Some(ROOT), None));
+        metadata.apply(&MetadataOp::ChangePassword { name, password });
+        assert_eq!((metadata.user_of(&[1; 32]), metadata.user_of(&[2; 32])), (Some(ROOT), None));
         // A certificate-only user cannot be given a password.
-        assert_eq!(users.users["eve"].password, None);
+        assert_eq!(metadata.users["eve"].password, None);
     }
 }

@@ -149,6 +149,7 @@ fn alarm(request: &pb::AlarmRequest, call: &Call) -> Action {
 
 fn login(name: &str, call: &Call) -> Action {
     // An unknown name is omitted, because it may be a password that was typed in the wrong place.
-    let exists = call.service().metadata().is_some_and(|users| users.users.contains_key(name));
+    let exists =
+        call.service().metadata().is_some_and(|metadata| metadata.users.contains_key(name));
     Action::denial("login", if exists { name } else { "an unknown user" })
 }

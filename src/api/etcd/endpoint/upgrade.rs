@@ -90,14 +90,15 @@ async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
     let until = Instant::now() + CATCH_UP_TIMEOUT;
     let is_current = service.position().leader.is_some()
         && service.catch_up(&call.shared.frontend, until).await.is_ok();
-    let users = service.metadata().filter(|_| service.activity.phase().is_started());
-    let users = users.ok_or_else(|| unavailable(&format!("the node {}", service.activity)))?;
+    let metadata = service.metadata().filter(|_| service.activity.phase().is_started());
+    let metadata =
+        metadata.ok_or_else(|| unavailable(&format!("the node {}", service.activity)))?;
     let basic = basic_credentials(headers);
     let proof = match (&basic, &connected.certificate_user) {
-        _ if !users.has_auth && connected.has_certificate() => Proof::Certificate,
-        _ if !users.has_auth => Proof::Anonymous,
+        _ if !metadata.has_auth && connected.has_certificate() => Proof::Certificate,
+        _ if !metadata.has_auth => Proof::Anonymous,
         (Some((user, password)), _) => {
-            verify(call, &users, user, password).await?;
+            verify(call, &metadata, user, password).await?;
             Proof::Password { user, is_current }
         }
         (None, Some(user)) => Proof::CertificateOf(user),
@@ -109,7 +110,7 @@ async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
             ));
         }
     };
-    let mut caller = service.log_in(connected, &users, &proof);
+    let mut caller = service.log_in(connected, &metadata, &proof);
     if let Proof::Password { user, .. } | Proof::CertificateOf(user) = proof {
         caller.load = call.budget.load_of_user(user);
     }
@@ -118,14 +119,14 @@ async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
 
 async fn verify(
     call: &Call,
-    users: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     name: &str,
     password: &str,
 ) -> Result<(), Rejection> {
     if call.shared.jwt.as_ref().is_some_and(|jwt| !jwt.can_issue()) {
         return Err(denied(call, "", "--auth-token has no private key, so passwords are rejected"));
     }
-    let user = users.users.get(name);
+    let user = metadata.users.get(name);
     let hash = user.and_then(|user| user.password.clone());
     let verified = call.shared.passwords.verify(password.to_owned(), hash).await;
     if verified.map_err(|status| unavailable(status.message()))? {

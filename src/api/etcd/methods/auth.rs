@@ -31,9 +31,13 @@ pub(crate) async fn disable(
 
 /// Reports whether authentication is enabled. Requires no user.
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
-    let users = call.metadata().await?;
+    let metadata = call.metadata().await?;
     let header = Some(call.shared.current_header());
-    Ok(pb::AuthStatusResponse { header, enabled: users.has_auth, auth_revision: users.revision })
+    Ok(pb::AuthStatusResponse {
+        header,
+        enabled: metadata.has_auth,
+        auth_revision: metadata.revision,
+    })
 }
 
 /// Verifies a user's password and issues an auth token.
@@ -41,19 +45,19 @@ pub(crate) async fn authenticate(
     mut call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
-    let users = call.metadata().await?;
-    if !users.has_auth {
+    let metadata = call.metadata().await?;
+    if !metadata.has_auth {
         return Err(errors::AUTH_DISABLED.into());
     }
     let pb::AuthenticateRequest { name, password } = request;
-    let hash = match users.users.get(&name) {
+    let hash = match metadata.users.get(&name) {
         Some(user) if user.password.is_none() => {
             return Err(errors::no_password());
         }
         user => user.and_then(|user| user.password.clone()),
     };
     // A waiting login must not retain an outdated version of the users.
-    drop(users);
+    drop(metadata);
     if !call.shared.passwords.verify(password, hash.clone()).await? {
         return Err(errors::wrong_password());
     }
@@ -63,14 +67,14 @@ pub(crate) async fn authenticate(
         let certified = call.caller.on_behalf_of(Login::Exempt, None);
         call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
     }
-    let (token, users) = if let Some(jwt) = &call.shared.jwt {
-        let users = call.local_metadata()?;
-        (jwt.issue(&users, name.clone())?, users)
+    let (token, metadata) = if let Some(jwt) = &call.shared.jwt {
+        let metadata = call.local_metadata()?;
+        (jwt.issue(&metadata, name.clone())?, metadata)
     } else {
         (issue_token(&call.as_frontend(), &name).await?, call.local_metadata()?)
     };
     // The password may have been changed while it was being verified.
-    if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
+    if metadata.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::wrong_password());
     }
     Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token })
@@ -119,8 +123,8 @@ pub(crate) async fn user_get(
     if !is_own {
         call.authorize(Verb::Manage)?;
     }
-    let users = call.metadata().await?;
-    let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
+    let metadata = call.metadata().await?;
+    let user = metadata.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
     let header = Some(call.shared.current_header());
     let roles = user.roles.iter().cloned().collect();
     Ok(pb::AuthUserGetResponse { header, roles })
@@ -200,13 +204,13 @@ pub(crate) async fn role_get(
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse> {
     call.confirm_auth().await?;
-    let users = call.metadata().await?;
+    let metadata = call.metadata().await?;
     let own = call.user.as_ref().ok().and_then(Option::as_ref);
-    let own = own.and_then(|user| users.users.get(&user.name));
+    let own = own.and_then(|user| metadata.users.get(&user.name));
     if !own.is_some_and(|user| user.roles.contains(&request.role)) {
         call.authorize(Verb::Manage)?;
     }
-    let permissions = users.roles.get(&request.role).ok_or(errors::ROLE_UNKNOWN)?;
+    let permissions = metadata.roles.get(&request.role).ok_or(errors::ROLE_UNKNOWN)?;
     let perm = match &*request.role {
         ROOT => {
             vec![describe(&Permission { reads: true, writes: true, keys: KeyRange::ALL.into() })]

@@ -249,9 +249,9 @@ mod tests {
         }))
     }
 
-    fn apply_all(users: &mut ClusterMetadata, ops: impl IntoIterator<Item = MetadataOp>) {
+    fn apply_all(metadata: &mut ClusterMetadata, ops: impl IntoIterator<Item = MetadataOp>) {
         for op in ops {
-            assert_eq!(users.apply_and_record(&op), Outcome::Done, "{op:?}");
+            assert_eq!(metadata.apply_and_record(&op), Outcome::Done, "{op:?}");
         }
     }
 
@@ -273,16 +273,20 @@ mod tests {
     #[test]
     fn only_a_reset_ends_a_confinement() {
         for removal in removals().into_iter().chain([change(AccessChange::Deny(vec![prefix()]))]) {
-            let mut users = ClusterMetadata::default();
-            apply_all(&mut users, [change(AccessChange::Grant(vec![prefix()]))]);
-            assert_eq!(users.ranges_of_client("app--0123456789ab", true), Some(vec![prefix()]));
-            let granted = users.revision;
-            apply_all(&mut users, [removal.clone()]);
-            assert_eq!(users.ranges_of_client("app", true), Some(Vec::new()), "{removal:?}");
-            apply_all(&mut users, [change(AccessChange::Reset)]);
-            assert!(!users.has_restrictions() && users.users.is_empty() && users.roles.is_empty());
-            assert!(users.confinements.was_reset_since("app", granted));
-            assert!(!users.confinements.was_reset_since("app", users.revision));
+            let mut metadata = ClusterMetadata::default();
+            apply_all(&mut metadata, [change(AccessChange::Grant(vec![prefix()]))]);
+            assert_eq!(metadata.ranges_of_client("app--0123456789ab", true), Some(vec![prefix()]));
+            let granted = metadata.revision;
+            apply_all(&mut metadata, [removal.clone()]);
+            assert_eq!(metadata.ranges_of_client("app", true), Some(Vec::new()), "{removal:?}");
+            apply_all(&mut metadata, [change(AccessChange::Reset)]);
+            assert!(
+                !metadata.has_restrictions()
+                    && metadata.users.is_empty()
+                    && metadata.roles.is_empty()
+            );
+            assert!(metadata.confinements.was_reset_since("app", granted));
+            assert!(!metadata.confinements.was_reset_since("app", metadata.revision));
         }
     }
 
@@ -290,7 +294,7 @@ mod tests {
     fn an_etcd_user_binds_its_certificate_only_while_authentication_is_enabled() {
         let (app, root) = (|| "app".to_owned(), || ROOT.to_owned());
         for removal in removals() {
-            let mut users = ClusterMetadata::default();
+            let mut metadata = ClusterMetadata::default();
             let setup = [
                 MetadataOp::AddUser { name: root(), password: None },
                 MetadataOp::GrantRole { user: root(), role: root() },
@@ -300,28 +304,28 @@ mod tests {
                 MetadataOp::GrantPermission { role: app(), permission: prefix() },
                 MetadataOp::GrantRole { user: app(), role: app() },
             ];
-            apply_all(&mut users, setup);
-            assert_eq!(users.ranges_of_client("app", false), None);
-            let disabled = users.version();
-            apply_all(&mut users, [MetadataOp::Enable]);
-            assert!(users.version() > disabled);
-            assert_eq!(users.ranges_of_client("app", false), Some(vec![prefix()]));
+            apply_all(&mut metadata, setup);
+            assert_eq!(metadata.ranges_of_client("app", false), None);
+            let disabled = metadata.version();
+            apply_all(&mut metadata, [MetadataOp::Enable]);
+            assert!(metadata.version() > disabled);
+            assert_eq!(metadata.ranges_of_client("app", false), Some(vec![prefix()]));
             for (name, is_admin) in [("app", true), ("idle", false), ("other", false)] {
-                assert_eq!(users.ranges_of_client(name, is_admin), None, "{name}");
+                assert_eq!(metadata.ranges_of_client(name, is_admin), None, "{name}");
             }
-            apply_all(&mut users, [removal.clone()]);
-            assert_eq!(users.ranges_of_client("app", false), Some(Vec::new()), "{removal:?}");
-            apply_all(&mut users, [MetadataOp::Disable]);
-            assert_eq!(users.ranges_of_client("app", false), None);
+            apply_all(&mut metadata, [removal.clone()]);
+            assert_eq!(metadata.ranges_of_client("app", false), Some(Vec::new()), "{removal:?}");
+            apply_all(&mut metadata, [MetadataOp::Disable]);
+            assert_eq!(metadata.ranges_of_client("app", false), None);
         }
     }
 
     #[test]
     fn a_rejected_change_leaves_nothing_behind() {
-        let mut users = ClusterMetadata::default();
+        let mut metadata = ClusterMetadata::default();
         let numbered = |n: usize| Permission::of_prefix(n.to_string().as_bytes(), true, true);
         let many = change(AccessChange::Grant((0..=PERMISSIONS_MAX).map(numbered).collect()));
-        assert_eq!(users.apply(&many), Outcome::UsersRefused(UsersRefusal::Full));
-        assert_eq!(users, ClusterMetadata::default());
+        assert_eq!(metadata.apply(&many), Outcome::UsersRefused(UsersRefusal::Full));
+        assert_eq!(metadata, ClusterMetadata::default());
     }
 }
