@@ -59,6 +59,7 @@ pub use io::{
     ReceivedSnapshot, Request, RequestBody, SendResult, SnapshotAt,
 };
 pub use layout::snapshots_dir;
+pub use maintenance::ReaderEviction;
 pub use members::MembersVersion;
 pub use open::create::{admission_of, check, init, init_learner, is_superseded};
 pub(crate) use open::predecessors::Predecessors;

@@ -1,10 +1,10 @@
 //! The node's status and statistics, built from counters that its components already keep, and
 //! published after each event-loop iteration.
 
-use super::{Node, Settings};
+use super::{Node, ReaderEviction, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
 use crate::proto::size::{PlainBytes, StoredBytes};
-use crate::raft::{NodeId, RoleKind, TICK_MS};
+use crate::raft::{NodeId, RoleKind};
 use crate::store::{DictionarySet, OperationCounts};
 use crate::wal::DiskSpace;
 
@@ -55,8 +55,8 @@ pub struct Stats {
     pub store_bytes_needed: Option<u64>,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_space: bool,
-    /// Milliseconds for which readers have held replaced memory or files that the node needs.
-    pub pinned_ms: u64,
+    /// Which long reads must release the replaced memory or files that the node needs.
+    pub reader_eviction: ReaderEviction,
     /// The index that precedes the first entry in the WAL.
     pub log_base: u64,
 }
@@ -94,7 +94,7 @@ impl Node {
             full_voter: self.full_voter().map(|NodeId(id)| id),
             store_bytes_needed: self.store_bytes_needed(),
             waits_for_space: self.maintenance.disk.space() == DiskSpace::Exhausted,
-            pinned_ms: u64::from(self.maintenance.pinned_ticks()) * TICK_MS,
+            reader_eviction: self.maintenance.reader_eviction(),
             log_base: self.log.base().0.0,
         }
     }

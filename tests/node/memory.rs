@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use harness::test_size;
-use quicraft::node::MemoryLimits;
+use quicraft::node::{MemoryLimits, ReaderEviction};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::range::KeyRange;
@@ -175,21 +175,23 @@ fn memory_that_a_reader_holds_is_not_reused() {
     let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
     writer.delete(&mut cluster, b"l").unwrap();
     writer.write(&mut cluster, Op::Put { key: b"a", value: &[7; 300_000] }).unwrap();
-    let pinned_ms =
-        |cluster: &Cluster| cluster.cells[0].running.as_ref().unwrap().0.stats().pinned_ms;
+    let eviction =
+        |cluster: &Cluster| cluster.cells[0].running.as_ref().unwrap().0.stats().reader_eviction;
     cluster.now_ms += 2000;
     cluster.run(200);
-    assert_eq!(pinned_ms(&cluster), 0, "no write is waiting for the memory yet");
+    assert_eq!(eviction(&cluster), ReaderEviction::None, "no write is waiting for the memory yet");
     let op = Op::Put { key: b"b", value: b"1" };
     let command = Command::WriteOnce { id: 1, since_index: u64::MAX >> 1, op: op.clone() };
     let request = cluster.send_write(0, &command);
     assert_eq!(cluster.wait(0, request), Response::Refused(Refusal::BUSY));
-    cluster.run(10);
-    assert!(pinned_ms(&cluster) > 0);
+    cluster.run(50);
+    assert_eq!(eviction(&cluster), ReaderEviction::Stalled);
+    cluster.run(250);
+    assert_eq!(eviction(&cluster), ReaderEviction::All);
     drop(reader);
     writer.write(&mut cluster, op).unwrap();
     cluster.run(1);
-    assert_eq!(pinned_ms(&cluster), 0);
+    assert_eq!(eviction(&cluster), ReaderEviction::None);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use harness::test_size;
-use quicraft::node::{Node, RequestBody};
+use quicraft::node::{Node, ReaderEviction, RequestBody};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
 use quicraft::proto::range::KeyRange;
@@ -197,9 +197,9 @@ fn a_reader_that_holds_replaced_files_is_interrupted_before_the_disk_is_full() {
     let mut reader = Some(model.node().reader());
     let keys = Vec::from_iter(model.keys.keys().copied());
     for (update, &key) in keys.iter().enumerate() {
-        while reader.is_some() && model.node().stats().pinned_ms > 0 {
-            reader.take_if(|_| model.node().stats().pinned_ms >= 500);
-            model.cluster.run(1);
+        if reader.is_some() && update % 10 == 0 {
+            model.cluster.run(10);
+            reader.take_if(|_| model.node().stats().reader_eviction == ReaderEviction::Stalled);
         }
         assert!(model.put(key), "update {update}");
         if update % 100 == 0 {

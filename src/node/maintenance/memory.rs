@@ -55,18 +55,6 @@ pub(super) struct Backpressure {
     pub(super) forced_from: Option<u64>,
     /// The size of the unevicted values when they first exceeded their limit at a failed snapshot.
     unevicted_at_failure: u64,
-    pin: Option<Pin>,
-}
-
-/// A period in which readers hold replaced shards, and the store cannot grow or be compacted.
-#[derive(Clone, Copy)]
-struct Pin {
-    /// The store size at the start of the period.
-    store_bytes: u64,
-    /// The number of writes that had been rejected at the start of the period.
-    refused: u64,
-    /// Ticks since a write was first rejected, or applying was first paused.
-    needed_ticks: u32,
 }
 
 impl Maintenance {
@@ -208,33 +196,7 @@ impl Maintenance {
     /// little are still applied, so that a follower keeps serving reads.
     fn has_outgrown_pin(&self, usage: &Usage) -> bool {
         let allowance = self.limit_bytes() / NOTICEABLE_DIVISOR;
-        let has_grown = |pin: Pin| usage.store.counted() > pin.store_bytes + allowance;
-        self.backpressure.pin.is_some_and(has_grown)
-    }
-
-    /// Tracks how long writes have been waiting for the memory or the files that readers hold.
-    pub(crate) fn count_pinned_ticks(
-        &mut self,
-        usage: &Usage,
-        ticks: u32,
-        refused: u64,
-        may_pause: bool,
-    ) {
-        self.count_held_ticks(usage, ticks);
-        if !self.is_pinned(usage) {
-            self.backpressure.pin = None;
-            return;
-        }
-        let is_paused = may_pause && self.apply_bytes_max(usage).is_none();
-        let new = Pin { store_bytes: usage.store.counted(), refused, needed_ticks: 0 };
-        let pin = self.backpressure.pin.get_or_insert(new);
-        if is_paused || refused > pin.refused {
-            pin.needed_ticks = pin.needed_ticks.saturating_add(ticks);
-        }
-    }
-
-    pub(crate) fn pinned_ticks(&self) -> u32 {
-        self.backpressure.pin.map_or(0, |pin| pin.needed_ticks).max(self.reclaim.held_ticks)
+        self.pins.memory.is_some_and(|pin| usage.store.counted() > pin.store_bytes + allowance)
     }
 
     pub(super) fn entries_after_snapshot(&self, usage: &Usage) -> u64 {

@@ -6,6 +6,7 @@
 
 mod disk;
 mod memory;
+mod readers;
 mod reclaim;
 mod retention;
 #[cfg(test)]
@@ -16,6 +17,8 @@ mod usage;
 pub(super) use self::disk::{DISK_BYTES_PER_BYTE, DiskUsage, THROTTLED};
 use self::memory::Backpressure;
 pub(super) use self::memory::Growth;
+use self::readers::Pins;
+pub use self::readers::ReaderEviction;
 use self::reclaim::Reclaim;
 pub(super) use self::reclaim::SETTLE_TICKS;
 pub(super) use self::retention::Claimant;
@@ -54,6 +57,7 @@ pub(super) struct Maintenance {
     /// How long the next job waits for the previous compaction's memory to be freed.
     freeing_until: u64,
     backpressure: Backpressure,
+    pins: Pins,
     reclaim: Reclaim,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
@@ -161,6 +165,7 @@ impl Maintenance {
             compaction_retry_at: 0,
             freeing_until: 0,
             backpressure: Backpressure::default(),
+            pins: Pins::default(),
             reclaim: Reclaim::default(),
             log_bytes,
             base: *store,

@@ -30,8 +30,6 @@ pub(super) struct Reclaim {
     pub(super) has_unused_files: bool,
     /// When the space that the last snapshot freed will have been released and measured.
     pub(super) settled_at: u64,
-    /// Ticks for which readers have held replaced files that exceed the headroom.
-    pub(super) held_ticks: u32,
     pub(super) defragmentation: Option<Defragmentation>,
 }
 
@@ -174,21 +172,6 @@ impl Maintenance {
         step.saturating_sub(self.reclaim.copied_bytes).min(self.copy_bytes_max(usage))
     }
 
-    /// Only stalled readers lose their files before writes have to wait for the space.
-    pub(super) fn count_held_ticks(&mut self, usage: &Usage, ticks: u32) {
-        let Reclaim { held_ticks, settled_at, .. } = &mut self.reclaim;
-        if usage.store.retired_files > self.disk.headroom.bytes() {
-            let most = if self.disk.has_headroom() { STALLED_READER_TICKS } else { READER_TICKS };
-            *held_ticks = held_ticks.saturating_add(ticks).min(most);
-        } else if std::mem::take(held_ticks) > SETTLE_TICKS && !self.disk.has_headroom() {
-            *settled_at = self.now + RELEASE_TICKS;
-        }
-    }
-
-    fn awaits_readers(&self) -> bool {
-        (1..READER_TICKS).contains(&self.reclaim.held_ticks)
-    }
-
     /// Whether a snapshot would free disk space that is wanted.
     pub(super) fn would_snapshot_free_space(&self, usage: &Usage) -> bool {
         let is_later = usage.applied > self.newest_index();
@@ -241,9 +224,6 @@ pub(super) const RELEASE_TICKS: u64 = SETTLE_TICKS as u64 + 100;
 /// Less garbage than a step is reclaimed at most once per 30 seconds.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 const GARBAGE_TICKS: u64 = 3000;
-/// Readers are interrupted after 0.5 seconds if they are stalled, and otherwise after 3 seconds.
-const STALLED_READER_TICKS: u32 = 100;
-const READER_TICKS: u32 = 500;
 const STEP_BYTES_MAX: u64 = 64 << 20;
 /// The least disk space that justifies a snapshot only to replace the second copy.
 const OUTDATED_BYTES_MIN: u64 = 64 << 10;

@@ -165,6 +165,25 @@ fn a_loaded_store_is_not_reported_full_before_its_compacted_values_are_counted()
 }
 
 #[test]
+fn active_readers_lose_their_files_only_when_writes_lack_disk_space() {
+    let (mut planner, mut usage) = settled();
+    usage.store.retired_files = 1_000_000 * MIB;
+    let steps = [
+        (100_000 * MIB, 49, ReaderEviction::None),
+        (100_000 * MIB, 1, ReaderEviction::Stalled),
+        (100_000 * MIB, 10_000, ReaderEviction::Stalled),
+        (0, 199, ReaderEviction::Stalled),
+        (0, 1, ReaderEviction::All),
+    ];
+    for (free_bytes, ticks, expected) in steps {
+        planner.disk = disk(free_bytes);
+        planner.update_disk_space(&usage);
+        planner.count_pinned_ticks(&usage, ticks, 0, false);
+        assert_eq!(planner.reader_eviction(), expected, "{free_bytes} bytes, {ticks} ticks");
+    }
+}
+
+#[test]
 fn each_state_has_its_reason() {
     for (row, &(reason, has_snapshot, change)) in ROWS.iter().enumerate() {
         let (mut planner, mut usage) = settled();

@@ -386,7 +386,7 @@ impl Service {
     /// that a compaction has replaced. A read that would fail without it gets more time, unless its
     /// client has stopped reading.
     pub fn must_release_reader(&self, is_dispensable: bool) -> bool {
-        self.stats().pinned_ms >= if is_dispensable { PINNED_STALLED_MS } else { PINNED_MS }
+        self.stats().reader_eviction.applies(is_dispensable)
     }
 
     /// Waits for a snapshot that includes all writes acknowledged so far, and returns its index.
@@ -808,11 +808,6 @@ pub struct Position {
 const YIELDS: usize = 2;
 /// Maximum number of sessions that one write tries if its session keeps expiring.
 const SESSIONS_TRIED: usize = 3;
-/// How long a read may hold replaced store memory that the node needs. Writes wait meanwhile, so
-/// this is well below their timeouts.
-const PINNED_MS: u64 = 3000;
-/// The same limit for a read that can resume later, or whose client has stopped reading.
-const PINNED_STALLED_MS: u64 = 500;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
