@@ -4,7 +4,6 @@ use super::error::Error;
 use crate::bolt::Row;
 use crate::proto::command::Revision;
 use crate::proto::etcd::authpb;
-use crate::proto::range::{End, KeyRange};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Lease {
@@ -46,16 +45,6 @@ pub(super) fn allows(permission: &authpb::Permission, kind: i32) -> bool {
 pub(super) const READ: i32 = 0;
 pub(super) const WRITE: i32 = 1;
 const READ_WRITE: i32 = 2;
-
-/// Interprets a range in etcd's notation.
-pub(super) fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
-    let to = match range_end {
-        [] => End::One,
-        [0] => End::Open,
-        end => End::Before(end),
-    };
-    KeyRange { from: key, to }
-}
 
 /// The key of a change in etcd's `key` bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

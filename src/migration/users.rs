@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::error::Error;
-use super::records::{self, AUTH, READ, ROLES, USERS, WRITE, allows, key_range};
+use super::records::{self, AUTH, READ, ROLES, USERS, WRITE, allows};
 use crate::bolt::Database;
 use crate::proto::etcd::authpb;
+use crate::proto::range::KeyRange;
 use crate::proto::users::{Keys, Permission, ROOT, Secret};
 use crate::store::{ClusterMetadata, User};
 
@@ -74,7 +75,7 @@ impl Accounts {
 fn permissions(records: &[authpb::Permission]) -> Vec<Permission> {
     let mut all = BTreeMap::<Keys, (bool, bool)>::new();
     for record in records.iter().filter(|it| allows(it, READ) || allows(it, WRITE)) {
-        let range = key_range(&record.key, &record.range_end);
+        let range = KeyRange::from_etcd(&record.key, &record.range_end);
         if !range.is_empty() {
             let (reads, writes) = all.entry(range.into()).or_default();
             *reads |= allows(record, READ);

@@ -38,6 +38,16 @@ impl<'a> KeyRange<'a> {
         KeyRange { from, to: to.map_or(End::Open, End::Before) }
     }
 
+    /// Parses etcd's notation: an empty `range_end` means one key, and a zero byte no upper bound.
+    pub fn from_etcd(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
+        let to = match range_end {
+            [] => End::One,
+            [0] => End::Open,
+            end => End::Before(end),
+        };
+        KeyRange { from: key, to }
+    }
+
     /// Whether `key` is in the range.
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {

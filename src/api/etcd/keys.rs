@@ -18,7 +18,7 @@ pub(super) fn range<'a>(key: &'a [u8], range_end: &'a [u8]) -> Result<KeyRange<'
         return Err(errors::KEY_MISSING.into());
     }
     let from = shorten(key);
-    let to = match end(range_end) {
+    let to = match KeyRange::from_etcd(key, range_end).to {
         End::One if key.len() > KEY_BYTES_MAX => End::Before(from),
         End::Before(end) => End::Before(shorten(end)),
         end => end,
@@ -36,15 +36,6 @@ pub(super) fn fit_level(key: &[u8], range_end: &mut Bytes, level: &impl Fn() -> 
 
 fn shorten(bound: &[u8]) -> &[u8] {
     &bound[..bound.len().min(KEY_BYTES_MAX + 1)]
-}
-
-/// Parses `range_end`: empty means a single key, and one zero byte means no upper bound.
-pub(super) fn end(range_end: &[u8]) -> End<'_> {
-    match range_end {
-        [] => End::One,
-        [0] => End::Open,
-        end => End::Before(end),
-    }
 }
 
 /// Checks that `key` is neither empty nor too long.

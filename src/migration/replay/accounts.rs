@@ -4,13 +4,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::migration::records::key_range;
 use crate::migration::requests::{AddUser, AuthRequest, ChangePassword, GrantPermission};
 use crate::migration::users::Accounts;
 use crate::proto::etcd::authpb;
 use crate::proto::etcd::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
+use crate::proto::range::KeyRange;
 use crate::proto::users::{ROOT, Secret};
 use crate::store::User;
 
@@ -91,7 +91,7 @@ fn grant(
     new: authpb::Permission,
     minor_version: u64,
 ) -> Option<()> {
-    let is_valid = !new.key.is_empty() && !key_range(&new.key, &new.range_end).is_empty();
+    let is_valid = !new.key.is_empty() && !KeyRange::from_etcd(&new.key, &new.range_end).is_empty();
     require(is_valid || minor_version < 5)?;
     match all.iter_mut().find(|it| it.key == new.key) {
         Some(first) if first.range_end == new.range_end => *first = new,

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use super::Replay;
 use crate::migration::builder::Change;
 use crate::migration::error::Error;
-use crate::migration::records::key_range;
 use crate::migration::requests::Operation;
 use crate::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcd::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::lease::LeaseId;
+use crate::proto::range::KeyRange;
 use crate::store::{Range, Reader, Row, Unreadable};
 
 /// The changes of one request.
@@ -82,7 +82,7 @@ fn select<'a>(
 }
 
 fn holds(reader: &Reader, compare: &Compare) -> Result<bool, Unreadable> {
-    let range = Range::of(&key_range(&compare.key, &compare.range_end));
+    let range = Range::of(&KeyRange::from_etcd(&compare.key, &compare.range_end));
     let mut rows = reader.scan(range, reader.latest()).peekable();
     let is_value = compare.target == CompareTarget::Value as i32;
     if rows.peek().is_none() {
@@ -148,7 +148,8 @@ impl Writes {
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) {
-        let (range, before) = (key_range(&delete.key, &delete.range_end), self.before.clone());
+        let (range, before) =
+            (KeyRange::from_etcd(&delete.key, &delete.range_end), self.before.clone());
         let stored = before.scan(Range::of(&range), before.latest()).map(|row| row.key);
         let written = self.latest.keys().map(|key| &key[..]).filter(|key| range.contains(key));
         let exists =

@@ -5,7 +5,6 @@ use tonic::{Code, Status};
 
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
-use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::{etcdserverpb as pb, health, v3electionpb, v3lockpb};
 use crate::proto::audit::AuditQuota;
@@ -123,7 +122,7 @@ audited! {
 }
 
 fn range(key: &[u8], range_end: &[u8]) -> String {
-    describe_range(&KeyRange { from: key, to: end(range_end) })
+    describe_range(&KeyRange::from_etcd(key, range_end))
 }
 
 /// The name of the member with this etcd ID.

@@ -6,7 +6,6 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 
 use super::{Call, Result, errors, pb};
-use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::authpb;
 use crate::api::etcd::messages::authpb::permission;
 use crate::api::etcd::tokens::{self, Signer};
@@ -265,7 +264,7 @@ pub(crate) async fn revoke_permission(
 
 /// Parses the key range of a permission. Unlike in KV requests, `key` may be empty.
 fn keys(key: &[u8], range_end: &[u8]) -> Keys {
-    KeyRange { from: key, to: end(range_end) }.into()
+    KeyRange::from_etcd(key, range_end).into()
 }
 
 fn describe(permission: &Permission) -> authpb::Permission {

@@ -33,7 +33,6 @@ use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
 use crate::api::etcd::call::StreamCatchUp;
-use crate::api::etcd::keys::end;
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcd::wire::framing::Batch;
@@ -605,7 +604,7 @@ fn needs_current_revision(request: &pb::WatchRequest) -> bool {
 /// Returns the key range of a watch request. An empty key means the smallest possible key.
 fn keys(request: &pb::WatchCreateRequest) -> KeyRange<'_> {
     let from = if request.key.is_empty() { &[0] } else { &request.key[..] };
-    KeyRange { from, to: end(&request.range_end) }
+    KeyRange::from_etcd(from, &request.range_end)
 }
 
 /// Waits briefly for the memory of a new watch. The delay also paces a client's retries.
