@@ -44,6 +44,8 @@ mod cluster;
 mod connections;
 mod coordination;
 mod data;
+#[cfg(feature = "server")]
+pub(crate) mod directory;
 mod former_names;
 mod options;
 mod requests;

@@ -18,7 +18,6 @@
 mod addresses;
 mod args;
 mod check;
-pub mod client_file;
 mod conf;
 mod file;
 mod forms;

@@ -88,7 +88,7 @@ pub(super) fn check_private(path: &Path, hint: &str) -> Result<(), Error> {
 
 /// Atomically creates a file with `mode`, or replaces it and keeps its owner and mode. If `path` is
 /// a symbolic link, its target is replaced.
-pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
+pub(crate) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
     replace_file_like(path, path, mode, content)
 }
 

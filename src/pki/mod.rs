@@ -81,6 +81,7 @@ pub use credentials::Credentials;
 pub(crate) use credentials::replace;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use files::Stamp;
+pub(crate) use files::replace_file;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use identity::cluster_id;
 pub use identity::{Identity, IdentityKind, Role, check_name, node_dns_name};

@@ -18,7 +18,8 @@ use super::first_start::{
 use super::plan::Intent;
 use super::retry::RETRY_INTERVAL;
 use super::{listeners, native_peers};
-use crate::config::{Config, ConfigArgs, client_file};
+use crate::client::directory::client_file;
+use crate::config::{Config, ConfigArgs};
 use crate::disk::OsDisk;
 use crate::enrollment::{
     self, EnrollResponse, JoinPlan, Listeners, NodeReply, NodeRequest, NodeResponse, Request, Step,

@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::plan::{Intent, Obstacle};
-use crate::config::{self, client_file};
+use crate::client::directory::client_file;
+use crate::config;
 use crate::{datadir, disk, node, pki, server};
 
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;

@@ -13,7 +13,8 @@ use super::directory::{check_working_directory, preview};
 use super::error::{Error, Result};
 use super::listeners::{self, listen_ip};
 use super::plan::{Action, Intent};
-use crate::config::{Config, ConfigArgs, client_file};
+use crate::client::directory::client_file;
+use crate::config::{Config, ConfigArgs};
 use crate::disk;
 use crate::enrollment::{Listeners, check_node_name};
 use crate::pki::{

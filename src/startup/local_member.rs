@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::error::Result;
-use crate::config::client_file;
+use crate::client::directory::client_file;
 use crate::datadir::{self, Joined};
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::proto::client::ClusterFingerprint;

@@ -11,7 +11,7 @@ use super::error::{Error, Result};
 use super::notify::SystemdNotifier;
 use super::{bootstrap, join};
 use crate::api;
-use crate::config::client_file;
+use crate::client::directory::client_file;
 use crate::proto::address::check_address;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Phase, RunOutcome, Settings};

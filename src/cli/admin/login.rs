@@ -3,8 +3,8 @@
 use clap::Args;
 
 use super::cert::Dir;
-use crate::cli::console::{Failure, Result, client_name, eprint_line, print_line, runtime};
-use crate::config::client_file;
+use crate::cli::console::{Failure, Result, eprint_line, print_line, runtime};
+use crate::client::directory::{client_file, client_name};
 use crate::enrollment::{EnrollResponse, Request};
 use crate::pki::{JoinKind, NewKey};
 use crate::startup::{parse_token, request_certificate};

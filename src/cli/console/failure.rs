@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use super::stderr;
+use crate::client::directory::client_file;
 use crate::client::{Cause, DetailedError, DialError, Error};
 use crate::proto::address::host_of;
 use crate::proto::client::Denial;
@@ -298,8 +299,8 @@ impl From<config::Error> for Failure {
     }
 }
 
-impl From<config::client_file::Error> for Failure {
-    fn from(error: config::client_file::Error) -> Failure {
+impl From<client_file::Error> for Failure {
+    fn from(error: client_file::Error) -> Failure {
         Failure::usage(error)
     }
 }

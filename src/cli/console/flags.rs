@@ -15,7 +15,6 @@ use clap::{Arg, Args, Command};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::client_name;
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::explicit::{Explicit, ExplicitParser};
@@ -23,9 +22,9 @@ use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
+use crate::client::directory::{client_file, client_name};
 use crate::client::{Builder, Client, Credentials, EtcdCredentials, Options};
 use crate::config::TIMEOUT;
-use crate::config::client_file;
 use crate::pki::{CA_CERT_FILE, Certificate};
 use crate::proto::mode::Mode;
 use crate::task::LocalBoxed;
@@ -207,7 +206,10 @@ impl ClientFlags {
 
     /// The name of the certificate to use.
     pub(crate) fn name(&self) -> Result<String> {
-        self.name.0.clone().map_or_else(|| client_name::select(&self.certs), Ok)
+        let name = self.name.0.clone().map_or_else(|| client_name::select(&self.certs), Ok);
+        name.map_err(|error| {
+            Failure::usage(format!("{error}: select one with --name or QUICRAFT_CLIENT"))
+        })
     }
 
     /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,

@@ -1,6 +1,5 @@
 //! Input and output shared by all commands: flags, files, formatting, signals and child processes.
 
-pub(super) mod client_name;
 pub(super) mod command;
 pub(super) mod confirm;
 pub(super) mod environment;

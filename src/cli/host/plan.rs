@@ -13,7 +13,8 @@ use std::str::FromStr;
 use clap::Args;
 
 use crate::cli::console::{Failure, Result, eprint_line, print_line, write_text};
-use crate::config::{Config, client_file};
+use crate::client::directory::client_file;
+use crate::config::Config;
 use crate::disk;
 use crate::pki::{Authority, CA_CERT_FILE, Identity, IssueParams, Role};
 use crate::proto::address::{check_address, is_name};

@@ -11,10 +11,12 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::client::{MemberInfo, Options};
+use crate::client::MemberInfo;
 use crate::proto::address::check_address;
-use crate::{disk, text_input};
+use crate::{pki, text_input};
 
+/// The first node of a local cluster.
+pub(in crate::client) const LOCAL_ENDPOINT: &str = "127.0.0.1:7001";
 const NAME: &str = "client.toml";
 const HEADER: &str = "# Quicraft adds new members to this list unless you remove this line.";
 /// The first line of a file that an older version generated.
@@ -23,7 +25,7 @@ const FORMER_HEADER: &str = "# Where the nodes listen for clients.";
 /// `client.toml` is invalid, or cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Error(String);
+pub(crate) struct Error(String);
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -39,7 +41,7 @@ pub(crate) fn read(certs: &Path) -> Result<Vec<String>> {
     let text = match read_text(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok(Options::default().endpoints);
+            return Ok(vec![LOCAL_ENDPOINT.to_owned()]);
         }
         Err(error) => return Err(Error(format!("cannot read {}: {error}", path.display()))),
     };
@@ -81,8 +83,7 @@ pub(crate) fn write_with(certs: &Path, entered: &str, members: &[String]) -> Res
 
 fn save(certs: &Path, text: &str) -> Result {
     let path = certs.join(NAME);
-    disk::write_new(&path, 0o644, true, text.as_bytes())
-        .map_err(|error| Error(format!("cannot write {}: {error}", path.display())))
+    pki::replace_file(&path, 0o644, text.as_bytes()).map_err(|error| Error(error.to_string()))
 }
 
 /// Writes `client.toml` for the node at `own`, unless the file exists.

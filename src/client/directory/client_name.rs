@@ -1,18 +1,25 @@
-//! Selects the certificate of a command that was given no `--name`. An explicit name never falls
-//! back to another certificate.
+//! Selects the certificate of a client that was given no name. An explicit name never falls back
+//! to another certificate.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::failure::{Failure, Result};
 use crate::pki::Credentials;
 
 /// The name that takes precedence over all others.
 pub(crate) const DEFAULT: &str = "client";
 
+/// A directory has no default certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{certs} contains several certificates ({})", .names.join(", "))]
+pub(crate) struct Ambiguous {
+    certs: PathBuf,
+    names: Vec<String>,
+}
+
 /// Returns `client` if that certificate exists, and otherwise the name of the only client
 /// certificate in `certs`. A machine without a client certificate uses its node's certificate.
-pub(crate) fn select(certs: &Path) -> Result<String> {
+pub(crate) fn select(certs: &Path) -> Result<String, Ambiguous> {
     let files = fs::read_dir(certs).into_iter().flatten().flatten();
     let name = |file: fs::DirEntry| Some(file.file_name().to_str()?.strip_suffix(".crt")?.into());
     let is_leaf = |name: &String| name != "ca" && !name.ends_with(".ca");
@@ -29,11 +36,7 @@ pub(crate) fn select(certs: &Path) -> Result<String> {
     names.sort();
     match &names[..] {
         [only] => Ok(only.clone()),
-        _ => Err(Failure::usage(format!(
-            "{} contains several certificates ({}): select one with --name or QUICRAFT_CLIENT",
-            certs.display(),
-            names.join(", ")
-        ))),
+        _ => Err(Ambiguous { certs: certs.to_owned(), names }),
     }
 }
 

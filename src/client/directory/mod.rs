@@ -1,0 +1,4 @@
+//! What a certificate directory supplies to a client: its endpoints and its default certificate.
+
+pub(crate) mod client_file;
+pub(crate) mod client_name;
