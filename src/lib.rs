@@ -9,7 +9,7 @@
 //!
 //! #[tokio::main(flavor = "current_thread")]
 //! async fn main() -> Result<(), Error> {
-//!     let client = Client::builder().connect().await?;
+//!     let client = Client::connect_directory("certs").await?;
 //!     client.put("greeting", "hello").await?;
 //!     let mut rows = client.scan(ScanRequest::prefix("greet")).await?;
 //!     while let Some(row) = rows.next().await? {

@@ -127,7 +127,6 @@ pub(crate) fn read_all(source: impl Read, bytes_max: u64) -> io::Result<Option<V
 }
 
 /// Checks that the text is UTF-8. The error gives the line of the first invalid byte.
-#[cfg(feature = "storage")]
 pub(crate) fn into_string(text: Vec<u8>) -> io::Result<String> {
     String::from_utf8(text).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -137,7 +136,6 @@ pub(crate) fn into_string(text: Vec<u8>) -> io::Result<String> {
 }
 
 /// Reads a settings file, such as `client.toml`.
-#[cfg(feature = "storage")]
 pub(crate) fn read_settings(source: impl Read) -> io::Result<String> {
     let too_large = || invalid(&format!("the file exceeds {SETTINGS_BYTES_MAX} bytes"));
     into_string(read_all(source, SETTINGS_BYTES_MAX)?.ok_or_else(too_large)?)
@@ -148,7 +146,6 @@ fn invalid(reason: &str) -> io::Error {
 }
 
 /// The advice for text that is not valid UTF-8.
-#[cfg(feature = "storage")]
 pub(crate) const WINDOWS_HINT: &str =
     "if the file has a Windows encoding, convert it with `iconv -f WINDOWS-1252 -t UTF-8`";
 /// The advice for text with a CR in the middle of a line.
@@ -156,7 +153,6 @@ pub(crate) const WINDOWS_HINT: &str =
 pub(crate) const RETURN_HINT: &str =
     "the lines end with CR instead of LF: convert them with `tr '\\r' '\\n'`";
 /// Maximum size of a settings file. A larger file was certainly specified by mistake.
-#[cfg(feature = "storage")]
 pub(crate) const SETTINGS_BYTES_MAX: u64 = 1 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
 

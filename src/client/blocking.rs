@@ -4,7 +4,7 @@
 //! # fn example() -> Result<(), quicraft::client::Error> {
 //! use quicraft::client::blocking::Client;
 //!
-//! let client = Client::connect(quicraft::client::Client::builder())?;
+//! let client = Client::connect_directory("certs")?;
 //! client.put("greeting", "hello")?;
 //! // For all other operations, call the async client and block with `wait`.
 //! client.wait(client.write("greeting").if_value("hello").put("bye"))?;
@@ -17,6 +17,7 @@
 
 use std::future::poll_fn;
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::thread;
@@ -74,6 +75,14 @@ impl Client {
         let running = RuntimeThread::start()?;
         let client = running.runtime.block_on(builder.connect())?;
         Ok(Client { client, thread: Arc::new(running) })
+    }
+
+    /// Connects as `quicraft --certs DIR` does: see [`Builder::directory`].
+    ///
+    /// # Errors
+    /// As [`super::Client::connect_directory`].
+    pub fn connect_directory(dir: impl Into<PathBuf>) -> Result<Client, Error> {
+        Client::connect(Builder::default().directory(dir))
     }
 
     /// Blocks on any call of the async client and returns its result.

@@ -4,8 +4,7 @@
 //! # async fn example() -> Result<(), quicraft::client::Error> {
 //! use quicraft::client::Client;
 //!
-//! let builder = Client::builder().endpoints(["db.example"]).certs("certs", "client");
-//! let client = builder.connect().await?;
+//! let client = Client::connect_directory("certs").await?;
 //! client.put("greeting", "hello").await?;
 //! let value = client.get("greeting").await?.expect("it was just written");
 //! assert_eq!(&value.bytes[..], b"hello");
@@ -44,7 +43,6 @@ mod cluster;
 mod connections;
 mod coordination;
 mod data;
-#[cfg(feature = "server")]
 pub(crate) mod directory;
 mod former_names;
 mod options;
@@ -53,6 +51,7 @@ mod survey;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -68,6 +67,7 @@ use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
 use self::coordination::lock::LOCK_TTL;
+use self::directory::client_file;
 use self::requests::session::Session;
 use crate::lock::Mutex;
 use crate::proto::client::Get;
@@ -177,10 +177,21 @@ impl Client {
         Builder::from(options).connect().await
     }
 
+    /// Connects as `quicraft --certs DIR` does, with the certificate and the `client.toml` in a
+    /// certificate directory. See [`Builder::directory`] for details and further options.
+    ///
+    /// # Errors
+    /// As [`Client::connect`]. [`Error::Credentials`] also if `client.toml` is invalid, or the
+    /// directory has several certificates and none is the default.
+    pub async fn connect_directory(dir: impl Into<PathBuf>) -> Result<Client, Error> {
+        Client::builder().directory(dir).connect().await
+    }
+
     pub(crate) fn open(builder: Builder) -> Boxed<'static, Result<Client, DetailedError>> {
         Box::pin(async move {
-            let timeout = builder.options.timeout.min(TIMEOUT_MAX);
+            let timeout = builder.timeout.min(TIMEOUT_MAX);
             let deadline = Instant::now() + timeout;
+            let endpoints_dir = builder.endpoints_dir().map(PathBuf::from);
             let inner = Inner {
                 routes: builder.routes()?,
                 session: Mutex::default(),
@@ -189,6 +200,9 @@ impl Client {
             };
             let client = Client { inner: Arc::new(inner), timeout, lock_ttl: LOCK_TTL };
             client.connect_any(deadline).await?;
+            if let Some(dir) = endpoints_dir {
+                client_file::refresh(&dir, &client.members(), &client.connected_addresses());
+            }
             Ok(client)
         })
     }
@@ -294,8 +308,7 @@ impl Client {
     }
 
     /// The addresses of the open connections.
-    #[cfg(feature = "server")]
-    pub(crate) fn connected_addresses(&self) -> Vec<String> {
+    fn connected_addresses(&self) -> Vec<String> {
         self.inner.routes.links().iter().map(|link| link.address.clone()).collect()
     }
 

@@ -1,13 +1,14 @@
 //! Client options and endpoint parsing.
 
 use std::net::Ipv6Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::connections::etcd_port::is_tls;
 use super::connections::routes::Routes;
 use super::connections::transport::{NativePort, Transport};
+use super::directory::{client_file, client_name};
 use super::{Client, Error, EtcdCredentials};
 use crate::pki::Credentials;
 use crate::proto::address::check_address;
@@ -37,9 +38,9 @@ impl Default for Options {
     /// Options for a local cluster started by `quicraft cluster`.
     fn default() -> Options {
         Options {
-            endpoints: vec!["127.0.0.1:7001".into()],
+            endpoints: vec![client_file::LOCAL_ENDPOINT.into()],
             certs: "certs".into(),
-            name: "client".into(),
+            name: client_name::DEFAULT.into(),
             timeout: Duration::from_secs(5),
         }
     }
@@ -68,35 +69,79 @@ impl Default for Options {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Builder {
-    pub(super) options: Options,
-    pub(super) credentials: Option<Credentials>,
-    pub(super) etcd: Option<EtcdCredentials>,
-    pub(super) is_pinned: bool,
+    endpoints: Option<Vec<String>>,
+    certs: PathBuf,
+    name: Option<String>,
+    /// Whether `certs` supplies the endpoints and the name if they are not set.
+    has_directory_defaults: bool,
+    pub(super) timeout: Duration,
+    credentials: Option<Credentials>,
+    etcd: Option<EtcdCredentials>,
+    is_pinned: bool,
+}
+
+impl Default for Builder {
+    fn default() -> Builder {
+        Builder { endpoints: None, name: None, ..Options::default().into() }
+    }
 }
 
 impl From<Options> for Builder {
     fn from(options: Options) -> Builder {
-        Builder { options, ..Builder::default() }
+        Builder {
+            endpoints: Some(options.endpoints),
+            certs: options.certs,
+            name: Some(options.name),
+            has_directory_defaults: false,
+            timeout: options.timeout,
+            credentials: None,
+            etcd: None,
+            is_pinned: false,
+        }
     }
 }
 
 impl Builder {
+    /// Uses a certificate directory as the CLI does, such as one that `quicraft login` or `quicraft
+    /// cluster` has written. Unlike the CLI, the library reads no environment variables.
+    ///
+    /// - Unless [`Builder::endpoints`] is set, the endpoints come from `client.toml`, or are
+    ///   `127.0.0.1:7001` if there is no such file. Connecting updates a generated `client.toml` to
+    ///   the current members, if the directory is writable.
+    /// - Unless [`Builder::name`] or [`Builder::credentials`] is set, the certificate is `client`
+    ///   if it exists, otherwise the only client certificate, otherwise the node's.
+    #[must_use]
+    pub fn directory(mut self, dir: impl Into<PathBuf>) -> Builder {
+        self.certs = dir.into();
+        self.has_directory_defaults = true;
+        self
+    }
+
+    /// Selects `NAME.crt` and `NAME.key` in the certificate directory.
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Builder {
+        self.name = Some(name.into());
+        self
+    }
+
     /// Sets the node addresses. One reachable node is enough, because the client discovers the
     /// other members from it. Each endpoint is `HOST:PORT` or `HOST` (port 7001), optionally
     /// prefixed with `https://` or `quicraft://`. All IP addresses of a host name are tried.
     #[must_use]
     pub fn endpoints<E: Into<String>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Builder {
-        self.options.endpoints = endpoints.into_iter().map(Into::into).collect();
+        self.endpoints = Some(endpoints.into_iter().map(Into::into).collect());
         self
     }
 
     /// Loads the certificates from `ca.crt`, `NAME.crt` and `NAME.key` in a directory. The files
-    /// are reloaded when they change, so certificates can be rotated without a restart.
+    /// are reloaded when they change, so certificates can be rotated without a restart. To also
+    /// read the endpoints from the directory, use [`Builder::directory`].
     #[must_use]
     pub fn certs(mut self, dir: impl Into<PathBuf>, name: impl Into<String>) -> Builder {
-        (self.options.certs, self.options.name) = (dir.into(), name.into());
+        self.certs = dir.into();
+        self.name = Some(name.into());
         self.credentials = None;
         self
     }
@@ -121,7 +166,7 @@ impl Builder {
     /// Capped at [`TIMEOUT_MAX`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Builder {
-        self.options.timeout = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -145,15 +190,43 @@ impl Builder {
         Client::open(self).await.map_err(|detailed| detailed.error)
     }
 
+    /// The directory whose `client.toml` supplies the endpoints, if one does.
+    pub(super) fn endpoints_dir(&self) -> Option<&Path> {
+        let is_used =
+            self.has_directory_defaults && self.endpoints.is_none() && self.etcd.is_none();
+        is_used.then_some(&self.certs)
+    }
+
+    fn select_endpoints(&self) -> Result<Vec<String>, Error> {
+        match self.endpoints_dir() {
+            Some(dir) => {
+                client_file::read(dir).map_err(|error| Error::Credentials(error.to_string()))
+            }
+            None => Ok(self.endpoints.clone().unwrap_or_else(|| Options::default().endpoints)),
+        }
+    }
+
+    fn select_name(&self) -> Result<String, Error> {
+        match &self.name {
+            Some(name) => Ok(name.clone()),
+            None if self.has_directory_defaults => {
+                client_name::select(&self.certs).map_err(|error| {
+                    Error::Credentials(format!("{error}: select one with `Builder::name`"))
+                })
+            }
+            None => Ok(client_name::DEFAULT.to_owned()),
+        }
+    }
+
     /// Checks the endpoints and loads the credentials.
-    pub(super) fn routes(self) -> Result<Arc<Routes>, Error> {
-        let Builder { options, credentials, etcd, is_pinned } = self;
-        let parse = |endpoint: &String| match &etcd {
+    pub(super) fn routes(mut self) -> Result<Arc<Routes>, Error> {
+        let parse = |endpoint: &String| match &self.etcd {
             Some(etcd) => etcd.url(endpoint).map_err(|reason| invalid(endpoint, reason)),
             None => parse_endpoint(endpoint),
         };
-        let endpoints = options.endpoints.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-        let transport = match (etcd, credentials) {
+        let endpoints =
+            self.select_endpoints()?.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        let transport = match (self.etcd.take(), self.credentials.take()) {
             (Some(etcd), _) => {
                 if endpoints.iter().any(|url| is_tls(url)) {
                     etcd.connector().map_err(Error::Credentials)?;
@@ -162,10 +235,10 @@ impl Builder {
             }
             (None, Some(credentials)) => Transport::Native(NativePort::new(credentials, None)?),
             (None, None) => {
-                Transport::Native(NativePort::from_files(&options.certs, &options.name)?)
+                Transport::Native(NativePort::from_files(&self.certs, &self.select_name()?)?)
             }
         };
-        Ok(Routes::new(transport, endpoints, is_pinned))
+        Ok(Routes::new(transport, endpoints, self.is_pinned))
     }
 }
 

@@ -22,8 +22,8 @@ use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
-use crate::client::directory::{client_file, client_name};
-use crate::client::{Builder, Client, Credentials, EtcdCredentials, Options};
+use crate::client::directory::client_name;
+use crate::client::{Builder, Client, Credentials, EtcdCredentials};
 use crate::config::TIMEOUT;
 use crate::pki::{CA_CERT_FILE, Certificate};
 use crate::proto::mode::Mode;
@@ -86,8 +86,8 @@ impl ClientFlags {
     fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
             stderr::show_warnings();
-            let open = async |builder: Result<Builder>| {
-                self.open(if pinned { builder?.pinned() } else { builder? }).await
+            let open = async |builder: Result<Builder>| -> Result<Client> {
+                Ok(Client::open(if pinned { builder?.pinned() } else { builder? }).await?)
             };
             let mut selected = pin!(open(self.builder()));
             if self.uses_etcd_port() || !self.has_scheme("https://") {
@@ -130,23 +130,16 @@ impl ClientFlags {
     pub(crate) fn connect_with(&self, credentials: Credentials) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
             self.require_ca()?;
-            let builder = Client::builder().endpoints(self.endpoints()?).timeout(self.timeout);
-            self.open(builder.credentials(credentials)).await
+            Ok(Client::open(self.native_builder().credentials(credentials)).await?)
         })
-    }
-
-    async fn open(&self, builder: Builder) -> Result<Client> {
-        let client = Client::open(builder).await?;
-        if self.explicit_endpoints().next().is_none() && !client.uses_etcd_port() {
-            client_file::refresh(&self.certs, &client.members(), &client.connected_addresses());
-        }
-        Ok(client)
     }
 
     /// Configures a client for the port that the flags and the environment select.
     pub(crate) fn builder(&self) -> Result<Builder> {
         if !self.uses_etcd_port() {
-            return self.options().map(Builder::from);
+            let name = self.name()?;
+            self.check_certs(&name)?;
+            return Ok(self.native_builder().name(name));
         }
         Ok(self.etcd_builder(self.etcd.with_variables().credentials()?))
     }
@@ -191,19 +184,6 @@ impl ClientFlags {
         if self.uses_etcd_port() { Err(needs_ca()) } else { Ok(()) }
     }
 
-    /// Builds the client options from the flags. Fails if `client.toml` is invalid or a certificate
-    /// is missing.
-    fn options(&self) -> Result<Options> {
-        let name = self.name()?;
-        self.check_certs(&name)?;
-        Ok(Options {
-            endpoints: self.endpoints()?,
-            certs: self.certs.clone(),
-            name,
-            timeout: self.timeout,
-        })
-    }
-
     /// The name of the certificate to use.
     pub(crate) fn name(&self) -> Result<String> {
         let name = self.name.0.clone().map_or_else(|| client_name::select(&self.certs), Ok);
@@ -237,7 +217,7 @@ impl ClientFlags {
         self.endpoints.iter().map(|one| one.trim()).filter(|one| !one.is_empty())
     }
 
-    fn endpoints(&self) -> Result<Vec<String>> {
+    fn native_builder(&self) -> Builder {
         let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
         if given.is_empty() && variable("ENDPOINTS").is_some() {
             static WARNING: Once = Once::new();
@@ -249,7 +229,8 @@ impl ClientFlags {
                 ));
             });
         }
-        if given.is_empty() { Ok(client_file::read(&self.certs)?) } else { Ok(given) }
+        let builder = Client::builder().directory(&self.certs).timeout(self.timeout);
+        if given.is_empty() { builder } else { builder.endpoints(given) }
     }
 }
 
@@ -334,15 +315,16 @@ mod tests {
             json: false,
             etcd: EtcdFlags::default(),
         };
-        let text = flags.options().unwrap_err().to_string();
+        let text = flags.builder().unwrap_err().to_string();
         assert!(
             text.contains("--certs or QUICRAFT_CERTS") && !text.contains("cert init"),
             "{text}"
         );
         fs::write(dir.path().join("ca.crt"), "").unwrap();
-        let text = flags.options().unwrap_err().to_string();
+        let text = flags.builder().unwrap_err().to_string();
         assert!(text.contains("alice.crt") && text.contains("--name"), "{text}");
         fs::write(dir.path().join("alice.crt"), "").unwrap();
-        assert_eq!(flags.options().unwrap().name, "alice");
+        assert!(flags.builder().is_ok());
+        assert_eq!(flags.name().unwrap(), "alice");
     }
 }

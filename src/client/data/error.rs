@@ -183,7 +183,7 @@ pub enum Error {
         /// Why the endpoint is invalid.
         reason: String,
     },
-    /// The client's certificates cannot be loaded or are invalid.
+    /// The client's certificates or its `client.toml` cannot be loaded or are invalid.
     #[error("{0}")]
     Credentials(String),
     /// A local resource is not available, such as a socket.

@@ -61,12 +61,14 @@ pub(crate) fn read(certs: &Path) -> Result<Vec<String>> {
 }
 
 /// Writes `client.toml` with the members' addresses to the directory `certs`.
+#[cfg(feature = "server")]
 pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
     save(certs, &text(&checksummed_header(endpoints), endpoints))
 }
 
 /// Like [`write()`], and also keeps the address that a user has `entered`. If the file may contain
 /// other such addresses, only adds this address to it.
+#[cfg(feature = "server")]
 pub(crate) fn write_with(certs: &Path, entered: &str, members: &[String]) -> Result {
     let entered = [entered.to_owned()];
     let mut content = read_text(&certs.join(NAME)).unwrap_or_default();
@@ -87,6 +89,7 @@ fn save(certs: &Path, text: &str) -> Result {
 }
 
 /// Writes `client.toml` for the node at `own`, unless the file exists.
+#[cfg(feature = "server")]
 pub(crate) fn create(certs: &Path, mut endpoints: Vec<String>, own: &str) -> Result {
     if !endpoints.iter().any(|endpoint| endpoint == own) {
         endpoints.push(own.to_owned());
@@ -95,6 +98,7 @@ pub(crate) fn create(certs: &Path, mut endpoints: Vec<String>, own: &str) -> Res
 }
 
 /// The other endpoints in `client.toml`, if it lists `own` and so describes that node's cluster.
+#[cfg(feature = "server")]
 pub(crate) fn peers_of(certs: &Path, own: &str) -> Vec<String> {
     let (own, others): (Vec<_>, _) =
         read(certs).unwrap_or_default().into_iter().partition(|endpoint| endpoint == own);
@@ -129,6 +133,7 @@ pub(crate) fn refresh(certs: &Path, members: &[MemberInfo], connected: &[String]
     }
 }
 
+#[cfg(feature = "server")]
 pub(crate) fn exists(certs: &Path) -> bool {
     certs.join(NAME).exists()
 }
@@ -158,6 +163,7 @@ fn text(header: &str, endpoints: &[String]) -> String {
 }
 
 #[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use std::fs;
 

@@ -41,6 +41,7 @@ pub(crate) fn select(certs: &Path) -> Result<String, Ambiguous> {
 }
 
 #[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use super::*;
     use crate::pki::{Authority, Issue, Role};
