@@ -1,11 +1,18 @@
-//! A work queue: several workers claim jobs, and each job is claimed exactly once.
+//! A work queue: a worker locks a job, does it, and only then deletes it.
+//!
+//! If a worker crashes, its lock expires and another worker repeats the job. No job is lost, but a
+//! job's effects outside the store must be idempotent.
 //!
 //! Run `cargo run --example queue` against a running cluster.
+
+use std::time::Duration;
 
 use quicraft::client::{Client, Error, ScanRequest, key};
 
 const JOBS: u32 = 20;
 const WORKERS: u32 = 4;
+/// How long a worker waits while other workers have locked all remaining jobs.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
@@ -17,33 +24,46 @@ async fn main() -> Result<(), Error> {
 
     let mut workers = tokio::task::JoinSet::new();
     for _ in 0..WORKERS {
-        let client = client.clone();
-        workers.spawn(async move {
-            let mut done = 0;
-            while let Some(_job) = take(&client).await? {
-                done += 1;
-            }
-            Ok::<_, Error>(done)
-        });
+        workers.spawn(work(client.clone()));
     }
     let mut done = 0;
     for jobs in workers.join_all().await {
         done += jobs?;
     }
-    println!("{done} of {JOBS} jobs are done");
+    println!("{done} jobs are done");
     client.close().await;
     Ok(())
 }
 
-/// Claims the first job with a compare-and-delete, and retries if another worker was faster.
-async fn take(client: &Client) -> Result<Option<String>, Error> {
+/// Works until the queue is empty, and returns the number of jobs that this worker completed.
+async fn work(client: Client) -> Result<u32, Error> {
+    let mut done = 0;
     loop {
-        let first = ScanRequest { limit: 1, ..ScanRequest::prefix("jobs/") };
-        let Some(job) = client.scan(first).await?.next().await? else { return Ok(None) };
-        let name = key(&*job.key);
-        let (mine, take) = (name.has_revision(job.revision), name.delete());
-        if client.txn().when(mine).then(take).commit().await?.succeeded {
-            return Ok(Some(String::from_utf8_lossy(&job.value).into_owned()));
+        let mut jobs = client.scan(ScanRequest::prefix("jobs/")).await?;
+        let mut is_empty = true;
+        while let Some(job) = jobs.next().await? {
+            is_empty = false;
+            if try_job(&client, &job.key).await? {
+                done += 1;
+            }
         }
+        if is_empty {
+            return Ok(done);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Does a job unless another worker has locked it. Returns whether this worker completed it.
+async fn try_job(client: &Client, name: &[u8]) -> Result<bool, Error> {
+    let Some(lock) = client.try_lock([b"claims/", name].concat()).await? else { return Ok(false) };
+    let mut is_completed = false;
+    // Another worker may have completed the job since the scan.
+    if let Some(job) = client.get(name).await? {
+        println!("working on {}", String::from_utf8_lossy(&job.bytes));
+        let complete = client.txn().when(lock.is_mine()).then(key(name).delete());
+        is_completed = complete.commit().await?.succeeded;
+    }
+    lock.release().await?;
+    Ok(is_completed)
 }

@@ -4,11 +4,13 @@
 //! Modes: native only, because the examples take a certificate directory. `cli::etcd_port` runs
 //! the example for the etcd port.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
 use harness::programs::{ChildGuard, example_command, first_line};
-use harness::{Cluster, create_certs};
+use harness::{Cluster, binary, create_certs};
 
 const PROTOCOL: &str = include_str!("../../../docs/protocol.md");
 /// The provider address that `docs/protocol.md` uses.
@@ -46,9 +48,35 @@ async fn the_client_examples_print_the_expected_output() {
     assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
     let leaders = ["ann leads", "ann, soon on holiday leads", "bob leads"];
     assert_eq!(lines("election", &cluster), leaders);
-    assert_eq!(lines("queue", &cluster), ["20 of 20 jobs are done"]);
-    let config = lines("config", &cluster);
-    assert_eq!(config[1], r#"final config: {"config/color": "green", "config/stop": ""}"#);
+    for _ in 0..2 {
+        let config = lines("config", &cluster);
+        assert_eq!(config[1], r#"config: {"config/color": "red", "config/size": "7"}"#);
+        assert_eq!(config[4..], [r#"config: {"config/color": "green", "config/stop": ""}"#]);
+    }
+}
+
+#[tokio::test]
+async fn the_queue_repeats_the_job_of_a_crashed_worker() {
+    let cluster = Cluster::start(1).await;
+    cluster.client().await.put("jobs/0", "the first job").await.unwrap();
+    // A worker panics when it prints its job.
+    let mut crashing = example_command("queue", &cluster.path(""));
+    crashing.arg(cluster.endpoint(0)).stdout(fs::File::create("/dev/full").unwrap());
+    assert_eq!(crashing.output().unwrap().status.code(), Some(101));
+    let done = lines("queue", &cluster);
+    assert!(done.contains(&"working on the first job".to_owned()), "{done:?}");
+    assert_eq!(done[21..], ["21 jobs are done"]);
+}
+
+#[test]
+fn test_nodes_run_in_parallel_and_leave_no_files() {
+    let [programs, temporary] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    symlink(binary(), programs.path().join("quicraft")).unwrap();
+    let mut example = example_command("test_node", temporary.path());
+    example.env("PATH", format!("{}:/usr/bin:/bin", programs.path().display()));
+    let output = example.env("TMPDIR", temporary.path()).output().unwrap();
+    assert_eq!(output.stdout, b"2 tests passed\n", "{output:?}");
+    assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
 }
 
 #[test]
