@@ -6,10 +6,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
-use super::{CA_CERT_FILE, Error};
+use super::{CA_CERT_FILE, Error, conversion_advice};
 use crate::text_input;
 
 /// The optional file that contains the CAs' certificate revocation lists (CRLs).
@@ -163,7 +163,19 @@ pub(crate) fn read(path: &Path, hint: &str) -> Result<Vec<u8>, Error> {
     const FILE_BYTES_MAX: u64 = 16 << 20;
     let text = fs::File::open(path).and_then(|file| text_input::read_all(file, FILE_BYTES_MAX));
     let text = text.map_err(|source| open_error(path, hint, source))?;
-    text.ok_or_else(|| Error::Pem { path: path.to_owned(), what: "certificate or key" })
+    let text =
+        text.ok_or_else(|| Error::Pem { path: path.to_owned(), what: "certificate or key" })?;
+    match conversion_advice(path, &text) {
+        Some(advice) if !has_pem_section(&text) => {
+            Err(open_error(path, hint, io::Error::new(io::ErrorKind::InvalidData, advice)))
+        }
+        _ => Ok(text),
+    }
+}
+
+fn has_pem_section(text: &[u8]) -> bool {
+    <(SectionKind, Vec<u8>)>::from_pem_slice(text).is_ok()
+        || certificates_in(text).iter().any(Option::is_some)
 }
 
 fn open_error(path: &Path, hint: &str, source: io::Error) -> Error {

@@ -32,6 +32,7 @@
 #[cfg(feature = "server")]
 mod authority;
 mod certificate;
+mod conversion;
 mod credentials;
 #[cfg(feature = "server")]
 mod enrolled;
@@ -77,6 +78,7 @@ pub use self::{
 #[cfg(feature = "server")]
 pub use authority::{AUTHORITY_DAYS, Authority, Issue, LEAF_DAYS_DEFAULT};
 pub use certificate::{Certificate, Subject};
+pub(crate) use conversion::conversion_advice;
 pub use credentials::Credentials;
 pub(crate) use credentials::replace;
 #[cfg_attr(not(interior), doc(hidden))]

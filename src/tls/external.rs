@@ -288,8 +288,10 @@ fn stamp(files: &ExternalFiles) -> Stamp {
 
 fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError> {
     let chain = load_certificates(cert)?;
-    let der = PrivateKeyDer::from_pem_slice(&read(key)?)
-        .map_err(|_| unusable(key, "it contains no unencrypted private key in PEM format"))?;
+    let content = read(key)?;
+    let der = PrivateKeyDer::from_pem_slice(&content).map_err(|_| {
+        not_pem(key, &content, "it contains no unencrypted private key in PEM format")
+    })?;
     let signer = default_provider().key_provider.load_private_key(der).map_err(|_| {
         unusable(key, "the key must be RSA with 2048 to 8192 bits, ECDSA or Ed25519")
     })?;
@@ -321,9 +323,17 @@ fn trust(
 
 /// Reads the certificates in a file, of which there is at least one.
 fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ExternalError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let content = read(path)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
     let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| unusable(path, "it does not contain valid certificates in PEM format"))
+    found.ok_or_else(|| {
+        not_pem(path, &content, "it does not contain valid certificates in PEM format")
+    })
+}
+
+/// The error for a file that cannot be parsed: how to convert it, or else `reason`.
+fn not_pem(path: &Path, content: &[u8], reason: &str) -> ExternalError {
+    unusable(path, crate::pki::conversion_advice(path, content).as_deref().unwrap_or(reason))
 }
 
 /// Reads the serial numbers in a file's revocation lists. As in etcd, the signature of a list is

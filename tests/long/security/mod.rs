@@ -5,5 +5,6 @@ mod certificate_repair;
 mod certificates;
 mod client_certificates;
 mod http_auth;
+mod pem_formats;
 mod renew_all;
 pub(crate) mod revocation;
