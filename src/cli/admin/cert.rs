@@ -80,7 +80,7 @@ pub(crate) enum FileCommand {
         /// Name of the node, as in node.toml
         name: String,
         /// IP address or DNS name of the node; may be repeated
-        #[arg(long = "host", value_name = "HOST")]
+        #[arg(long = "host", value_name = "HOST", value_parser = crate::proto::address::parse_host)]
         hosts: Vec<String>,
         #[command(flatten)]
         issue: IssueArgs,
