@@ -77,21 +77,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "migration",
         ],
     ),
-    (
-        "config",
-        &[
-            "raft",
-            "disk",
-            "diagnostics",
-            "proto",
-            "pki",
-            "wal",
-            "backup",
-            "tls",
-            "client",
-            "server",
-        ],
-    ),
+    ("config", &["raft", "disk", "diagnostics", "proto", "pki", "wal", "backup", "tls", "server"]),
     (
         "startup",
         &[
