@@ -33,3 +33,14 @@ install_system_tools() {
     command -v mkfs.xfs mkfs.btrfs mkfs.ext4 ip nft | wc -l | grep -qx 5 && return
     apt-get update -qq && apt-get install -y -qq xfsprogs btrfs-progs e2fsprogs iproute2 nftables
 }
+
+install_package_tools() {
+    local tool
+    for tool in cargo-deb cargo-generate-rpm; do
+        PATH=$PATH:target/tools/bin command -v "$tool" ||
+            cargo install --debug --locked --root target/tools "$tool" || return
+    done
+    hash dpkg-shlibdeps fish lintian mandoc mmdebstrap qemu-img qemu-system-x86_64 rpm ssh zsh && return
+    apt-get update -qq && apt-get install -y -qq --no-install-recommends \
+        dpkg-dev fish lintian mandoc mmdebstrap openssh-client qemu-system-x86 qemu-utils rpm zsh
+}

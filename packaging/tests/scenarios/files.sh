@@ -1,0 +1,50 @@
+# Three nodes with configuration files: a CA rotation, a lost disk and a restore.
+
+is_healthy() { eventually client status --check; }
+
+rotate_ca() {
+  eventually bash -ec "$(manual 'quicraft ca add')"
+  eventually bash -ec "$(manual 'quicraft ca use --now')"
+  quicraft cert renew client
+  eventually bash -ec "$(manual 'quicraft ca drop --now')"
+}
+
+restore() {
+  local machine
+  for machine in 1 2 3; do on $machine "$(manual 'mv /var/lib/quicraft/data ')"; done
+  for machine in 1 2 3; do
+    upload $machine cluster.snap
+    on $machine "$(manual 'sudo -u quicraft quicraft snapshot restore')"
+  done
+  for machine in 1 2 3; do on $machine "$(manual 'sudo systemctl start quicraft')"; done
+}
+
+check "the machines boot" boot 1 2 3
+check "the certificates are issued" prepare_files 1 2 3
+for machine in 1 2 3; do
+  check "n$machine installs the package" install_package $machine
+  check "n$machine starts" deploy_with_files $machine
+done
+check "the cluster is healthy" is_healthy
+check "a client writes" eventually client put key 1
+check "a node shows the status" eventually on 2 "$(manual 'sudo -u quicraft quicraft status')"
+
+cp -a certs old-certs
+on 1 'cd /etc/quicraft/certs; sudo chown quicraft: n1.crt; sudo chmod 640 n1.crt'
+check "the CA is rotated" rotate_ca
+check "the old certificates no longer work" fails_with certificate quicraft get key --certs old-certs
+check "a replaced file keeps its group access" prints 640 on 1 'stat -c %a /etc/quicraft/certs/n1.crt'
+
+on 3 'sudo systemctl stop quicraft; sudo rm -r /var/lib/quicraft/data'
+check "a node rejoins without its data" first_start 3 NODE_FLAGS=--rejoin
+check "the cluster is healthy again" is_healthy
+
+check "a backup is saved" client snapshot save cluster.snap
+check "a client overwrites the key" eventually client put key 2
+check "the backup is restored" restore
+check "the restored cluster is healthy" is_healthy
+check "the key has its earlier value" eventually prints 1 client get key
+
+on 1 'sudo systemctl stop quicraft'
+check "the keys of a stopped node are salvaged" \
+  on 1 "$(manual 'sudo -u quicraft quicraft log salvage'); grep key left.json"

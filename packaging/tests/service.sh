@@ -1,0 +1,51 @@
+# Installs, configures and inspects the service. The first argument is the machine.
+
+install_package() {
+  upload "$1" "$deb"
+  on "$1" "$(manual 'apt install ./quicraft_' | sed 's/VERSION/*/')"
+}
+
+# override N UNIT TEXT: does what `systemctl edit` does, which needs a terminal.
+override() {
+  write_file "$1" "/etc/systemd/system/$2.service.d/override.conf" "$3"
+  on "$1" 'sudo systemctl daemon-reload'
+}
+
+property() { on "$1" "systemctl show quicraft --value --property $2"; }
+has_logged() { on "$1" "sudo journalctl --unit quicraft | grep -F '$2'"; }
+
+# first_start N TEXT: starts the service with this /etc/default/quicraft, then removes its flags.
+first_start() {
+  write_file "$1" /etc/default/quicraft "$2"
+  on "$1" "$(manual 'sudo systemctl enable --now quicraft')"
+  on "$1" 'sudo sed -i /^NODE_FLAGS/d /etc/default/quicraft'
+}
+
+# The /etc/default/quicraft of the first machine in a cluster with join tokens.
+token_defaults() { manual 'QUICRAFT_CONFIG=/var/lib/quicraft/node.toml'; }
+
+# Runs a client command on the first machine of a cluster with join tokens.
+admin() { on 1 "sudo -u quicraft quicraft $* --timeout 60s"; }
+
+# Issues certificates on the workstation for the given machines, and writes their node.toml from the
+# package's sample.
+prepare_files() {
+  local machine
+  quicraft cert init
+  quicraft cert client --role admin
+  echo 'endpoints = ["10.0.0.1:7001"]' >certs/client.toml
+  for machine; do
+    quicraft cert node "n$machine" --host "10.0.0.$machine"
+    awk -v size=$# '/^\[\[members/ && ++members > size { exit } { print }' \
+      "$repository/packaging/node.toml" | sed "s/^name = \"\"/name = \"n$machine\"/" >"n$machine.toml"
+  done
+}
+
+deploy_with_files() {
+  upload "$1" certs/ca.crt "certs/n$1".{crt,key} "n$1.toml"
+  on "$1" "export SUDO_EDITOR='cp n$1.toml'
+    $(manual 'sudoedit /etc/quicraft/node.toml' | sed "s/n1/n$1/g")"
+}
+
+# Runs a client command on the workstation.
+client() { quicraft "$@" --timeout 60s; }
