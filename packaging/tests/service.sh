@@ -47,5 +47,17 @@ deploy_with_files() {
     $(manual 'sudoedit /etc/quicraft/node.toml' | sed "s/n1/n$1/g")"
 }
 
+# restore_nodes CONFIG N...: restores the workstation's cluster.snap on existing nodes.
+restore_nodes() {
+  local machine script
+  script=$(manual 'sudo -u quicraft quicraft snapshot restore' | sed "s,/etc/quicraft/node.toml,$1,")
+  for machine in "${@:2}"; do on "$machine" 'sudo systemctl stop quicraft'; done
+  for machine in "${@:2}"; do
+    upload "$machine" cluster.snap
+    on "$machine" "$script"
+  done
+  for machine in "${@:2}"; do on "$machine" "$(manual 'sudo systemctl start quicraft')"; done
+}
+
 # Runs a client command on the workstation.
 client() { quicraft "$@" --timeout 60s; }

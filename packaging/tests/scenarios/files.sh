@@ -5,18 +5,7 @@ is_healthy() { eventually client status --check; }
 rotate_ca() {
   eventually bash -ec "$(manual 'quicraft ca add')"
   eventually bash -ec "$(manual 'quicraft ca use --now')"
-  quicraft cert renew client
   eventually bash -ec "$(manual 'quicraft ca drop --now')"
-}
-
-restore() {
-  local machine
-  for machine in 1 2 3; do on $machine "$(manual 'mv /var/lib/quicraft/data ')"; done
-  for machine in 1 2 3; do
-    upload $machine cluster.snap
-    on $machine "$(manual 'sudo -u quicraft quicraft snapshot restore')"
-  done
-  for machine in 1 2 3; do on $machine "$(manual 'sudo systemctl start quicraft')"; done
 }
 
 check "the machines boot" boot 1 2 3
@@ -41,7 +30,7 @@ check "the cluster is healthy again" is_healthy
 
 check "a backup is saved" client snapshot save cluster.snap
 check "a client overwrites the key" eventually client put key 2
-check "the backup is restored" restore
+check "the backup is restored" restore_nodes /etc/quicraft/node.toml 1 2 3
 check "the restored cluster is healthy" is_healthy
 check "the key has its earlier value" eventually prints 1 client get key
 

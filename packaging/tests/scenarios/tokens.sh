@@ -1,4 +1,4 @@
-# Two nodes with join tokens: backups to NFS, a CA rotation, and a restore on the same machines.
+# Two nodes with join tokens: backups to NFS, a CA rotation, and both kinds of restore.
 
 join_second_node() {
   local flags
@@ -7,10 +7,12 @@ join_second_node() {
   eventually prints 1 admin get key --local --endpoints 10.0.0.2:7001
 }
 
+as_service_user() { sed 's/^quicraft /sudo -u quicraft &/'; }
+
 rotate_ca() {
-  eventually on 1 "sudo -u quicraft $(manual 'quicraft ca add')"
-  eventually on 1 "sudo -u quicraft $(manual 'quicraft ca use --now')"
-  eventually on 1 "sudo -u quicraft $(manual 'quicraft ca drop --now')"
+  eventually on 1 "$(manual 'quicraft ca add' | as_service_user)"
+  eventually on 1 "$(manual 'quicraft ca use --now' | as_service_user)"
+  eventually on 1 "$(manual 'quicraft ca drop --now' | as_service_user)"
 }
 
 save_ca() {
@@ -19,7 +21,7 @@ save_ca() {
 }
 
 enroll_workstation() {
-  bash -ec "$(admin token client app | grep -o 'quicraft login.*') --timeout 60s"
+  bash -ec "$(admin token client operator --role admin | grep -o 'quicraft login.*') --timeout 60s"
 }
 
 restore_first_node() {
@@ -49,15 +51,15 @@ check "the CA files are saved" save_ca
 check "a client enrolls" enroll_workstation
 check "a backup is taken" eventually admin backup now
 
-for machine in 1 2; do
-  check "n$machine sets its data aside" on $machine "$(manual 'mv /var/lib/quicraft/data ')"
-done
-check "the first node is restored" restore_first_node
-check "the second node joins again" join_second_node
-check "the client reads with its earlier certificate" eventually prints 1 client get key
+check "a backup is saved" eventually client snapshot save cluster.snap
+check "backups are disabled" eventually client backup disable
+check "a client overwrites the key" eventually client put key 2
+check "the existing nodes are restored" restore_nodes /var/lib/quicraft/node.toml 1 2
+check "the key has its earlier value" eventually prints 1 client get key
 
 for machine in 1 2; do
   on $machine 'sudo systemctl stop quicraft; sudo find /var/lib/quicraft -mindepth 1 -delete'
 done
 check "an empty machine is restored" restore_first_node
-check "the client reads from that machine" eventually prints 1 client get key
+check "the second machine joins again" join_second_node
+check "the client reads with its earlier certificate" eventually prints 1 client get key
