@@ -102,6 +102,7 @@ pub mod node;
 pub mod proto;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod raft;
+mod random;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod server;

@@ -17,6 +17,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::proto::command::Revision;
 use crate::raft::{INDEX_MAX, Index};
+use crate::random;
 use crate::unix_time::unix_ms;
 
 /// The history of one cluster. A restored cluster starts a new timeline, even under the same name.
@@ -132,9 +133,7 @@ fn parse_index(digits: &str) -> Option<Index> {
 
 /// Generates the random component of an object's name.
 pub(super) fn nonce() -> u64 {
-    let mut bytes = [0; 8];
-    aws_lc_rs::rand::fill(&mut bytes).expect("the system provides random numbers");
-    u64::from_le_bytes(bytes)
+    random::number()
 }
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp in UTC, which `--at` accepts.

@@ -64,7 +64,7 @@ impl Issuer {
              `quicraft cert node NAME --host HOST` or `quicraft cert client NAME` on the machine \
              that has ca.key"
         })?;
-        JoinToken::generate(joins, signer).map_err(|error| error.to_string())
+        Ok(JoinToken::generate(joins, signer))
     }
 
     /// Issues the files for a machine that has presented a valid token.

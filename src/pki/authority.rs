@@ -13,7 +13,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -36,6 +35,7 @@ use super::{
     CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, key_date,
 };
 use crate::proto::address::is_host_name;
+use crate::random;
 use crate::unix_time::unix_ms;
 use crate::{disk, text};
 
@@ -147,7 +147,7 @@ impl Authority {
         refuse_existing(&[&certificate_path, &key_path], hint)?;
         create_dir(dir)?;
 
-        let (certificate, key) = generate_root(&format!("{cluster_name}-{}", random_suffix()?))?;
+        let (certificate, key) = generate_root(&format!("{cluster_name}-{}", random_suffix()))?;
         create_file(&key_path, 0o600, key.as_bytes())?;
         create_file(&certificate_path, 0o644, certificate.as_bytes())?;
         sync_dir(dir)?;
@@ -316,7 +316,7 @@ impl Authority {
         let mut params = params(names, &identity.to_string(), identity.name())?;
         set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
         let second = terms.enrolled_ms.or(terms.confined_at.filter(|_| terms.renews));
-        params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second)?);
+        params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
@@ -369,10 +369,10 @@ impl Authority {
             return Err(Error::Make(reason.to_owned()));
         }
         let key = new_key()?;
-        let title = format!("{} signer {}", self.cluster(), random_suffix()?);
+        let title = format!("{} signer {}", self.cluster(), random_suffix());
         let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
         set_validity(&mut params, self.parsed.not_after);
-        params.serial_number = Some(serial_number(SystemTime::now(), false, None)?);
+        params.serial_number = Some(serial_number(SystemTime::now(), false, None));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = AUTHORITY_USAGES.to_vec();
         params.use_authority_key_identifier_extension = true;
@@ -422,10 +422,10 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     let key = new_key()?;
     let key_pem = key.serialize_pem();
     // Verifiers match revocation lists to a CA by its subject, so each CA needs its own.
-    let title = format!("{cluster} authority {}", random_suffix()?);
+    let title = format!("{cluster} authority {}", random_suffix());
     let mut params = params(vec![], &authority_uri(cluster), &title)?;
     set_validity(&mut params, SystemTime::now() + days(AUTHORITY_DAYS));
-    params.serial_number = Some(serial_number(SystemTime::now(), false, None)?);
+    params.serial_number = Some(serial_number(SystemTime::now(), false, None));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = AUTHORITY_USAGES.to_vec();
     let issuer = CertifiedIssuer::self_signed(params, key).map_err(issue_error)?;
@@ -433,11 +433,7 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 }
 
 /// Builds a serial number from the issue time and random bytes, so it is unique even for a renewal.
-fn serial_number(
-    issued_at: SystemTime,
-    renews: bool,
-    second: Option<u64>,
-) -> Result<SerialNumber, Error> {
+fn serial_number(issued_at: SystemTime, renews: bool, second: Option<u64>) -> SerialNumber {
     let issued_ms = unix_ms(issued_at);
     let (bytes, times) = match (renews, second) {
         (true, Some(second)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, second]),
@@ -445,12 +441,12 @@ fn serial_number(
         (false, Some(second)) => (SERIAL_BYTES_EXTENDED, vec![issued_ms, second]),
         (false, None) => (SERIAL_BYTES, vec![issued_ms]),
     };
-    let mut serial = random::<SERIAL_BYTES_RENEWED>()?;
+    let mut serial = random::bytes::<SERIAL_BYTES_RENEWED>();
     for (index, time) in times.into_iter().map(u64::to_be_bytes).enumerate() {
         let field = &mut serial[index * SERIAL_TIME_BYTES..][..SERIAL_TIME_BYTES];
         field.copy_from_slice(&time[time.len() - SERIAL_TIME_BYTES..]);
     }
-    Ok(SerialNumber::from_slice(&serial[..bytes]))
+    SerialNumber::from_slice(&serial[..bytes])
 }
 
 pub(super) fn new_key() -> Result<KeyPair, Error> {
@@ -511,17 +507,8 @@ fn holds_key(certificate: &[u8], key: &KeyPair) -> bool {
     })
 }
 
-pub(super) fn random<const N: usize>() -> Result<[u8; N], Error> {
-    let mut bytes = [0; N];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .map_err(|_| Error::Make("the system's random number generator failed".to_owned()))?;
-    Ok(bytes)
-}
-
-fn random_suffix() -> Result<String, Error> {
-    let bytes = random::<{ CLUSTER_SUFFIX_DIGITS / 2 }>()?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+fn random_suffix() -> String {
+    random::hex::<{ CLUSTER_SUFFIX_DIGITS / 2 }>()
 }
 
 pub(super) fn issue_error(error: rcgen::Error) -> Error {

@@ -6,9 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::Error;
-use super::authority::random;
 use super::token::token_digest;
+use crate::random;
 
 /// The error for a string that is not a valid join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,11 +34,8 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// Generates a token that pins the given intermediate CA certificate.
-    ///
-    /// # Errors
-    /// If the system's random number generator fails.
-    pub fn generate(kind: JoinKind, signer: &[u8]) -> Result<JoinToken, Error> {
-        Ok(JoinToken { kind, secret: random()?, pin: pin_of(signer) })
+    pub fn generate(kind: JoinKind, signer: &[u8]) -> JoinToken {
+        JoinToken { kind, secret: random::bytes(), pin: pin_of(signer) }
     }
 
     /// The secret that the joining machine presents.
@@ -107,7 +103,7 @@ mod tests {
     #[test]
     fn a_token_round_trips_and_a_truncated_one_is_rejected() {
         for kind in [JoinKind::Node, JoinKind::Client] {
-            let token = JoinToken::generate(kind, b"signer").unwrap();
+            let token = JoinToken::generate(kind, b"signer");
             let text = token.to_string();
             assert_eq!(text.parse(), Ok(token.clone()));
             assert!(token.pins(b"signer") && !token.pins(b"other"));

@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 use super::Error;
 use super::files::{check_key_mode, read};
+use crate::random;
 
 /// A bearer token loaded from a file. Only its digest is kept in memory.
 #[derive(Clone, PartialEq, Eq)]
@@ -47,11 +47,9 @@ pub fn token_digest(token: impl AsRef<[u8]>) -> [u8; 32] {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Generates a random 256-bit token in hex. Returns `None` if the system's RNG fails.
+/// Generates a random 256-bit token in hex. The result is never `None`.
 pub fn generate_token() -> Option<String> {
-    let mut bytes = [0; 32];
-    SystemRandom::new().fill(&mut bytes).ok()?;
-    Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(random::hex::<32>())
 }
 
 /// The minimum token length. Shorter tokens could be guessed.

@@ -116,9 +116,6 @@ pub enum Error {
          ReadWritePaths={}", .0.display(), .0.display()
     )]
     ReadOnly(PathBuf),
-    /// The system's random number generator failed.
-    #[error("cannot create a data directory: the system's random number generator failed")]
-    NoRandomness,
     /// The node lost its data, and the cluster rejected a replacement member.
     #[error("cannot replace this member with a new one: {0}")]
     ReplacementRejected(String),

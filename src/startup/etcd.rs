@@ -18,6 +18,7 @@ use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::migration::MemberState;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::Contact;
+use crate::random;
 use crate::server::{self, Overview, Phase, Settings};
 
 /// A planned start with etcd's flags.
@@ -79,10 +80,9 @@ impl EtcdStart {
         name: String,
         members: Vec<Contact>,
         etcd_ids: Option<EtcdIds>,
-    ) -> Result<MemberFile> {
-        let [high, low] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
-        let secret = format!("{high:016x}{low:016x}");
-        Ok(self.new_member.insert(MemberFile { cluster, name, secret, etcd_ids, members }).clone())
+    ) -> MemberFile {
+        let secret = random::hex::<16>();
+        self.new_member.insert(MemberFile { cluster, name, secret, etcd_ids, members }).clone()
     }
 
     /// Before a forced recovery, saves this member's current peer URLs in its file and in

@@ -56,7 +56,7 @@ pub(super) async fn join_natively(
     let data = if action == Action::Join {
         record_request(settings)?
     } else {
-        server::generate_data_id()?.0
+        server::generate_data_id().0
     };
     native_peers::check_paths(settings, &endpoints).await?;
     let request = server::join_request(settings, data, rejoins)?;
@@ -121,7 +121,7 @@ fn record_request(settings: &Settings) -> Result<u64> {
     if let Some(joined) = Joined::read(&OsDisk, &settings.data)? {
         return Ok(joined.data);
     }
-    let data = server::generate_data_id()?.0;
+    let data = server::generate_data_id().0;
     Joined { data, ..Joined::default() }.write(&OsDisk, &settings.data)?;
     Ok(data)
 }

@@ -169,7 +169,7 @@ fn record_members(initial: &Settings) -> Result {
     };
     let reachable = initial.members.iter().filter(|member| !member.peer_address.is_empty());
     let joined = Joined {
-        data: server::generate_data_id()?.0,
+        data: server::generate_data_id().0,
         id: Some(server::own_member(initial)?.id),
         replaces: false,
         members: reachable.cloned().map(contact).collect(),

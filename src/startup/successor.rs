@@ -14,7 +14,8 @@ use crate::pki;
 use crate::proto::revision_clock::first_revision;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
 use crate::raft::NodeId;
-use crate::server::{Error, Settings, generate_data_id, load_credentials, own_member};
+use crate::random;
+use crate::server::{Error, Settings, load_credentials, own_member};
 use crate::store::Rebase;
 use crate::store::snapshot::Preview;
 use crate::unix_time::unix_time;
@@ -39,7 +40,7 @@ pub(super) fn plan_successor(
 ) -> Result<NewCluster, Error> {
     let now_us = unix_us(SystemTime::now());
     let now_ms = now_us / 1000;
-    let origin = u128::from(generate_data_id()?.0) << 64 | u128::from(generate_data_id()?.0);
+    let origin = u128::from_le_bytes(random::bytes());
     let mut new = NewCluster {
         members: BTreeMap::new(),
         origin: origin.to_le_bytes(),

@@ -83,6 +83,7 @@ pub use writer::{DiskSpace, Persisted, Writer};
 
 use crate::disk::{self, Disk};
 use crate::raft::{DataId, EntryKind, HardState, Index, NodeId, Term};
+use crate::random;
 
 /// The owner of a WAL. A directory with a different owner cannot be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,11 +146,7 @@ pub struct Options {
 impl Options {
     /// The default options: 16 MiB segments, preallocated in the background.
     pub fn new(io: LogIo) -> Options {
-        let mut seed = [0; 8];
-        // If the system RNG fails, the salts still differ by incarnation and segment number.
-        let _ =
-            aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut seed);
-        let salt_seed = u64::from_le_bytes(seed);
+        let salt_seed = random::number();
         let segment_bytes = SEGMENT_BYTES;
         let prepare_on_thread = true;
         Options {

@@ -2,7 +2,7 @@
 
 /// Files that every module may import from.
 pub(crate) const SHARED: &[&str] =
-    &["lock.rs", "task.rs", "test_size.rs", "text_input.rs", "unix_time.rs"];
+    &["lock.rs", "random.rs", "task.rs", "test_size.rs", "text_input.rs", "unix_time.rs"];
 
 /// The top-level modules of `src`, from the lowest layer to the highest, each with the modules that
 /// it may import from.

@@ -23,7 +23,8 @@ use tonic::Status;
 
 use super::errors::Result;
 use crate::lock::Mutex;
-use crate::pki::{generate_token, token_digest};
+use crate::pki::token_digest;
+use crate::random;
 use crate::store::ClusterMetadata;
 use crate::unix_time::unix_ms;
 
@@ -60,7 +61,9 @@ pub(super) struct Signer(Ed25519KeyPair);
 
 impl Signer {
     pub(super) fn generate() -> Result<Signer> {
-        Ed25519KeyPair::generate().map(Signer).map_err(|_| no_random_bytes())
+        Ed25519KeyPair::generate()
+            .map(Signer)
+            .map_err(|_| Status::internal("cannot generate a key"))
     }
 
     fn id(&self) -> String {
@@ -72,16 +75,16 @@ impl Signer {
         token_digest(self.id())
     }
 
-    pub(super) fn issue(&self) -> Result<String> {
-        let nonce = generate_token().ok_or_else(no_random_bytes)?;
-        let message = format!("{}.{nonce:.16}.{}", self.id(), wall_ms());
-        Ok(format!("{message}.{}", BASE64.encode(self.0.sign(message.as_bytes()))))
+    pub(super) fn issue(&self) -> String {
+        let nonce = random::hex::<8>();
+        let message = format!("{}.{nonce}.{}", self.id(), wall_ms());
+        format!("{message}.{}", BASE64.encode(self.0.sign(message.as_bytes())))
     }
 }
 
 /// Generates a token for a cluster below feature level 13.
-pub(super) fn issue_unsigned() -> Result<String> {
-    Ok(format!("{}..{}", generate_token().ok_or_else(no_random_bytes)?, wall_ms()))
+pub(super) fn issue_unsigned() -> String {
+    format!("{}..{}", random::hex::<32>(), wall_ms())
 }
 
 impl Tokens {
@@ -149,10 +152,6 @@ fn wall_ms() -> u64 {
     unix_ms(SystemTime::now())
 }
 
-fn no_random_bytes() -> Status {
-    Status::internal("cannot generate random bytes")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,7 +160,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_use_resets_the_ttl_of_a_token() {
-        for token in [Signer::generate().unwrap().issue().unwrap(), issue_unsigned().unwrap()] {
+        for token in [Signer::generate().unwrap().issue(), issue_unsigned()] {
             assert_ne!(token.split('.').count(), 2, "the form of etcd's tokens");
             let tokens = Tokens::new(TTL);
             for (idle_s, is_valid) in [(0, true), (800, true), (800, true), (1100, false)] {
@@ -174,7 +173,7 @@ mod tests {
     #[test]
     fn a_token_that_is_old_or_altered_is_rejected() {
         let (tokens, signer) = (Tokens::new(TTL), Signer::generate().unwrap());
-        let valid = signer.issue().unwrap();
+        let valid = signer.issue();
         assert_eq!(TokenDigests::of(&valid).id, signer.digest());
         assert!(tokens.touch(&valid, &TokenDigests::of(&valid)));
         let [id, nonce, time, signature] = signed_parts(&valid).unwrap();

@@ -116,7 +116,7 @@ pub(crate) fn run(
         MigrateCommand::FromEtcd(args) => {
             let endpoints = Endpoints::new(&args.source, timeout)?;
             flags.with_client(false, async |client, output| {
-                let target = Target::new(client.with_timeout(timeout))?;
+                let target = Target::new(client.with_timeout(timeout));
                 from_etcd(args, endpoints, target, output).await
             })
         }
@@ -310,7 +310,7 @@ async fn detach(client: &Client, output: &Output, yes: bool) -> Result {
     if !yes && !confirm::prompt(&action).await? {
         return Err(Failure::interrupted());
     }
-    let mut target = Target::new(client.clone())?;
+    let mut target = Target::new(client.clone());
     target.begin(status.source).await.map_err(Error::into_failure)?;
     target.finish().await.map_err(Error::into_failure)?;
     let revision = target.revision;

@@ -149,7 +149,7 @@ fn member_file(
     let members = initial_members(options, warnings)
         .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;
     let ids = (!options.is_existing).then(|| etcd_ids(options, start.etcd_state()));
-    Ok(start.define_member(cluster_name(options), options.name.clone(), members, ids)?)
+    Ok(start.define_member(cluster_name(options), options.name.clone(), members, ids))
 }
 
 /// The IDs of the initial members: from etcd's data, or else as etcd computes them.

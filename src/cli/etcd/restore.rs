@@ -10,7 +10,7 @@ use super::sources::{self, CommandLine};
 use crate::cli::admin::snapshot::{self, EtcdMemberFlags, RestoreArgs};
 use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, print_line};
 use crate::datadir::{EtcdDir, MemberFile};
-use crate::pki::generate_token;
+use crate::random;
 use crate::server::{EtcdMemberSettings, Settings};
 use crate::startup::{self, Intent, Reservation};
 
@@ -73,7 +73,7 @@ fn member(name: Option<String>, flags: &EtcdMemberFlags) -> Result<MemberFile> {
     if flags.initial_advertise_peer_urls.is_some() {
         warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
     }
-    let secret = generate_token().ok_or_else(|| Failure::refused("cannot generate a secret"))?;
+    let secret = random::hex::<32>();
     let etcd_ids = Some(cluster::etcd_ids(&options, None));
     let cluster = cluster::cluster_name(&options);
     Ok(MemberFile { cluster, name: options.name, secret, etcd_ids, members })

@@ -25,6 +25,7 @@ use crate::lock::Mutex;
 use crate::quic::Error;
 use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
+use crate::random;
 use crate::task;
 
 /// The routes of one endpoint.
@@ -213,13 +214,10 @@ impl Routes {
     fn get_or_start(self: &Arc<Self>, addr: SocketAddr, test: Test) -> Arc<Route> {
         let addr = self.as_sent(addr);
         let start = || {
-            let mut id = [0; 8];
-            // A predictable ID only lets a forged response delay the fallback.
-            let _ = aws_lc_rs::rand::fill(&mut id);
             let route = Arc::new(Route {
                 addr,
                 state: watch::Sender::new(State::Testing),
-                probe_id: u64::from_le_bytes(id),
+                probe_id: random::number(),
                 size_passed: Notify::new(),
                 handshake_passed: Notify::new(),
                 is_tcp_refused: AtomicBool::new(false),

@@ -26,8 +26,9 @@ use crate::proto::closing::Closing;
 use crate::proto::inspect::{CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::quic::fallback::wire;
 use crate::quic::{self, PortKind};
+use crate::random;
 use crate::server::limits::ports::Ports;
-use crate::server::settings::setup::{generate_data_id, load_credentials};
+use crate::server::settings::setup::load_credentials;
 use crate::server::{Error, Gate, Gates, Member, Settings};
 use crate::task;
 
@@ -48,7 +49,7 @@ impl JoinListener {
     /// If a port is in use, or the certificate does not belong to the node.
     pub async fn open(settings: &Settings) -> Result<JoinListener, Error> {
         let credentials = load_credentials(settings)?;
-        let nonce = generate_data_id()?.0;
+        let nonce = random::number();
         // The ports may still be in use briefly after a previous run.
         wait_for_free_ports(settings).await;
         // Use a separate runtime. Closing connections hold a port for seconds unless their runtime

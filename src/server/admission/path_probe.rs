@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::quic;
 use crate::quic::fallback::wire;
+use crate::random;
 use crate::server::Error;
-use crate::server::settings::setup::generate_data_id;
 
 /// The sockets that send and receive probes.
 pub struct PathProbe {
@@ -47,7 +47,7 @@ impl PathProbe {
         let socket = socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket));
         let socket = socket.map_err(|source| quic::Error::Bind { addr: local, source })?;
         let listener = (local.port() != 0).then(|| wire::listen(local).ok()).flatten();
-        Ok(PathProbe { socket, listener, local, nonce: generate_data_id()?.0 })
+        Ok(PathProbe { socket, listener, local, nonce: random::number() })
     }
 
     /// Binds an ephemeral port, as a client does.
@@ -111,7 +111,7 @@ impl PathProbe {
             return Err(PathError { why, is_permanent: true });
         }
         // A new ID, so that a late response from another address is not mistaken for this one's.
-        let id = generate_data_id().map_err(|error| transient(error.to_string()))?.0;
+        let id = random::number();
         let over_tcp = async {
             sleep(TCP_DELAY).await;
             let greet =

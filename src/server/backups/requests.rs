@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::rand;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +19,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::level;
 use crate::proto::users::MetadataOp;
+use crate::random;
 use crate::server::service::caller::invalid;
 use crate::server::{Caller, Service};
 
@@ -102,10 +102,8 @@ pub(super) async fn prepare(
     let BackupIdentity { cluster, mut lineage, .. } = backup_identity(service, schedule);
     // Two restores of one backup have the same origin, but their entries must never be mixed.
     if !schedule.is_some_and(|schedule| owns(service, schedule)) {
-        let mut random = [0; 8];
-        rand::fill(&mut random).map_err(|_| Refusal::BUSY)?;
         let parent = lineage.parent.or(Some(lineage.timeline));
-        lineage = Lineage { timeline: u64::from_le_bytes(random), parent };
+        lineage = Lineage { timeline: random::number(), parent };
     }
     let timeline = Timeline { cluster, id: lineage.timeline };
     let opened = open(&target, options()).await.map_err(invalid)?;

@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use crate::lock::Mutex;
-use crate::pki::{Identity, generate_token, token_digest};
+use crate::pki::{Identity, token_digest};
 use crate::proto::client::Refusal;
+use crate::random;
 
 /// The UI tokens issued by this node, keyed by digest.
 #[derive(Default)]
@@ -30,17 +31,14 @@ impl Tokens {
     /// Issues a new token.
     ///
     /// # Errors
-    /// If there are too many tokens, or the random number generator fails.
+    /// If there are too many tokens.
     pub(crate) fn issue(
         &self,
         identity: Identity,
         revoked: Option<SystemTime>,
         now: Instant,
     ) -> Result<String, Refusal> {
-        let secret = generate_token().ok_or_else(|| {
-            let reason = "the system's random number generator failed".to_owned();
-            Refusal::Invalid { reason }
-        })?;
+        let secret = random::hex::<32>();
         let token = format!("{PREFIX}{secret}");
         let mut all = self.0.lock();
         all.retain(|_, holder| now < holder.until);

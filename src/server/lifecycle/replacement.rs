@@ -48,7 +48,7 @@ pub(crate) fn request_replacement(
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let endpoints = known_endpoints(settings, joined, others);
     // The data directory ID is new on each start. At worst, an unused member is replaced again.
-    let data = generate_data_id()?.0;
+    let data = generate_data_id().0;
     let pending = join(join_request(settings, data, true)?, endpoints);
     Ok(Box::pin(async move { Ok(pending.await?.record(data)) }))
 }

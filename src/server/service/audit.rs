@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::rand;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,6 +19,7 @@ use crate::proto::client::{Consistency, Denial, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, level};
+use crate::random;
 use crate::server::audit::actions::grantee;
 use crate::server::{Action, Attempt, Remote};
 use crate::store::Recovery;
@@ -169,11 +169,8 @@ impl Service {
 
     /// Encodes a write that is applied once, however often it is sent.
     pub(super) fn encode_once(&self, op: &Op<'_>) -> Bytes {
-        let mut id = [0; 8];
-        rand::fill(&mut id).expect("the system's random number generator works");
         let since_index = self.published().status.applied_index;
-        let command =
-            Command::WriteOnce { id: u64::from_le_bytes(id), since_index, op: op.clone() };
+        let command = Command::WriteOnce { id: random::number(), since_index, op: op.clone() };
         let mut bytes = Vec::new();
         proto::encode(&command, &mut bytes);
         bytes.into()

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-
 use crate::datadir::{self, Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
@@ -15,6 +13,7 @@ use crate::proto::level::Levels;
 use crate::proto::mode::Mode;
 use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
+use crate::random;
 use crate::server::{Error, Member, Settings};
 use crate::store::snapshot::Copies;
 use crate::tls::PeerTls;
@@ -129,7 +128,7 @@ pub(crate) fn check_writable(settings: &Settings) -> Result<(), Error> {
 /// On a disk error.
 pub(crate) fn move_wal(settings: &Settings) -> Result<(), Error> {
     if let Some(dir) = settings.etcd_member.as_ref().and_then(|it| it.wal_dir.as_deref()) {
-        datadir::move_wal(&settings.data, dir, generate_data_id()?.0).map_err(node::Error::from)?;
+        datadir::move_wal(&settings.data, dir, random::number()).map_err(node::Error::from)?;
     }
     Ok(())
 }
@@ -149,7 +148,7 @@ pub(crate) fn open_options(
             let id = joined.id.ok_or_else(|| Error::NotJoined(settings.name.clone()))?;
             (NodeId(id), DataId(joined.data))
         }
-        None => (NodeId(own_member(settings)?.id), generate_data_id()?),
+        None => (NodeId(own_member(settings)?.id), generate_data_id()),
     };
     let ticks = |time: Duration| {
         u32::try_from(time.as_millis() / TICK.as_millis()).unwrap_or(u32::MAX).max(1)
@@ -262,13 +261,8 @@ fn seeds(joined: Option<&Joined>) -> BTreeMap<String, Contact> {
 }
 
 /// Generates a random ID for a new data directory.
-///
-/// # Errors
-/// If the system's random number generator fails.
-pub(crate) fn generate_data_id() -> Result<DataId, Error> {
-    let mut bytes = [0; 8];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| Error::NoRandomness)?;
-    Ok(DataId(u64::from_le_bytes(bytes).max(1)))
+pub(crate) fn generate_data_id() -> DataId {
+    DataId(random::number().max(1))
 }
 
 /// The duration of one Raft tick.

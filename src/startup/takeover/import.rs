@@ -22,6 +22,7 @@ use crate::proto::address::url_address;
 use crate::proto::command::Level;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Bootstrap, Membership, Term};
+use crate::random;
 use crate::server::{self, Settings};
 use crate::startup::bootstrap::initial_members;
 use crate::startup::error::{Error, Result};
@@ -82,8 +83,7 @@ impl Takeover {
         info!("taking over etcd's data in {}", self.dir.member().display());
         let store = self.check(settings)?.imported.store;
         let mut origin = if self.state().has_run {
-            let [high, low] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
-            (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
+            random::bytes()
         } else {
             self.files.content_digest().map_err(unreadable(self.dir.root()))?
         };
@@ -93,7 +93,7 @@ impl Takeover {
         // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
         // start at a random number. Several initial members must agree on it, and on the term.
         let (seed, term) = match members.len() {
-            1 => (server::generate_data_id()?.0, self.state().term.max(1)),
+            1 => (random::number(), self.state().term.max(1)),
             _ => (u128::from_le_bytes(origin) as u64, 1),
         };
         let membership = Membership::succeeding(Bootstrap { members, origin }, seed % FIRST_ID_MAX);

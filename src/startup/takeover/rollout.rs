@@ -32,7 +32,8 @@ use crate::migration::{EtcdMember, MemberState};
 use crate::pki::{Credentials, Identity};
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::proto::standby::{Readiness, StandbyQuery, StandbyStage};
-use crate::server::{self, Settings, StandbyPort, StartClient};
+use crate::random;
+use crate::server::{Settings, StandbyPort, StartClient};
 use crate::startup::error::Result;
 use crate::text;
 
@@ -352,9 +353,8 @@ fn describe_checks(round: &Round) -> String {
 
 /// The certificate for peer URLs without etcd's certificates, which nobody verifies.
 fn credentials() -> Result<Credentials> {
-    let secret = [server::generate_data_id()?.0, server::generate_data_id()?.0];
     let identity = Identity::node("etcd-00000000-00000000", "supervisor");
-    Ok(Credentials::self_signed(identity, &[], &secret.map(u64::to_le_bytes).concat())?)
+    Ok(Credentials::self_signed(identity, &[], &random::bytes::<16>())?)
 }
 
 const CHECKING: &str = "the members are loading and checking their data";

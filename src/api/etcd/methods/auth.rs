@@ -83,7 +83,7 @@ pub(crate) async fn authenticate(
 async fn issue_token(call: &Call, user: &str) -> Result<String> {
     let register = |digest| call.change_users(MetadataOp::AddToken { user: user.into(), digest });
     if call.service().level() < level::SIGNED_TOKENS {
-        let token = tokens::issue_unsigned()?;
+        let token = tokens::issue_unsigned();
         return register(token_digest(&token)).await.map(|_| token);
     }
     let cell = call.shared.tokens.signer(&*call.local_metadata()?, user);
@@ -91,7 +91,7 @@ async fn issue_token(call: &Call, user: &str) -> Result<String> {
         let signer = Signer::generate()?;
         register(signer.digest()).await.map(|_| signer)
     };
-    cell.get_or_try_init(new_signer).await?.issue()
+    Ok(cell.get_or_try_init(new_signer).await?.issue())
 }
 
 pub(crate) async fn user_add(

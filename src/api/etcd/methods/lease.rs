@@ -4,7 +4,6 @@
 //! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
 //! The checks here are for etcd users below [`level::CONFINEMENT`], where the leader may not.
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tonic::Status;
@@ -20,6 +19,7 @@ use crate::proto::level;
 use crate::proto::limits::LEASE_TTL_S_MAX;
 use crate::proto::txn::{NewLease, Step, Txn};
 use crate::proto::usage::Load;
+use crate::random;
 use crate::server::{Reservation, retry_until};
 
 /// Grants a lease, with a random ID if the client supplies none.
@@ -32,7 +32,7 @@ pub(crate) async fn grant(
         return Err(errors::LEASE_TTL.into());
     }
     loop {
-        let id = if request.id == 0 { random_id()? } else { request.id };
+        let id = if request.id == 0 { random_id() } else { request.id };
         let op = Op::GrantLease { id: LeaseId(id as u64), ttl_s };
         let catch_up = || async { Ok(call.catch_up_all().await.map_err(|_| errors::TIMED_OUT)?) };
         match call.with_catch_up(call.apply(&op), catch_up).await? {
@@ -142,11 +142,8 @@ pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
 }
 
 /// Generates a random lease ID that is positive as an `i64`.
-fn random_id() -> Result<i64> {
-    let mut bytes = [0; 8];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| Status::internal("cannot generate random bytes"))?;
-    Ok((i64::from_le_bytes(bytes) & i64::MAX).max(1))
+fn random_id() -> i64 {
+    (random::number().cast_signed() & i64::MAX).max(1)
 }
 
 /// Responds to each keep-alive in order. An unknown lease gets a TTL of 0 rather than an error.

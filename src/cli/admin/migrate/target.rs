@@ -1,12 +1,10 @@
 //! The cluster that receives a migration, and this process's position in it.
 
-use aws_lc_rs::rand;
-
 use super::error::{Error, Result};
-use crate::cli::console::{self, Failure};
 use crate::client::Client;
 use crate::migration::Batch;
 use crate::proto::migration::{MigrationOp, MigrationStatus, Runner};
+use crate::random;
 
 pub(super) struct Target {
     pub(super) client: Client,
@@ -18,11 +16,9 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(client: Client) -> console::Result<Target> {
-        let mut id = [0; 8];
-        rand::fill(&mut id).map_err(|_| Failure::failed("cannot generate random bytes"))?;
-        let runner = Runner { id: u64::from_le_bytes(id), attempt: 0 };
-        Ok(Target { client, revision: 0, runner, has_begun: false })
+    pub(super) fn new(client: Client) -> Target {
+        let runner = Runner { id: random::number(), attempt: 0 };
+        Target { client, revision: 0, runner, has_begun: false }
     }
 
     /// Starts or resumes the migration. No earlier request can be applied afterwards.

@@ -22,8 +22,9 @@ use tokio::task::JoinSet;
 
 use crate::cli::console::{Failure, Result};
 use crate::client::{Client, Error};
-use crate::pki::{generate_token, token_digest};
+use crate::pki::token_digest;
 use crate::proto::inspect::PageRequest;
+use crate::random;
 
 /// The local HTTP server.
 pub(super) struct Proxy {
@@ -40,7 +41,7 @@ impl Proxy {
         let failed = |error| Failure::usage(format!("cannot listen on 127.0.0.1:{port}: {error}"));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
         let url = format!("http://{}", listener.local_addr().map_err(failed)?);
-        let secret = generate_token().ok_or_else(|| Failure::refused("cannot generate a token"))?;
+        let secret = random::hex::<32>();
         Ok(Proxy { url, token: format!("qct_{secret}").into(), listener, client: client.clone() })
     }
 

@@ -18,6 +18,7 @@ use crate::proto::lease::LeaseId;
 use crate::proto::standby::{LogEnd, Offer, StandbyReport, TakeoverOrigin};
 use crate::proto::{self, level};
 use crate::raft::{Bootstrap, Contact, DataId, INDEX_MAX, Learner, Membership, NodeId};
+use crate::random;
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
 use crate::startup::takeover::etcd_check::checksum::Checksum;
@@ -38,7 +39,8 @@ pub(super) fn create(
     let metadata = migration::encode_metadata(store.metadata()).map_err(failed)?;
     if dir.vote()?.is_none() {
         let term = others.iter().map(|it| it.term).fold(own.term, u64::max) + 1;
-        let [data, nonce] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
+        let DataId(data) = server::generate_data_id();
+        let nonce = random::number();
         dir.record_vote_fields(&[own.member, term, data, nonce, checksum.into()])?;
     }
     let (term, data, nonce) = match dir.vote_fields()?[..] {

@@ -33,7 +33,7 @@ pub(super) fn create(
         own: membership.contacts[&id].clone(),
         members: membership.contacts.values().cloned().collect(),
     };
-    let data = membership.data.get(&id).copied().unwrap_or(server::generate_data_id()?);
+    let data = membership.data.get(&id).copied().unwrap_or_else(server::generate_data_id);
     let (settings, staged) = stage(takeover, file, settings, successor, data)?;
     takeover.install(&staged, store, membership, Term(*term), Some(ids.clone()))?;
     Ok(settings)
@@ -49,7 +49,7 @@ pub(super) fn join(
 ) -> Result<Settings> {
     takeover.dir.abandon_takeover()?;
     let (settings, staged) =
-        stage(takeover, file, settings, successor, server::generate_data_id()?)?;
+        stage(takeover, file, settings, successor, server::generate_data_id())?;
     node::init_learner(&server::load_options(&staged)?)?;
     takeover.dir.install_takeover()?;
     let kept = takeover.dir.outdated_etcd();
