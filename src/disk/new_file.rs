@@ -80,6 +80,8 @@ impl NewFile {
                 temporary_names().make_in(dir, link)?.into_temp_path()
             }
         };
+        // If an NFS server fails during the next steps, an open file would block an exit.
+        drop(self.file);
         let replaced = self.replaces.then(|| open_large(&self.at)).flatten();
         if self.replaces {
             temporary.persist(&self.at)

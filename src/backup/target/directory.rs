@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, NFS_SUPER_MAGIC, OFlags, fadvise, fcntl_setfl, statfs};
 
 use super::backend::{Backend, Cursor, Object, ObjectReader, Page, Source, TOO_LARGE};
 use crate::backup::error::Error;
@@ -42,14 +42,14 @@ impl Directory {
         let path = self.root.join(key);
         self.check_mounted(key)?;
         create_dir(parent(&path))?;
-        let new = NewFile::create(path.clone(), 0o600, false).map_err(failed("create", &path))?;
-        let handle = || new.file().try_clone().map_err(failed("create", &path));
-        write(&mut PacedWriter::new(handle()?), &path)?;
-        let file = handle()?;
-        new.publish().map_err(failed("write", &path))?;
-        // The read-back should come from the device. Not every file system takes the advice.
-        let _ = fadvise(&file, 0, None, Advice::DontNeed);
-        Ok(())
+        let new = create_file(&path).map_err(failed("create", &path))?;
+        let handle = new.file().try_clone().map_err(failed("create", &path))?;
+        write(&mut PacedWriter::new(handle), &path)?;
+        // The read-back should come from the device. The advice applies only to synced pages, and
+        // not every file system takes it.
+        new.file().sync_data().map_err(failed("write", &path))?;
+        let _ = fadvise(new.file(), 0, None, Advice::DontNeed);
+        new.publish().map_err(failed("write", &path))
     }
 }
 
@@ -174,6 +174,20 @@ fn stat(dir: &Path, name: String) -> Result<Option<Object>, Error> {
     };
     let modified_ms = metadata.modified().map_or(u64::MAX, unix_ms);
     Ok(Some(Object { name, bytes: metadata.len(), modified_ms }))
+}
+
+/// Creates a file whose writes cannot keep the process from exiting.
+///
+/// Not even SIGKILL interrupts a wait for cached pages to reach an NFS server, so a stopped node
+/// would hold its ports and its WAL until the server returns. Direct writes can be interrupted, and
+/// need no alignment on NFS.
+fn create_file(path: &Path) -> io::Result<NewFile> {
+    let is_nfs = statfs(parent(path)).is_ok_and(|found| found.f_type == NFS_SUPER_MAGIC);
+    let new = NewFile::create(path.to_owned(), 0o600, false)?;
+    if is_nfs {
+        fcntl_setfl(new.file(), OFlags::DIRECT)?;
+    }
+    Ok(new)
 }
 
 /// Durably creates a directory if it does not exist. Never creates its parent.
