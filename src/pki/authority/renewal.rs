@@ -27,7 +27,7 @@ impl Authority {
     /// Returns the path of the certificate.
     ///
     /// A revoked client stays revoked unless it gets a new key. A revoked node is admitted again,
-    /// even with its old key. Once a node runs with a new key, its earlier certificates are revoked.
+    /// even with its old key. A node that runs with a new key revokes its earlier certificates.
     ///
     /// # Errors
     /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
@@ -153,8 +153,8 @@ impl IssueParams {
     }
 }
 
-/// The earliest issue time of a certificate, or 0 if its issuer's clock was so far ahead that nobody
-/// accepts it yet.
+/// The earliest issue time of a certificate, or 0 if its issuer's clock was so far ahead that
+/// nobody accepts it yet.
 fn credible_issue_ms(certificate: &Certificate) -> u64 {
     if certificate.not_before <= SystemTime::now() { certificate.earliest_issue_ms() } else { 0 }
 }

@@ -1,8 +1,8 @@
 //! Runs the manual's ten procedures in sequences that contain every ordered pair of them, with
 //! configuration files and with join tokens, and checks the cluster after each procedure.
 //!
-//! `PROCEDURE_SEED` selects other sequences and variants. `PROCEDURES="grow restore"` runs only that
-//! sequence. A failure prints both variables for a replay.
+//! `PROCEDURE_SEED` selects other sequences and variants. `PROCEDURES="grow restore"` runs only
+//! that sequence. A failure prints both variables for a replay.
 
 mod checks;
 mod cluster;

@@ -257,7 +257,8 @@ impl Renewal<'_> {
         }
         if args.days.0.is_none() && *days < LEAF_DAYS_DEFAULT {
             return Some(format!(
-                "{name}.crt keeps its lifetime of {}. For a year, run `quicraft cert renew {name}`.",
+                "{name}.crt keeps its lifetime of {}. For a year, run `quicraft cert renew \
+                 {name}`.",
                 counted(u64::from(*days), "day")
             ));
         }
