@@ -3,7 +3,7 @@
 //! A [`Target`] holds one [`Timeline`] per cluster. A timeline consists of full [`Backup`]s and of
 //! [`Segment`]s of committed log entries. [`Target::recover`] loads a backup and replays the
 //! segments that follow it. Older segments are merged into compressed *packs*.
-//! `docs/format.md` describes the objects.
+//! `internals/format.md` describes the objects.
 //!
 //! Every operation blocks, and reads no clock: the caller supplies a thread and the time.
 //!

@@ -1,5 +1,5 @@
 //! The data directory: the names of its files, the state that they are in, and the crash-safe steps
-//! that replace them. `docs/format.md` lists the files.
+//! that replace them. `internals/format.md` lists the files.
 //!
 //! A *node directory* holds the WAL, the snapshots and the markers. It is the data directory
 //! itself, except with etcd's flags (see [`EtcdDir`]).

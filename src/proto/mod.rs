@@ -20,7 +20,7 @@
 //!
 //! Decoders never panic: any input yields a value or [`Malformed`], trailing bytes are an error,
 //! and no unchecked length causes an allocation. Postcard is not self-describing, so a released
-//! struct never gains a field; `docs/protocol.md` explains how to extend the protocol instead.
+//! struct never gains a field; `internals/protocol.md` explains how to extend the protocol instead.
 //! `tests/golden` contains the released encoding of every message.
 
 #![warn(missing_docs)]

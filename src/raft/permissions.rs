@@ -6,7 +6,7 @@
 //! core, after it has verified the certificate, name and address.
 //!
 //! A peer's state is derived only from the memberships in the local log, or from one reported by
-//! another member. Rejected messages have no lasting effect. `docs/membership-rules.md` shows the
+//! another member. Rejected messages have no lasting effect. `internals/membership-rules.md` shows the
 //! same table, and a test compares the two.
 
 use super::{DataId, Membership, NodeId};
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
     use PeerState::*;
 
-    /// The columns of the table in `docs/membership-rules.md`, except for the first.
+    /// The columns of the table in `internals/membership-rules.md`, except for the first.
     const COLUMNS: [(&str, PeerState, bool); 8] = [
         ("leader of this term", Voter, true),
         ("voter", Voter, false),
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_documents_show_this_table() {
-        let text = include_str!("../../docs/membership-rules.md");
+        let text = include_str!("../../internals/membership-rules.md");
         let cells = |line: &str| -> Vec<String> {
             line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
         };

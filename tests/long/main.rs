@@ -1,5 +1,5 @@
 //! The long tier: clusters of real processes that are killed, corrupt files, membership changes,
-//! floods, and every subcommand with valid and invalid input. See `docs/testing.md`.
+//! floods, and every subcommand with valid and invalid input. See `internals/testing.md`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

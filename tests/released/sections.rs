@@ -1,4 +1,4 @@
-//! Reads the sections of a snapshot file as `docs/format.md` specifies them, so that tests can
+//! Reads the sections of a snapshot file as `internals/format.md` specifies them, so that tests can
 //! check the properties of a sample independently of the current build.
 
 use std::fs;

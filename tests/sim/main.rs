@@ -6,7 +6,7 @@
 //! [--floor EVENTS-PER-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, and
 //! `--wan` measures multi-region latency. `--liveness` runs only the check on small and slow
 //! machines. `--keep-going` continues after a failing seed, and prints one line per failure.
-//! `docs/testing.md` describes what is and is not simulated.
+//! `internals/testing.md` describes what is and is not simulated.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

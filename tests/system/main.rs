@@ -1,5 +1,5 @@
 //! A seeded test of the whole product: real processes, operator commands, lasting faults and
-//! clients, checked against a model. See docs/testing.md.
+//! clients, checked against a model. See internals/testing.md.
 //!
 //! `plan` turns a seed into a script, and predicts which members must serve after each step. `run`
 //! performs the steps on a `deployment` in a `lab`, while the `clients` check every response.

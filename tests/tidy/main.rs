@@ -158,7 +158,7 @@ fn a_process_test_runs_in_both_modes_or_states_its_modes() {
     }
     assert_no_violations(
         "a process test is listed in `test_native_and_etcd!` or `test_each_mode!`, or has a \
-         `Modes:` comment (docs/testing.md)",
+         `Modes:` comment (internals/testing.md)",
         violations,
     );
 }
@@ -172,7 +172,7 @@ fn only_its_program_decides_the_tier_of_a_test() {
         violations.extend(ignored.map(|(number, _)| format!("{}:{number}", path.display())));
     }
     assert_no_violations(
-        "move a slow test to tests/long, or give it a `test_size` (docs/testing.md)",
+        "move a slow test to tests/long, or give it a `test_size` (internals/testing.md)",
         violations,
     );
 }

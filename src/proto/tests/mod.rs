@@ -22,7 +22,7 @@ use super::peer::{
 use super::{Malformed, decode, encode};
 use crate::raft::{MembershipAt, Message};
 
-/// Formats a frame as in `docs/protocol.md`.
+/// Formats a frame as in `internals/protocol.md`.
 fn line(kind: FrameKind, request_id: u64, body: impl FnOnce(&mut Vec<u8>)) -> String {
     let mut frame = Vec::new();
     encode_frame(&mut frame, kind, request_id, body);
@@ -34,7 +34,7 @@ fn line(kind: FrameKind, request_id: u64, body: impl FnOnce(&mut Vec<u8>)) -> St
 
 #[test]
 fn the_documents_show_the_bytes_of_a_put_and_a_get() {
-    let document = include_str!("../../../docs/protocol.md");
+    let document = include_str!("../../../internals/protocol.md");
     let op = Op::Put { key: b"k", value: b"v" };
     let put = Command::Write { session: SessionId(7), seq: 1, acked_below: 1, op };
     let written = Outcome::Written { revision: 2, existed: false };
@@ -46,7 +46,7 @@ fn the_documents_show_the_bytes_of_a_put_and_a_get() {
         line(FrameKind::Get, 6, |body| encode(&get, body)),
         line(FrameKind::Reply, 6, |body| encode(&Reply::Value { meta, value: b"v" }, body)),
     ] {
-        assert!(document.contains(&format!("{line}  ")), "docs/protocol.md does not show {line:?}");
+        assert!(document.contains(&format!("{line}  ")), "internals/protocol.md does not show {line:?}");
     }
 }
 

@@ -1,5 +1,5 @@
 //! The programs in `examples`. The client library examples run against a node. The provider and
-//! consumer run with the commands from `docs/protocol.md`.
+//! consumer run with the commands from `internals/protocol.md`.
 //!
 //! Modes: native only, because the examples take a certificate directory. `cli::etcd_port` runs
 //! the example for the etcd port.
@@ -12,11 +12,11 @@ use std::process::Command;
 use harness::programs::{ChildGuard, example_command, first_line};
 use harness::{Cluster, binary, create_certs};
 
-const PROTOCOL: &str = include_str!("../../../docs/protocol.md");
-/// The provider address that `docs/protocol.md` uses.
+const PROTOCOL: &str = include_str!("../../../internals/protocol.md");
+/// The provider address that `internals/protocol.md` uses.
 const ADDRESS: &str = "127.0.0.1:7788";
 
-/// Builds an example's command with the arguments from `docs/protocol.md`, substituting `address`.
+/// Builds an example's command with the arguments from `internals/protocol.md`, substituting `address`.
 fn command(name: &str, dir: &Path, address: &str) -> Command {
     let start = format!("cargo run --example {name} -- ");
     let arguments = PROTOCOL.lines().find_map(|line| line.strip_prefix(&start)).unwrap();

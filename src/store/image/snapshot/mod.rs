@@ -3,7 +3,7 @@
 //! They let a node restart without the start of the Raft log, and bring a lagging follower up to
 //! date. [`Checkpoint::write`] creates one in a [`Dir`], and [`Store::load`] and
 //! [`Dir::load_newest`] read one. [`Dir::verify`], [`Dir::list`] and [`Dir::retain`] manage them.
-//! `format` and `docs/format.md` describe the encoding; `legacy` reads older formats.
+//! `format` and `internals/format.md` describe the encoding; `legacy` reads older formats.
 //! `rebase` turns a backup into the first snapshot of a new cluster.
 //!
 //! # Invariants
