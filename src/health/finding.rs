@@ -93,7 +93,7 @@ impl Name {
     fn entry(self) -> (&'static str, &'static str) {
         match self {
             Name::Healthy => ("healthy", "monitor.md"),
-            Name::MajorityDown => ("majority_down", "recover.md#a-majority-is-down"),
+            Name::MajorityDown => ("majority_down", "recover.md#there-is-no-leader"),
             Name::VoterDown => ("voter_down", "recover.md#a-node-is-down"),
             Name::LearnerDown => ("learner_down", "recover.md#a-node-is-down"),
             Name::NotStarted => ("not_started", "drop-in.md#static-bootstrap"),
@@ -113,9 +113,7 @@ impl Name {
             Name::TooSmall => ("too_small", "membership-rules.md#a-member-is-too-small"),
             Name::SnapshotFails => ("snapshot_fails", "alerts/DiskNearlyFull.md"),
             Name::ValuesUnreadable => ("values_unreadable", "recover.md#values-are-unreadable"),
-            Name::CertificateExpired => {
-                ("certificate_expired", "recover.md#certificates-have-expired")
-            }
+            Name::CertificateExpired => ("certificate_expired", "recover.md#certificates-expire"),
             Name::CertificateExpiring => ("certificate_expiring", "alerts/CertificateExpiry.md"),
             Name::ClientCertificateExpiring => {
                 ("client_certificate_expiring", "alerts/ClientCertificateExpiry.md")

@@ -450,8 +450,9 @@ fn an_unknown_applied_index_is_not_a_lag() {
 fn all_findings_are_documented() {
     let page = include_str!("../../docs/monitor.md");
     for name in Name::all() {
-        let row = format!("| `{}` |", name.as_str());
-        assert!(page.contains(&row), "docs/monitor.md lacks {row}");
+        let quoted = format!("`{}`", name.as_str());
+        let has_row = page.lines().any(|line| line.starts_with("| `") && line.contains(&quoted));
+        assert!(has_row, "docs/monitor.md lacks {quoted}");
         let file = name.page().split('#').next().unwrap_or_default();
         let path = format!("{}/docs/{file}", env!("CARGO_MANIFEST_DIR"));
         assert!(std::path::Path::new(&path).is_file(), "{path}");

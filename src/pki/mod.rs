@@ -270,7 +270,7 @@ fn expiry_advice(path: &Path) -> String {
     match name {
         Some(name) if name == "ca" || name.ends_with(".ca") => {
             "an expired CA cannot issue or renew certificates. If this machine's clock is correct, \
-             see `quicraft manual recover.md#certificates-have-expired`"
+             see `quicraft manual recover.md#certificates-expire`"
                 .to_owned()
         }
         Some(name) => match path.parent().filter(|dir| !matches!(dir.to_str(), Some("" | "certs")))

@@ -26,17 +26,25 @@ fn table<'a>(document: &'a str, heading: &str) -> &'a str {
     section.split("\n\n").map(str::trim).find(|block| block.starts_with('|')).expect(heading)
 }
 
-/// The tables are defined in the library, so that editing the manual does not recompile it.
+/// The manual's row for a family: its name with the labels, its type, and the first sentence of its
+/// help.
+fn summary(row: &str) -> String {
+    let cells = Vec::from_iter(row.trim_matches('|').split('|').map(str::trim));
+    let [name, kind, labels, help] = cells[..] else { panic!("expected four cells: {row}") };
+    let series = format!("{name}{{{labels}}}").replace(['`', ' '], "");
+    let meaning = help.split(". ").next().unwrap().trim_end_matches('.');
+    format!("| `{}` | {kind} | {meaning} |", series.trim_end_matches("{}"))
+}
+
+/// The table is defined in the library, so that editing the manual does not recompile it.
 #[test]
-fn the_tables_of_metrics_in_the_manual_are_up_to_date() {
+fn the_table_of_metrics_in_the_manual_is_up_to_date() {
+    const HEADING: &str = "## All metrics";
     let families = fs::read_to_string(FAMILIES).unwrap();
     let page = fs::read_to_string(PAGE).unwrap();
-    let mut generated = page.clone();
-    for heading in families.lines().filter(|line| line.starts_with("## ")) {
-        generated = generated.replacen(table(&page, heading), table(&families, heading), 1);
-    }
-    let mut rows = families.lines().filter(|line| line.starts_with('|'));
-    assert_eq!(rows.find(|row| !generated.contains(row)), None, "expected one table per heading");
+    let rows = Vec::from_iter(table(&families, HEADING).lines().skip(2).map(summary));
+    let current = format!("| Metric | Type | Meaning |\n|---|---|---|\n{}", rows.join("\n"));
+    let generated = page.replacen(table(&page, HEADING), &current, 1);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         fs::write(PAGE, generated).unwrap();
     } else {
@@ -60,9 +68,8 @@ fn named(path: &str) -> BTreeSet<String> {
 #[test]
 fn alerts_runbooks_and_the_dashboard_query_only_existing_metrics() {
     let documented = documented();
-    let pages = files(Path::new("docs/alerts"), "md");
     let mut wrong = Vec::new();
-    for path in [RULES, BOARD].into_iter().chain(pages.iter().filter_map(|path| path.to_str())) {
+    for path in [RULES, BOARD, "docs/monitor.md", "docs/recover.md"] {
         let named = named(path);
         assert!(path.ends_with(".md") || named.len() > 10, "{path} names {named:?}");
         for name in named {
@@ -76,19 +83,11 @@ fn alerts_runbooks_and_the_dashboard_query_only_existing_metrics() {
     assert_no_violations("every metric that is queried exists", wrong);
 }
 
-/// The sections of a runbook, in order.
-const PARTS: [&str; 5] = [
-    "\n**Respond:** ",
-    "\n## Diagnosis\n",
-    "\n## Causes\n",
-    "\n## Verification\n",
-    "\n## Prevention\n",
-];
-
+/// Deployed rules contain the paths in `docs/alerts`, so each of those files links to a runbook.
 #[test]
-fn each_alert_has_a_runbook_with_the_standard_sections() {
+fn each_alert_leads_to_its_runbook() {
     let rules = fs::read_to_string(RULES).unwrap();
-    let list = fs::read_to_string("docs/alerts.md").unwrap();
+    let list = fs::read_to_string("docs/monitor.md").unwrap();
     let value = |name: &str| -> Vec<&str> {
         rules.lines().filter_map(|line| line.trim().strip_prefix(name)).collect()
     };
@@ -99,15 +98,10 @@ fn each_alert_has_a_runbook_with_the_standard_sections() {
     for (alert, link) in alerts.iter().zip(links) {
         let path = format!("docs/alerts/{alert}.md");
         let page = fs::read_to_string(&path).unwrap_or_default();
-        let offsets: Vec<_> = PARTS.iter().map(|part| page.find(part)).collect();
-        if !page.starts_with(&format!("# {alert}\n")) || offsets.contains(&None) {
-            wrong.push(format!("{path} has its title and these sections: {PARTS:?}"));
-        }
-        if !offsets.is_sorted() {
-            wrong.push(format!("{path} has its sections in this order: {PARTS:?}"));
-        }
-        if !list.contains(&format!("\n| [{alert}](alerts/{alert}.md) | ")) {
-            wrong.push(format!("docs/alerts.md lists {alert}"));
+        let target = page.split_once("](../").and_then(|(_, rest)| rest.split_once(')'));
+        if !target.is_some_and(|(target, _)| list.contains(&format!("\n| [{alert}]({target}) | ")))
+        {
+            wrong.push(format!("{path} and docs/monitor.md link to the same section"));
         }
         if link != path {
             wrong.push(format!("the runbook of {alert} is {path}"));

@@ -58,7 +58,7 @@ fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
     assert_eq!(
         next,
         "next: quicraft node (on the machine of n2; \
-         quicraft manual recover.md#a-majority-is-down)"
+         quicraft manual recover.md#there-is-no-leader)"
     );
 }
 
