@@ -1,6 +1,6 @@
 //! The treatment of every flag of etcd 3.7, and of the older flags that launchers still pass.
 //!
-//! `docs/drop-in.md` shows the same table, which a test checks.
+//! `quicraft etcd --help` prints the table, and the manual refers to that output.
 //!
 //! # Invariants
 //!

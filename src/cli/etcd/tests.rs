@@ -220,23 +220,23 @@ fn every_honored_flag_is_read() {
 }
 
 #[test]
-fn the_manual_has_the_table_of_flags() {
+fn the_help_gives_the_treatment_of_every_flag() {
     let names: BTreeSet<_> = Flag::all().map(|flag| flag.name).collect();
     assert_eq!(names.len(), Flag::all().count(), "a flag is listed twice");
-    let rows = TABLE.iter().map(|row| {
-        let flags: Vec<_> = row.flags().map(|flag| format!("`--{}`", flag.name)).collect();
+    let help = super::flags::help();
+    for row in TABLE {
         let treatment = match row.treatment {
-            Treatment::Honored => "Honored".to_owned(),
-            Treatment::NoEffect => "No effect".to_owned(),
-            Treatment::NeedsData => "Rejected on the first start".to_owned(),
-            Treatment::Rejected(except) => format!("Rejected unless `{except}`"),
+            Treatment::Honored => String::new(),
+            Treatment::NoEffect => "No effect. ".to_owned(),
+            Treatment::NeedsData => "Rejected on the first start. ".to_owned(),
+            Treatment::Rejected(except) => format!("Rejected unless {except}. "),
         };
-        format!("| {} | {treatment} | {} |", flags.join(", "), row.note)
-    });
-    let manual = include_str!("../../../docs/drop-in.md").lines();
-    let documented: Vec<_> = manual.filter(|line| line.starts_with("| `--")).collect();
-    let rows: Vec<_> = rows.collect();
-    assert!(documented == rows, "docs/drop-in.md must have these rows:\n{}", rows.join("\n"));
+        let note = format!("\n    {treatment}{}.", row.note);
+        for flag in row.flags().map(|flag| format!("--{}", flag.name)) {
+            let entries = help.split("\n\n").filter(|entry| entry.trim_end().ends_with(&note));
+            assert!(entries.flat_map(str::split_whitespace).any(|word| word == flag), "{flag}");
+        }
+    }
 }
 
 #[test]
