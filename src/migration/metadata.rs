@@ -54,7 +54,7 @@ impl EmbeddedMetadata {
             "the data comes from a backup of an earlier Quicraft release, which lacks the \
              confinements, the dropped CAs, the backup schedule and the audit log. A client that \
              was confined may have access to all keys: see `quicraft manual \
-             upgrade.md#incomplete-etcd-snapshots`",
+             CHANGELOG.md#incomplete-etcd-snapshots`",
         )
     }
 
