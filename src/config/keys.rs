@@ -42,7 +42,7 @@ impl Key {
         self.name.replace('_', "-")
     }
 
-    /// The heading of the key's group in the manual, and the paragraph that describes the key.
+    /// The heading of the key's group in the manual, and the text that describes the key.
     ///
     /// # Panics
     /// If the manual lacks the key, which a test rules out.
@@ -50,7 +50,9 @@ impl Key {
         let section = REFERENCE.split_once(&format!("\n### `{}`\n\n", self.name));
         let found = section.and_then(|(before, after)| {
             let group = before.rsplit_once("\n## ")?.1.lines().next()?;
-            Some((group, after.split_once("\n\n")?.0.replace('\n', " ")))
+            let (text, _) = after.split_once("\n\nDefault: ")?;
+            let paragraphs = Vec::from_iter(text.split("\n\n").map(|it| it.replace('\n', " ")));
+            Some((group, paragraphs.join("\n\n")))
         });
         found.expect("docs/settings.md documents every key")
     }

@@ -32,7 +32,7 @@ fn the_sample_and_the_manual_have_the_defaults() {
     assert!(sample.lines().count() <= 40);
     let page = keys::REFERENCE.replace('\n', " ");
     for key in &KEYS {
-        let (_, about) = key.documentation();
+        let about = key.documentation().1.replace('\n', " ");
         assert!(about.ends_with('.') && !about.contains("]("), "{about}");
         let entry = format!("{about}  Default: `{}`.", file::toml(&key.field.show(&defaults)));
         assert!(page.contains(&entry), "the manual lacks {entry}");
