@@ -29,14 +29,16 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Writes an expression with the name and text of each page in `docs`.
+/// Writes an expression with the path and text of each page that `quicraft manual` prints.
 fn list_manual() -> std::io::Result<()> {
-    let mut pages = files(Path::new("docs"));
+    let mut pages = [files(Path::new("docs")), files(Path::new("internals"))].concat();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    // These files only link to the runbooks, which the command prints instead.
+    pages.retain(|path| !path.starts_with("docs/alerts"));
     pages.sort();
+    pages.push("CHANGELOG.md".into());
     let row = |path: &PathBuf| {
-        let name = path.strip_prefix("docs").unwrap_or(path);
-        format!("({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/\", {path:?})))")
+        format!("({path:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/\", {path:?})))")
     };
     let rows: Vec<String> = pages.iter().map(row).collect();
     let directory = PathBuf::from(std::env::var_os("OUT_DIR").unwrap_or_default());
@@ -71,7 +73,7 @@ fn git(args: &[&str]) -> Option<String> {
 
 /// The files and directories from which the binary is built.
 const SOURCE: &[&str] = &["src", "docs/settings.md", "Cargo.toml", "Cargo.lock"];
-/// Changes whenever a page is added or removed. The pages themselves are not watched, because that
-/// would recompile the library after each edit.
+/// Changes whenever a page of `docs` is added or removed; touch it after adding one to `internals`.
+/// The pages themselves are not watched, because that would recompile the library after each edit.
 const CONTENTS: &str = "docs/SUMMARY.md";
 const DIGITS: usize = 7;

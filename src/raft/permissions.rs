@@ -6,8 +6,8 @@
 //! core, after it has verified the certificate, name and address.
 //!
 //! A peer's state is derived only from the memberships in the local log, or from one reported by
-//! another member. Rejected messages have no lasting effect. `internals/membership-rules.md` shows the
-//! same table, and a test compares the two.
+//! another member. Rejected messages have no lasting effect. `internals/membership-rules.md` shows
+//! the same table, and a test compares the two.
 
 use super::{DataId, Membership, NodeId};
 

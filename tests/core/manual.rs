@@ -14,8 +14,7 @@ const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/membership.md", "do
 
 /// The path and text of each page, in execution order: the quick start, then all other pages.
 fn pages() -> Vec<(PathBuf, String)> {
-    let dirs = ["docs", "docs/alerts"];
-    let files = dirs.into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let files = fs::read_dir("docs").unwrap();
     let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
@@ -43,11 +42,10 @@ async fn the_commands_and_runbooks_work_with_etcds_flags() {
     let cluster = Cluster::builder().size(3).mode(Bootstrap::EtcdFlags).start().await;
     let dir = cluster.path("");
     run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
-    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/long/states` covers it.
-    let applies = |transcript: &&Vec<&str>| {
-        !["$ quicraft cert", "$ quicraft ui"].iter().any(|it| transcript[0].starts_with(it))
-    };
-    let shared = ["docs/alerts", "docs/commands.md", "docs/monitor.md", "docs/recover.md"];
+    // `ui` runs until Ctrl-C, and `tests/long/states` covers it.
+    let applies = |transcript: &&Vec<&str>| !transcript[0].starts_with("$ quicraft ui");
+    let shared =
+        ["docs/commands.md", "docs/keys.md", "docs/tune.md", "docs/monitor.md", "docs/recover.md"];
     for (path, page) in pages().iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at))) {
         eprintln!("{}", path.display());
         let adapt = |line: &str| match line {

@@ -217,7 +217,7 @@ async fn the_surface_of_each_release_is_still_provided() {
     let current = surface::lines(&node);
     drop(node);
     let undocumented = surface::undocumented(&current);
-    assert!(undocumented.is_empty(), "docs/commands.md does not document {undocumented:?}");
+    assert!(undocumented.is_empty(), "internals/json-fields.md lacks {undocumented:?}");
     let protocol = fs::read_to_string(PROTOCOL).unwrap();
     let protocol: BTreeSet<String> = frames(&protocol).into_iter().collect();
     let breaks = fs::read_to_string(Path::new(ROOT).join("breaks.txt")).unwrap();

@@ -94,9 +94,9 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
         .collect()
 }
 
-/// Returns the JSON fields that `docs/commands.md` does not document.
+/// Returns the JSON fields that `internals/json-fields.md` does not document.
 pub(crate) fn undocumented(current: &BTreeSet<String>) -> BTreeSet<&str> {
-    let page = include_str!("../../docs/commands.md");
+    let page = include_str!("../../internals/json-fields.md");
     let paths = current.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
     let names = paths.map(|(_, path)| match path.strip_suffix(".p99.9") {
         Some(_) => "p99.9",

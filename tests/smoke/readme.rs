@@ -9,6 +9,7 @@ use harness::{WAIT_TIMEOUT, free_ports};
 use rustix::process::Signal;
 
 const README: &str = include_str!("../../README.md");
+const QUICK_START: &str = include_str!("../../docs/start.md");
 
 #[track_caller]
 fn assert_warns_once_if_unoptimized(output: &str) {
@@ -32,13 +33,13 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
-    assert_eq!(transcripts.len(), 2, "the local cluster, and one durable node");
+    assert_eq!(transcripts.len(), 1);
 
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
     supervisor.wait_until_complete();
     run_transcript(dir.path(), &transcripts[0]);
-    for transcript in blocks(include_str!("../../docs/start.md"), "console") {
+    for transcript in blocks(QUICK_START, "console") {
         run_transcript(dir.path(), &transcript);
     }
     run_until(dir.path(), "quicraft put note text", |_| true);
@@ -49,7 +50,8 @@ fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_warns_once_if_unoptimized(&events);
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 
-    run_durable_node(dir.path(), &blocks(README, "sh")[1], &transcripts[1]);
+    let (_, section) = QUICK_START.split_once("## One durable node").unwrap();
+    run_durable_node(dir.path(), &blocks(section, "sh")[0], &blocks(section, "console session")[0]);
 
     // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::restart(dir.path());

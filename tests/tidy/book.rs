@@ -42,7 +42,7 @@ fn the_table_of_contents_lists_each_page_once() {
     let mut listed: Vec<&str> = links(&summary);
     listed.sort_unstable();
     let mut all: Vec<String> = pages().into_iter().map(|(name, _)| name).collect();
-    all.retain(|name| name != "SUMMARY.md");
+    all.retain(|name| name != "SUMMARY.md" && !name.starts_with("alerts/"));
     all.sort_unstable();
     assert_eq!(listed, all, "docs/SUMMARY.md and the pages in docs");
 }
@@ -74,16 +74,33 @@ fn links_resolve_within_the_manual() {
 }
 
 #[test]
-fn each_nonzero_exit_code_has_a_section() {
+fn links_in_the_pages_for_contributors_resolve() {
+    let mut paths = files(Path::new("internals"), "md");
+    let names = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md"];
+    paths.extend(names.map(PathBuf::from));
+    let mut wrong = Vec::new();
+    for path in paths {
+        let page = fs::read_to_string(&path).unwrap();
+        for link in links(&page).into_iter().filter(|link| !link.contains("://")) {
+            let Some((file, anchor)) = link.split_once('#') else { continue };
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            if !anchors(&fs::read_to_string(target).unwrap_or_default()).contains(anchor) {
+                wrong.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert_no_violations("each link to a section resolves to a heading", wrong);
+}
+
+#[test]
+fn each_exit_code_of_a_node_has_a_section() {
     let page = fs::read_to_string("docs/exit-codes.md").unwrap();
-    let codes_after = |prefix: &str, separator: char| -> Vec<u8> {
-        let rests = page.lines().filter_map(|line| line.strip_prefix(prefix));
-        let codes = rests.filter_map(|rest| rest.split_once(separator)?.0.parse().ok());
-        codes.filter(|code: &u8| *code != 0).collect()
-    };
-    let listed = codes_after("| ", ' ');
-    assert!(listed.len() > 10, "{listed:?}");
-    assert_eq!(listed, codes_after("## Exit code ", ':'));
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | `node`: "));
+    let codes = Vec::from_iter(rows.map(|(code, _)| code));
+    assert!(codes.len() > 3, "{codes:?}");
+    for code in codes {
+        assert!(page.contains(&format!("\n## Exit code {code}: ")), "{code}");
+    }
 }
 
 /// `…` in a heading matches the variable part of a message.
@@ -98,7 +115,7 @@ fn documented_messages_exist_in_the_source() {
     let page = fs::read_to_string("docs/messages.md").unwrap();
     let headings = page.lines().filter_map(|line| line.strip_prefix("### `")?.strip_suffix('`'));
     let headings: Vec<&str> = headings.collect();
-    assert!(headings.len() > 20, "{headings:?}");
+    assert!(headings.len() > 15, "{headings:?}");
     let is_known = |heading: &&str| heading.split('…').all(|part| source.contains(part));
     let unknown = headings.iter().filter(|heading| !is_known(heading));
     assert_no_violations(

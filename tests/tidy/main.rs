@@ -272,6 +272,7 @@ fn only_pki_names_the_files_of_the_ca() {
 fn referenced_files_exist() {
     let mut violations = Vec::new();
     let mut all: Vec<_> = files(Path::new("docs"), "md");
+    all.extend(files(Path::new("internals"), "md"));
     all.extend(fs::read_dir(".").unwrap().map(|entry| entry.unwrap().path()));
     all.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     for dir in ["src", "tests", "benches", "examples"] {

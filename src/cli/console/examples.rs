@@ -130,6 +130,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft snapshot inspect cluster.snap",
     "quicraft snapshot restore cluster.snap",
     "quicraft snapshot convert cluster.snap etcd.db  # for `etcdutl snapshot restore`",
+    "quicraft manual scan",
     "quicraft manual backup.md",
     "quicraft manual --search fsync",
     "quicraft completion bash > ~/.local/share/bash-completion/completions/quicraft",

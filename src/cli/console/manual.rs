@@ -1,6 +1,8 @@
 //! `quicraft manual`: prints and searches the manual, which is compiled into the binary so that the
 //! references in messages work on a machine that has nothing else.
 
+mod moved;
+
 use std::cmp::Reverse;
 use std::sync::OnceLock;
 
@@ -12,8 +14,8 @@ use super::output::{print_line, terminal_text};
 /// Arguments of `quicraft manual`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ManualArgs {
-    /// A page such as backup.md, or a section such as restore.md#after-a-restore. Without it, the
-    /// table of contents is printed
+    /// A page such as backup.md, a section such as restore.md#after-a-restore, or a heading such as
+    /// scan. Without it, the table of contents is printed
     #[arg(value_name = "PAGE[#SECTION]")]
     reference: Option<String>,
     /// List the sections that mention a term, most relevant first
@@ -21,37 +23,10 @@ pub(crate) struct ManualArgs {
     search: Option<String>,
 }
 
-/// The pages and sections of released versions that have moved, each with its current location. A
-/// row without a section applies to every section that its page no longer has.
-const MOVED: &[(&str, &str)] = &[
-    ("etcd-cluster.md", "drop-in.md"),
-    ("etcd-flags.md", "drop-in.md#etcd-flags"),
-    ("migrate.md", "migrate-reference.md"),
-    ("migrate.md#take-over-an-etcd-data-directory", "migrate.md#supervised-rollout"),
-    ("backup.md", "restore.md"),
-    ("operate.md", "membership.md"),
-    ("operate.md#take-a-first-backup", "operate.md#take-a-backup"),
-    ("operate.md#restore-the-cluster", "restore.md#restore-the-existing-nodes"),
-    (
-        "restore.md#restore-with-your-own-configuration-files",
-        "restore.md#restore-the-existing-nodes",
-    ),
-    ("audit.md", "security.md#auditing"),
-    ("unsafe.md", "guarantees.md#unsafe-operations"),
-    ("members.md", "membership-rules.md"),
-    ("recover.md#commands-with-etcds-flags", "drop-in.md"),
-    ("restore.md#restore-members-with-etcds-flags", "drop-in.md"),
-    ("restore.md#restoring-an-etcd-snapshot", "etcd.md"),
-    ("commands.md#checking-an-etcd-member", "migrate-reference.md#takeover-checks"),
-    ("install.md#the-systemd-service", "packages.md"),
-    ("machines.md#using-the-packages", "packages.md#deploy-with-join-tokens"),
-    ("operate.md#using-the-packages", "packages.md#deploy-with-configuration-files"),
-    ("recover.md#commands-for-package-installations", "packages.md"),
-];
-/// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
-/// `build.rs` generates, so that editing a page does not recompile the library.
+/// The path and the Markdown text of each page, starting with the user's manual. The binary sets it
+/// from the list that `build.rs` generates, so that editing a page does not recompile the library.
 pub static MANUAL: OnceLock<&[(&str, &str)]> = OnceLock::new();
-const CONTENTS: &str = "SUMMARY.md";
+const CONTENTS: &str = "docs/SUMMARY.md";
 const RESULTS_MAX: usize = 10;
 /// A mention in a heading counts as this many mentions in the text.
 const HEADING_WEIGHT: usize = 10;
@@ -81,30 +56,40 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
     print_line(text.trim_end())
 }
 
-/// The text of a page, or of a section with its subsections. The reference may have the directory
-/// prefix of an alert or a link, and may lack the extension.
+/// The text of a page, or of a section with its subsections.
 fn look_up(reference: &str) -> Option<&'static str> {
+    text_at(reference).or_else(|| moved_text(reference)).or_else(|| section_of_any_page(reference))
+}
+
+/// The text for a reference whose page or section has moved.
+fn moved_text(reference: &str) -> Option<&'static str> {
     let (path, anchor) = split(reference);
-    let path = path.trim_start_matches("docs/").trim_start_matches("../");
-    let moved = MOVED.iter().filter_map(|&(old, new)| {
-        let ((old_path, old_anchor), (new_path, new_anchor)) = (split(old), split(new));
-        let is_match = stem(old_path) == stem(path) && ["", anchor].contains(&old_anchor);
-        let is_renamed = old_anchor == anchor && !new_anchor.is_empty();
-        is_match.then_some((new_path, if is_renamed { new_anchor } else { anchor }))
-    });
-    [(path, anchor)].into_iter().chain(moved).find_map(|(path, anchor)| text_at(path, anchor))
+    let moved_page = moved::PAGES.iter().find(|(old, _)| stem(old) == stem(path));
+    let replacement = moved_page.and_then(|(_, new)| text_at(new));
+    let page = replacement.or_else(|| text_at(path))?;
+    let renamed = moved::SECTIONS.iter().find(|(old, _)| *old == anchor);
+    section(page, anchor)
+        .or_else(|| text_at(renamed?.1))
+        .or_else(|| section_of_any_page(anchor))
+        .or(replacement)
 }
 
+/// The name of a page, without the directory of an alert or a link, and without its extension.
 fn stem(path: &str) -> String {
-    path.trim_end_matches(".md").to_lowercase()
+    path.rsplit('/').next().unwrap_or(path).trim_end_matches(".md").to_lowercase()
 }
 
-fn text_at(path: &str, anchor: &str) -> Option<&'static str> {
-    let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
-    let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
-    if anchor.is_empty() {
-        return Some(page);
-    }
+fn text_at(reference: &str) -> Option<&'static str> {
+    let (path, anchor) = split(reference);
+    let &(_, page) = pages().iter().find(|(name, _)| stem(name) == stem(path))?;
+    if anchor.is_empty() { Some(page) } else { section(page, anchor) }
+}
+
+fn section_of_any_page(anchor: &str) -> Option<&'static str> {
+    pages().iter().find_map(|(_, page)| section(page, anchor))
+}
+
+fn section(page: &'static str, anchor: &str) -> Option<&'static str> {
     let mut headings = headings(page).into_iter().skip_while(|it| it.anchor() != anchor);
     let first = headings.next()?;
     let end = headings.find(|it| it.level <= first.level).map_or(page.len(), |it| it.offset);
@@ -116,22 +101,26 @@ fn split(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
 }
 
-/// References to the sections that mention `term` most often.
+/// References to the sections that mention `term` most often, those of the user's manual first.
 fn search(term: &str) -> Vec<String> {
     let term = term.trim().to_lowercase();
     let mut results = Vec::new();
     for (name, page) in pages().iter().filter(|(name, _)| *name != CONTENTS && !term.is_empty()) {
+        let is_for_users = name.starts_with("docs/");
+        let name = name.trim_start_matches("docs/");
         let headings = headings(page);
         let ends = headings.iter().skip(1).map(|next| next.offset).chain([page.len()]);
         for (heading, end) in headings.iter().zip(ends) {
             let score = mentions(&page[heading.offset..end], &term)
                 + HEADING_WEIGHT * mentions(heading.title, &term);
             let anchor = (heading.level > 1).then(|| format!("#{}", heading.anchor()));
-            results.push((score, format!("{name}{}", anchor.unwrap_or_default())));
+            let reference = format!("{name}{}", anchor.unwrap_or_default());
+            if score > 0 {
+                results.push(((is_for_users, score), reference));
+            }
         }
     }
-    results.retain(|(score, _)| *score > 0);
-    results.sort_by_key(|(score, _)| Reverse(*score));
+    results.sort_by_key(|(rank, _)| Reverse(*rank));
     results.into_iter().take(RESULTS_MAX).map(|(_, reference)| reference).collect()
 }
 
@@ -191,19 +180,34 @@ mod tests {
 
     #[test]
     fn released_references_lead_to_the_moved_text() {
-        for (reference, _) in MOVED {
-            assert!(look_up(reference).is_some(), "{reference}");
+        for line in include_str!("../../../tests/golden/manual-references.txt").lines() {
+            let (reference, heading) = line.split_once(' ').unwrap();
+            let first_line = look_up(reference).and_then(|text| text.lines().next());
+            assert_eq!(first_line, Some(heading), "{reference}");
         }
-        for (reference, heading) in [
-            ("migrate.md#cancel-a-takeover", "### Cancel a takeover\n"),
-            ("migrate.md#interrupted-takeover", "## Interrupted takeover\n"),
-            ("operate.md#change-a-nodes-address", "## Change a node's address\n"),
-            ("audit", "## Auditing\n"),
-            ("docs/audit.md#log-lines", "### Log lines\n"),
-            ("backup#after-a-restore", "## After a restore\n"),
-            ("backup.md#enable-backups", "## Enable backups\n"),
-        ] {
-            assert!(look_up(reference).unwrap().starts_with(heading), "{reference}");
+        for (old, new) in moved::PAGES.iter().chain(moved::SECTIONS) {
+            assert!(text_at(new).is_some(), "{old}: {new}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_an_alert_leads_to_its_runbook() {
+        let table = look_up("monitor.md#alerts").unwrap();
+        let rows = Vec::from_iter(table.lines().filter_map(|line| line.strip_prefix("| [")));
+        assert!(rows.len() > 10, "{table}");
+        for row in rows {
+            let (alert, link) = row.split_once(')').unwrap().0.split_once("](").unwrap();
+            assert_eq!(look_up(alert), Some(text_at(link).unwrap()), "{alert}");
+        }
+    }
+
+    #[test]
+    fn a_heading_is_found_without_its_page() {
+        for topic in ["put", "get", "scan"] {
+            assert_eq!(look_up(topic), Some(text_at(&format!("keys.md#{topic}")).unwrap()));
+        }
+        for reference in ["no-such-topic", "no-such-page.md#scan", "", "#"] {
+            assert_eq!(look_up(reference), None, "{reference}");
         }
     }
 
@@ -213,7 +217,7 @@ mod tests {
         assert!(section.starts_with("## Live migration\n"), "{section}");
         assert!(section.contains("\n### Cut over\n"), "{section}");
         assert!(!section.contains("\n## "), "{section}");
-        assert_eq!(look_up("install.md#no-such-section"), None);
+        assert_eq!(look_up("start.md#no-such-section"), None);
     }
 
     #[test]
@@ -236,7 +240,7 @@ mod tests {
     fn a_standard_term_leads_to_its_page() {
         for (term, page) in [
             ("CA", "security.md"),
-            ("WAL", "format.md"),
+            ("WAL", "recover.md"),
             ("fsync", "guarantees.md"),
             ("quorum", "recover.md"),
             ("bootstrap", "machines.md"),

@@ -46,7 +46,10 @@ fn the_documents_show_the_bytes_of_a_put_and_a_get() {
         line(FrameKind::Get, 6, |body| encode(&get, body)),
         line(FrameKind::Reply, 6, |body| encode(&Reply::Value { meta, value: b"v" }, body)),
     ] {
-        assert!(document.contains(&format!("{line}  ")), "internals/protocol.md does not show {line:?}");
+        assert!(
+            document.contains(&format!("{line}  ")),
+            "internals/protocol.md does not show {line:?}"
+        );
     }
 }
 

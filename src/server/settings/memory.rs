@@ -201,7 +201,10 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_limits_of_typical_budgets() {
-        let manual = include_str!("../../../docs/limits.md");
+        let manual = concat!(
+            include_str!("../../../docs/limits.md"),
+            include_str!("../../../internals/resources.md")
+        );
         let row = |name: &str, of: fn(&MemoryBudget) -> u64| {
             let line = manual.lines().find(|line| line.starts_with(&format!("| {name} |")));
             let cells = line.unwrap().replace(',', "");

@@ -16,7 +16,7 @@ const PROTOCOL: &str = include_str!("../../../internals/protocol.md");
 /// The provider address that `internals/protocol.md` uses.
 const ADDRESS: &str = "127.0.0.1:7788";
 
-/// Builds an example's command with the arguments from `internals/protocol.md`, substituting `address`.
+/// Builds an example's command as in `internals/protocol.md`, substituting `address`.
 fn command(name: &str, dir: &Path, address: &str) -> Command {
     let start = format!("cargo run --example {name} -- ");
     let arguments = PROTOCOL.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
