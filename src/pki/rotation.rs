@@ -19,6 +19,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authority::{IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, sync_dir};
+use super::certificate::BACKDATE;
 use super::credentials::check_authority;
 use super::files::{
     certificates_in, parse_certificates, read, read_certificates, replace_file, replace_file_like,
@@ -178,6 +179,7 @@ pub(crate) fn use_signer(
     )?;
     replace_file_like(&dir.join(next_key), &dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
     let signer = Authority::load_signer_from(dir, next, next_key)?;
+    check_clock(name, &signer)?;
     let old = Credentials::load(dir, name)?;
     let terms = IssueParams::now(lifetime, true);
     // This certificate only shows that the node trusts the intermediate CA. It is never stored.
@@ -189,6 +191,20 @@ pub(crate) fn use_signer(
         fs::rename(dir.join(from), dir.join(to)).map_err(Error::io("replace", &dir.join(to)))?;
     }
     signer.renew_with(name, terms, true).map(drop)
+}
+
+/// Fails if this machine's clock is so far ahead of the operator's that no peer would accept the
+/// new certificate. Its key's date would also revoke every certificate from a corrected clock.
+fn check_clock(name: &str, signer: &Authority) -> Result<(), Error> {
+    let ahead = Certificate::parse(&signer.certificate)?.issued_at().elapsed().unwrap_or_default();
+    if ahead < BACKDATE {
+        return Ok(());
+    }
+    Err(Error::Make(format!(
+        "the clock of {name} is {} minutes ahead of the machine that runs `quicraft ca use`: \
+         synchronize both with NTP, and run the same command again",
+        ahead.as_secs() / 60
+    )))
 }
 
 /// Replaces the operator's copies of node keys among the certificate `files` in `dir`, unless the

@@ -468,7 +468,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     promote_next(dir).unwrap();
     assert_eq!(trusted(), [(first.clone(), false), (second.clone(), true)]);
     assert_eq!(load().certificate().hosts, before.certificate().hosts);
-    assert_eq!(load().public_key(), before.public_key());
+    assert_ne!(load().public_key(), before.public_key());
     distrust(dir, "n1", &first).unwrap();
     assert_eq!(trusted(), [(second.clone(), true)]);
     assert!(load().verify_chain(&before.key.cert).is_err());
