@@ -42,7 +42,9 @@ impl Authority {
         days: u32,
         with_new_key: bool,
     ) -> Result<PathBuf, Error> {
-        let enrolled_ms = Some(self.read_leaf(name)?.1.earliest_issue_ms());
+        let (_, old) = self.read_leaf(name)?;
+        // A node's new key must follow its predecessor, if only by a millisecond.
+        let enrolled_ms = Some(old.earliest_issue_ms() + u64::from(with_new_key && is_node(&old)));
         let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
         self.renew_with(name, terms, with_new_key)
     }
@@ -50,11 +52,25 @@ impl Authority {
     /// Renews the certificate of the node that holds this CA. If the certificate is for another key
     /// than the node's, only one of the two files was replaced. The remaining key may be the one
     /// that was to be retired, so the node gets a new one.
-    pub(crate) fn renew_own(&self, name: &str, lifetime: Duration) -> Result<PathBuf, Error> {
-        let (der, _) = self.read_leaf(name)?;
+    ///
+    /// The operator may still copy the other file, so a node that knows its valid certificate
+    /// (`in_use`) dates that key just before the certificate on disk, which is then not revoked.
+    pub(crate) fn renew_own(
+        &self,
+        name: &str,
+        lifetime: Duration,
+        in_use: Option<&Certificate>,
+    ) -> Result<PathBuf, Error> {
+        let (der, on_disk) = self.read_leaf(name)?;
         let pem = read(&self.dir.join(format!("{name}.key")), "the node needs its private key")?;
         let is_mismatched = parse_key(&pem).is_some_and(|key| !holds_key(&der, &key));
-        self.renew_with(name, IssueParams::now(lifetime, true), is_mismatched)
+        let mut terms = IssueParams::now(lifetime, true);
+        if is_mismatched && let Some(in_use) = in_use {
+            let before_ms = credible_issue_ms(&on_disk).saturating_sub(1);
+            let date_ms = before_ms.max(in_use.earliest_issue_ms());
+            terms = IssueParams { enrolled_ms: Some(date_ms), ..terms.not_revoked_at(date_ms) };
+        }
+        self.renew_with(name, terms, is_mismatched)
     }
 
     /// Like [`Authority::renew`], with explicit validity parameters.
@@ -137,7 +153,7 @@ impl IssueParams {
     fn renewing(self, old: &Certificate) -> IssueParams {
         let enrolled_ms = if self.renews {
             old.enrolled_ms()
-        } else if old.owner().is_some_and(|owner| owner.is_node) {
+        } else if is_node(old) {
             self.enrolled_ms
         } else {
             Some(old.earliest_issue_ms())
@@ -148,9 +164,12 @@ impl IssueParams {
     /// The parameters of a node certificate whose key retires the key of `old`.
     pub(super) fn replacing_key_of(self, old: &Certificate) -> IssueParams {
         let date_ms = unix_ms(SystemTime::now()).max(credible_issue_ms(old) + 1);
-        let enrolled_ms = self.enrolled_ms.map(|inherited_ms| inherited_ms + 1);
-        IssueParams { enrolled_ms, ..self.not_revoked_at(date_ms) }.with_key_date()
+        self.not_revoked_at(date_ms).with_key_date()
     }
+}
+
+fn is_node(certificate: &Certificate) -> bool {
+    certificate.owner().is_some_and(|owner| owner.is_node)
 }
 
 /// The earliest issue time of a certificate, or 0 if its issuer's clock was so far ahead that
@@ -206,6 +225,27 @@ mod tests {
     }
 
     #[test]
+    fn files_that_reach_a_running_node_one_at_a_time_retire_only_the_old_key() {
+        for order in [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]] {
+            let (dir, authority) = issued_at(SystemTime::now() - HOUR / 2);
+            let load = || Credentials::load(dir.path(), "n1").unwrap();
+            let old_ms = load().certificate().earliest_issue_ms();
+            authority.renew("n1", 1, true).unwrap();
+            let new_ms = load().certificate().earliest_issue_ms();
+            let copies = order.map(|file| (file, fs::read(dir.path().join(file)).unwrap()));
+            for file in order {
+                fs::rename(dir.path().join(format!("{file}.old")), dir.path().join(file)).unwrap();
+            }
+            for (file, content) in copies.iter().chain(&copies) {
+                let in_use = load();
+                fs::write(dir.path().join(file), content).unwrap();
+                authority.renew_own("n1", HOUR, Some(in_use.certificate())).unwrap();
+            }
+            assert!((old_ms + 1..=new_ms).contains(&load().key_date_ms().unwrap()), "{order:?}");
+        }
+    }
+
+    #[test]
     fn a_node_with_only_one_of_two_new_files_does_not_certify_its_old_key() {
         for kept in ["n1.key", "n1.crt"] {
             let (dir, authority) = issued_at(SystemTime::now());
@@ -213,7 +253,7 @@ mod tests {
             let old = load();
             authority.renew("n1", 1, true).unwrap();
             fs::rename(dir.path().join(format!("{kept}.old")), dir.path().join(kept)).unwrap();
-            authority.renew_own("n1", HOUR).unwrap();
+            authority.renew_own("n1", HOUR, None).unwrap();
             assert_ne!(load().public_key(), old.public_key());
             assert!(load().key_date_ms() > old.key_date_ms());
         }

@@ -16,7 +16,7 @@ use crate::proto::audit::AuditQuota;
 use crate::proto::client::CertificateStatus;
 use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
-use crate::server::settings::setup::{load_credentials, renew};
+use crate::server::settings::setup::{load_credentials, needs_renewal, renew};
 use crate::server::{Action, Auditor, Error, Settings};
 use crate::task::{self, Boxed};
 use crate::text::counted;
@@ -103,7 +103,7 @@ impl CertificateWatcher {
         }
         self.next_renewal = Instant::now() + current.certificate().renewal_retry_delay();
         let settings = Arc::clone(&self.settings);
-        match task::spawn_blocking(move || renew(&settings)).await {
+        match task::spawn_blocking(move || renew(&settings, Some(current.certificate()))).await {
             Ok(Ok(path)) => {
                 tracing::info!("renewed {}", path.display());
                 let own = format!("node {}", self.settings.name);
@@ -122,9 +122,19 @@ impl CertificateWatcher {
         self.seen = Stamp::of(&self.settings.certs, &self.settings.name);
         self.changing = None;
         let settings = Arc::clone(&self.settings);
+        let current = self.keyring.current();
         // Disk I/O must not block the node's thread.
-        let loaded = task::spawn_blocking(move || load_credentials(&settings)).await;
-        let Ok(loaded) = loaded else { return };
+        let loaded = task::spawn_blocking(move || {
+            if needs_renewal(&settings) {
+                let path = renew(&settings, Some(current.certificate()))?;
+                tracing::info!(
+                    "replaced {}, which was not valid now or for its key",
+                    path.display()
+                );
+            }
+            load_credentials(&settings)
+        });
+        let Ok(loaded) = loaded.await else { return };
         match loaded.map_err(|error| error.to_string()).and_then(|new| self.apply(new)) {
             Ok(()) => self.last_error = None,
             Err(why) if self.last_error.as_ref() == Some(&why) => {}

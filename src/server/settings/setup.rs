@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use crate::datadir::{self, Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
-use crate::pki::{self, Authority, Credentials};
+use crate::pki::{self, Authority, Certificate, Credentials};
 use crate::proto::level::Levels;
 use crate::proto::mode::Mode;
 use crate::quic::EtcdPeers;
@@ -83,7 +83,7 @@ pub(crate) fn etcd_peers(
 /// If the certificate cannot be renewed.
 pub fn renew_if_invalid(settings: &Settings) -> Result<(), Error> {
     if needs_renewal(settings) {
-        let path = renew(settings)?;
+        let path = renew(settings, None)?;
         tracing::info!(
             "renewed {}, which was not valid at the current time or for its key",
             path.display()
@@ -108,9 +108,16 @@ pub(crate) fn needs_renewal(settings: &Settings) -> bool {
 /// Issues a new node certificate with the local intermediate CA, and returns its path.
 ///
 /// # Errors
-/// See [`Authority::renew`].
-pub(crate) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
-    Authority::load_signer(&settings.certs)?.renew_own(&settings.name, settings.certificate_life)
+/// See [`Authority::renew_own`].
+pub(crate) fn renew(
+    settings: &Settings,
+    in_use: Option<&Certificate>,
+) -> Result<PathBuf, pki::Error> {
+    Authority::load_signer(&settings.certs)?.renew_own(
+        &settings.name,
+        settings.certificate_life,
+        in_use,
+    )
 }
 
 /// Rejects a data directory on a read-only file system.
