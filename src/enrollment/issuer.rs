@@ -149,7 +149,7 @@ impl Issuer {
         let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
         let trusted = trusted.collect();
         let life_s = self.lifetime.as_secs();
-        Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() }
+        Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new(), replaces_key: true }
     }
 }
 

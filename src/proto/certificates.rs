@@ -180,6 +180,9 @@ pub struct Authorities {
     pub life_s: u64,
     /// The certificates that the cluster has revoked.
     pub revoked: Vec<Revoked>,
+    /// Whether [`AuthorityStep::Sign`] gives the node a new key. Earlier releases keep their key.
+    #[serde(default)]
+    pub replaces_key: bool,
 }
 
 /// A trusted CA.

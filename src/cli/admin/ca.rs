@@ -73,7 +73,7 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
                 // `ca use` was interrupted.
-                adopt_next_ca(certs)?;
+                adopt_next_ca(certs, &members)?;
             }
         }
         let rotation = Rotation { client, limit, members, certs, name };
@@ -88,8 +88,19 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
 }
 
 /// Switches the operator's directory to the new CA, once all nodes use it.
-fn adopt_next_ca(certs: &Path) -> Result {
-    pki::replace_node_keys(certs, &certificates_in(certs)?)?;
+fn adopt_next_ca(certs: &Path, members: &Members) -> Result {
+    let mut files = certificates_in(certs)?;
+    for (name, _) in members.iter().filter(|(_, state)| !state.replaces_key) {
+        files.retain(|file| !file.ends_with(format!("{name}.crt")));
+        eprint_line(format_args!(
+            "warning: {name} runs an earlier release, so its private key stays valid. To replace \
+             that key, finish this rotation, upgrade {name}, and rotate the CA again"
+        ));
+    }
+    if members.iter().all(|(_, state)| state.replaces_key) {
+        eprint_line("Each node has replaced its private key.");
+    }
+    pki::replace_node_keys(certs, &files)?;
     Ok(pki::promote_next(certs)?)
 }
 
@@ -237,11 +248,11 @@ impl Rotation<'_> {
             self.apply_step(&step, |state| state.own == id).await?;
         }
         self.renew().await?;
-        adopt_next_ca(certs)?;
+        adopt_next_ca(certs, members)?;
         eprint_line(
-            "Each node has replaced its private key, and holds an intermediate CA key that can \
-             issue certificates: certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates \
-             all certificates issued by the old CA.",
+            "Each node now holds an intermediate CA key that can issue certificates: \
+             certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
+             issued by the old CA.",
         );
         Ok(format!("CA {id} now issues all certificates"))
     }
