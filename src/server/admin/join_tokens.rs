@@ -218,8 +218,10 @@ pub(crate) async fn enroll(service: &Service, request: &Request) -> Result<Enrol
     // Date the certificate after any earlier revocation, regardless of clock skew.
     let revoked_ms = revoked.map_or(0, unix_ms);
     let members = service.members();
-    if matches!(&who, IdentityKind::Node { name } if members.iter().any(|it| it.name == *name)) {
-        // The node replaces a member, or has a removed name that was just added again.
+    if let IdentityKind::Node { name } = &who
+        && (revoked.is_some() || members.iter().any(|member| member.name == *name))
+    {
+        // The name may have had another key. A removed name has just been added again.
         terms = terms.not_revoked_at(unix_ms(terms.issued_at).max(revoked_ms + 1)).with_key_date();
     } else {
         terms = terms.not_revoked_at(revoked_ms);

@@ -38,6 +38,8 @@ pub(super) struct Backup {
     pub(super) keys: BTreeSet<String>,
     /// The clients that were revoked after the backup.
     pub(super) revoked_since: BTreeSet<String>,
+    /// The nodes that were removed after the backup.
+    pub(super) removed_since: BTreeSet<String>,
 }
 
 /// The machine of the client `app`. All lower numbers are for nodes.

@@ -12,8 +12,11 @@ use crate::site::WORKSTATION;
 
 pub(super) fn run(cluster: &mut Cluster, procedure: Procedure) {
     // A restore often uses an older backup, which lacks the effects of some procedures.
-    let is_usable = cluster.backup.as_ref().is_some_and(|it| it.members == cluster.members);
-    if cluster.rng.permille(300) || !is_usable {
+    let is_usable = cluster
+        .backup
+        .as_ref()
+        .is_some_and(|it| it.members.iter().all(|member| cluster.members.contains(member)));
+    if cluster.rng.permille(200) || !is_usable {
         back_up(cluster);
     }
     match procedure {
@@ -39,6 +42,7 @@ fn back_up(cluster: &mut Cluster) {
         members: cluster.members.clone(),
         keys: cluster.keys.clone(),
         revoked_since: BTreeSet::new(),
+        removed_since: BTreeSet::new(),
     });
 }
 
@@ -86,6 +90,7 @@ fn shrink(cluster: &mut Cluster) {
 fn remove(cluster: &mut Cluster, member: &Member, heading: &str) {
     cluster.admin(&member.substitute(&section("membership.md", heading).block("member remove")));
     cluster.members.retain(|it| it != member);
+    cluster.backup.as_mut().unwrap().removed_since.insert(member.name.clone());
     let key = cluster.key_on(member.machine, &member.name).unwrap();
     cluster.blocked.insert(member.name.clone(), key);
 }
@@ -219,6 +224,11 @@ fn restore(cluster: &mut Cluster) {
     for name in &backup.revoked_since {
         cluster.admin(&revoke_command(name));
     }
+    for name in &backup.removed_since {
+        if cluster.members.iter().all(|member| member.name != *name) {
+            cluster.admin(&format!("quicraft cert revoke {name} --node"));
+        }
+    }
     if backup.revoked_since.contains("app") {
         cluster.admit_application();
     }
@@ -226,6 +236,8 @@ fn restore(cluster: &mut Cluster) {
 
 fn restore_existing_nodes(cluster: &mut Cluster) {
     let manual = section("restore.md", "Restore the existing nodes");
+    let voters = cluster.backup.as_ref().unwrap().members.clone();
+    let members = std::mem::replace(&mut cluster.members, voters);
     let machines: Vec<usize> = cluster.members.iter().map(|it| it.machine).collect();
     cluster.admin(&for_members(cluster, &manual.block("scp")));
     check_restore_with_local_lists(cluster);
@@ -239,6 +251,12 @@ fn restore_existing_nodes(cluster: &mut Cluster) {
     for &machine in &machines {
         cluster.site.ok(machine, &manual.block("rm "));
     }
+    for member in &members {
+        if !cluster.members.contains(member) {
+            cluster.expect_retired(member);
+        }
+    }
+    add_remaining(cluster, members);
 }
 
 /// A restore with an outdated `[[members]]` must print the backup's members, and must not advise a
@@ -287,10 +305,14 @@ fn continue_from(cluster: &mut Cluster, first: &Member, line: &str) {
     let members = std::mem::replace(&mut cluster.members, vec![first.clone()]);
     cluster.start(first.machine, line);
     cluster.until_healthy();
-    for member in members.iter().filter(|it| *it != first) {
-        join_with_new_key(cluster, member, "Replace a node");
-        cluster.members.push(member.clone());
+    add_remaining(cluster, members);
+}
+
+fn add_remaining(cluster: &mut Cluster, mut former: Vec<Member>) {
+    former.retain(|member| !cluster.members.contains(member));
+    for member in former {
+        join_with_new_key(cluster, &member, "Replace a node");
+        cluster.members.push(member);
         cluster.until_healthy();
     }
-    cluster.members = members;
 }
