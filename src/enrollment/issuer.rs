@@ -52,18 +52,28 @@ impl Issuer {
     /// A message for the operator.
     pub fn generate_token(
         &self,
+        node: &str,
         joins: JoinKind,
         signer: Option<&[u8]>,
     ) -> Result<JoinToken, String> {
-        let has_signer = self.has_signer();
-        let signer = signer.filter(|_| has_signer && self.is_open.load(Ordering::Relaxed));
-        let signer = signer.ok_or(if has_signer {
-            "this node is not accepting join requests: restart it, and check its logs"
-        } else {
-            "this node cannot issue certificates, because it has no intermediate CA: run \
-             `quicraft cert node NAME --host HOST` or `quicraft cert client NAME` on the machine \
-             that has ca.key"
+        if !self.has_signer() {
+            return Err(format!(
+                "{node} cannot issue certificates, because it has no intermediate CA: run \
+                 `quicraft cert node NAME --host HOST` or `quicraft cert client NAME` on the \
+                 machine that has ca.key"
+            ));
+        }
+        let signer = signer.ok_or_else(|| {
+            format!(
+                "{node} cannot create join tokens, because its intermediate CA did not issue its \
+                 certificate: run `quicraft cert renew {node}` in the directory of {node}"
+            )
         })?;
+        if !self.is_open.load(Ordering::Relaxed) {
+            return Err(format!(
+                "{node} is not accepting join requests: restart it, and check its logs"
+            ));
+        }
         Ok(JoinToken::generate(joins, signer))
     }
 
@@ -254,7 +264,7 @@ mod tests {
 
     fn request(issuer: &Issuer, name: Option<&str>) -> (tempfile::TempDir, NewKey, Request) {
         let signer = signer_certificate(&issuer.certs).unwrap();
-        let token = issuer.generate_token(JoinKind::Node, Some(&signer)).unwrap();
+        let token = issuer.generate_token("n1", JoinKind::Node, Some(&signer)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let key = NewKey::load_or_generate(dir.path()).unwrap();
         let hosts = vec!["10.0.0.2".to_owned()];
@@ -341,10 +351,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "demo").unwrap();
         let issuer = Issuer::new(dir.path().to_owned(), LIFE);
-        let refused = issuer.generate_token(JoinKind::Node, None).unwrap_err();
+        let refused = issuer.generate_token("n1", JoinKind::Node, None).unwrap_err();
         assert!(refused.contains("quicraft cert"), "{refused}");
         authority.create_signer().unwrap();
-        let refused = issuer.generate_token(JoinKind::Node, Some(b"signer")).unwrap_err();
+        let refused = issuer.generate_token("n1", JoinKind::Node, Some(b"signer")).unwrap_err();
         assert!(refused.contains("restart it"), "{refused}");
     }
 }

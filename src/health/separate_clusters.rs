@@ -101,13 +101,10 @@ fn with_advice(
     let mut choices = vec![format!("To continue with the cluster of {main}{condition}, {remedy}")];
     if !are_empty {
         choices.push(format!(
-            "To continue with the backup on {list}, restore that backup on {main} and on all \
-             other members, and keep their old data directories"
+            "To continue with the backup on {list}, which discards any later writes on {main}, \
+             restore that backup on {main} and on all other members, and keep their old data \
+             directories"
         ));
-    }
-    if !origin.is_restored {
-        // A restore has probably omitted `main`.
-        choices.reverse();
     }
     found.text += &format!(". {}", choices.join(". "));
     found

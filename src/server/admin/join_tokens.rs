@@ -71,7 +71,7 @@ async fn create_token(
     }
     let id = service.node_id();
     let own = service.members().into_iter().find(|member| member.id == id);
-    let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
+    let own = own.ok_or_else(|| invalid(format!("{} is not a member yet", service.name())))?;
     let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
     let role = role.map(str::parse::<Role>).transpose().map_err(invalid)?;
     let name = name.or_else(|| role.map(|_| "client".to_owned()));
@@ -79,8 +79,8 @@ async fn create_token(
         check_leaf_name(name).map_err(invalid)?;
     }
     let credentials = service.credentials();
-    let token =
-        service.enrollment.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
+    let issuer = &service.enrollment.issuer;
+    let token = issuer.generate_token(&own.name, joins, credentials.signer()).map_err(invalid)?;
     let signer = credentials.signer().map(token_digest).unwrap_or_default();
     let role = role.map(|role| role.to_string());
     let until_ms = wall_clock_ms() + JOIN_TOKEN_TTL_MS;

@@ -180,8 +180,8 @@ fn needs_agreement(dir: &Path, state: &MemberState, is_forced: bool) -> Result<b
         return Err(refusal(
             dir,
             "it was removed from a cluster with other members, or has not caught up since it was \
-             added. Start etcd until the member is healthy, or add the member again after the \
-             takeover, with an empty data directory",
+             added. Start etcd until the member is healthy, or wait until the other members have \
+             taken over, move this directory away, and add the member again",
         ));
     }
     if let Some(url) = reachable_peer(state) {

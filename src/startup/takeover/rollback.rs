@@ -150,8 +150,8 @@ fn settled_cluster(
 ) -> Result<EtcdCluster, String> {
     if !node.memberships.last().is_some_and(|latest| latest.is_member(node.id)) {
         let why = "it has been removed from its cluster, or has not received the data yet. Run \
-                   the cluster until this member is healthy, or convert a majority of the members \
-                   and add this one to etcd with an empty data directory";
+                   the cluster until this member is healthy, or convert a majority of the \
+                   members, move this directory away once they serve, and add the member to etcd";
         return Err(why.to_owned());
     }
     let mut clusters = node.memberships.iter().map(|it| describe(it, node.id, file, ids));
