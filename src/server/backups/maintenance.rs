@@ -130,6 +130,9 @@ async fn repair(job: &Job, gap: RangeInclusive<Index>) -> bool {
 
 /// Deletes expired backups, and a limited number of segments. Continues if more may remain.
 async fn prune(job: &Job) -> Result<ControlFlow<()>, String> {
+    if !has_current_schedule(job).await {
+        return Ok(ControlFlow::Continue(()));
+    }
     let Retention { hourly, daily, monthly } = job.schedule.retention;
     let retention = backup::Retention { hourly, daily, monthly };
     let segments = job.with_target(move |target, timeline| {
@@ -137,6 +140,13 @@ async fn prune(job: &Job) -> Result<ControlFlow<()>, String> {
         pruned.failure.map_or(Ok(pruned.segments), Err)
     });
     Ok(if segments.await? == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+}
+
+/// A node that replays its WAL or lags behind passes through former schedules, whose retention must
+/// not delete any backup.
+async fn has_current_schedule(job: &Job) -> bool {
+    job.service.has_quorum().await
+        && job.service.metadata().is_some_and(|it| it.backup.as_ref() == Some(&job.schedule))
 }
 
 /// Merges segments until a check or a full backup is waiting. Continues if more remain.
