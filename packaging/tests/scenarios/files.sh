@@ -4,7 +4,7 @@ is_healthy() { eventually client status --check; }
 
 rotate_ca() {
   eventually bash -ec "$(manual 'quicraft ca add')"
-  eventually bash -ec "$(manual 'quicraft ca use --now')"
+  for line in 1 2; do eventually bash -ec "$(manual 'quicraft ca use --now' | sed -n ${line}p)"; done
   eventually bash -ec "$(manual 'quicraft ca drop --now')"
 }
 
