@@ -84,7 +84,8 @@ pub struct Builder {
 
 impl Default for Builder {
     fn default() -> Builder {
-        Builder { endpoints: None, name: None, ..Options::default().into() }
+        let defaults = Builder::from(Options::default());
+        Builder { endpoints: None, name: None, ..defaults }
     }
 }
 
