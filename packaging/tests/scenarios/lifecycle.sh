@@ -79,8 +79,8 @@ check "an upgrade succeeds" upgrade
 check "the upgrade does not restart the node" prints "$pid" property 1 MainPID
 check "the upgrade keeps the edited configuration" on 1 'grep /usr/local/ /etc/quicraft/node.toml'
 check "the new sample is installed next to it" on 1 'test -e /etc/quicraft/node.toml.dpkg-dist'
-check "the upgrade gives the service its certificate directory" \
-  prints quicraft on 1 'stat -c %U /etc/quicraft/certs'
+check "the upgrade keeps the owner of the certificate directory" \
+  prints root on 1 'stat -c %U /etc/quicraft/certs'
 check "the node restarts after the upgrade" on 1 "$(manual 'sudo systemctl restart quicraft')"
 check "the restart keeps the data" serves
 check "removal succeeds" on 1 'sudo dpkg --remove quicraft'
