@@ -214,6 +214,9 @@ async fn an_etcd_snapshot_is_restored_with_the_metadata_of_its_cluster() {
 #[tokio::test]
 async fn the_surface_of_each_release_is_still_provided() {
     let node = if test_size(true, false) { small_node().await } else { populated_node().await };
+    // `backup list` reports an archived range only after the first upload.
+    node.run("put archived yes");
+    node.cluster.until_archived().await;
     let current = surface::lines(&node);
     drop(node);
     let undocumented = surface::undocumented(&current);
