@@ -69,7 +69,7 @@ pub(super) enum DataCommand {
     /// value, version, revision, created or lease, and OPERATOR is =, !=, < or >.
     /// Operations: put, append, touch, del, get, scan, or a nested `if`.
     /// Instead of KEY, conditions and del accept --prefix PREFIX; del also accepts --from and --to.
-    /// The transaction can also be given as JSON; see docs/commands.md.
+    /// The transaction can also be given as JSON; see `quicraft manual commands.md#transactions`.
     ///
     /// Prints the branch taken (`then` or `else`) and the revision, followed by the results. Exits
     /// with code 8 if the conditions were not met.

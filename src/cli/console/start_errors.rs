@@ -162,7 +162,8 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
         (Obstacle::Inside(outer), Intent::ToEtcd) => &format!("specify {}", quoted(outer)),
         (Obstacle::Inside(outer), _) => &run_etcd(outer),
         (Obstacle::NativeNode, Intent::ToEtcd) => {
-            "convert a backup instead (see `quicraft manual migrate.md#migrate-back-to-etcd`)"
+            "convert a backup instead (see `quicraft manual \
+             migrate-reference.md#converting-to-etcd`)"
         }
         (Obstacle::NativeNode, _) => "start it with `quicraft node`, or choose another --data-dir",
         (Obstacle::Conflict, _) => &format!(
