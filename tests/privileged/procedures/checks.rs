@@ -1,5 +1,7 @@
 //! What must hold after every procedure.
 
+use std::collections::BTreeSet;
+
 use harness::until;
 
 use super::cluster::{APPLICATION, Cluster};
@@ -41,6 +43,9 @@ async fn check_credentials(cluster: &Cluster) {
             retired.push(copy);
         }
     }
+    // A machine can hold a certificate whose CA has left its `ca.crt`.
+    let former_authorities: BTreeSet<&str> = retired.iter().map(|it| &*it.authorities).collect();
+    let former_authorities = String::from_iter(former_authorities);
     for member in &cluster.members {
         let own = || cluster.key_on(member.machine, &member.name).unwrap();
         until(&format!("{} to accept its own key", member.name), async || {
@@ -49,7 +54,7 @@ async fn check_credentials(cluster: &Cluster) {
         })
         .await;
         for mut copy in retired.iter().cloned() {
-            copy.authorities += &own().authorities;
+            copy.authorities = own().authorities + &former_authorities;
             until(
                 &format!("{} to refuse a retired key of {}", member.name, copy.name),
                 async || {

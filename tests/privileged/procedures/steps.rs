@@ -70,7 +70,9 @@ fn join_with_new_key(cluster: &mut Cluster, member: &Member, heading: &str) {
     if is_blocked {
         cluster.admin(&block("member add"));
     }
-    cluster.site.save(member.machine, "node.toml", &block("[[members]]"));
+    if !cluster.site.dir(member.machine).join("node.toml").exists() {
+        cluster.site.save(member.machine, "node.toml", &block("[[members]]"));
+    }
     join(cluster, member, heading);
 }
 
@@ -170,6 +172,10 @@ fn renew(cluster: &mut Cluster) {
     assert_ne!(cluster.key_on(APPLICATION, "app").unwrap().certificate, old.certificate);
     // A running node ignores unusable files, so only a restart shows that they work.
     let Member { machine, .. } = cluster.any_member();
+    restart(cluster, machine);
+}
+
+fn restart(cluster: &mut Cluster, machine: usize) {
     cluster.nodes.remove(&machine).unwrap().stop();
     cluster.start(machine, "quicraft node");
 }
@@ -298,6 +304,7 @@ fn force(cluster: &mut Cluster) {
     }
     let line = section("recover.md", "Permanent loss of quorum").block("--force-new-cluster");
     continue_from(cluster, &survivor, &line);
+    restart(cluster, survivor.machine);
 }
 
 /// Starts a new cluster on one member, and then replaces the other members.
