@@ -65,14 +65,20 @@ impl OsMap {
         let to = offset / RELEASE_STEP_BYTES * RELEASE_STEP_BYTES;
         let from = self.released.fetch_max(to, Ordering::Relaxed);
         if from < to {
-            // Ignore errors: both calls affect only performance.
+            // Ignore errors: readahead affects only performance.
             let _ = self.memory.advise_range(Advice::Normal, from, to - from);
-            // SAFETY: the range is within the mapping, which is shared and backed by a file, so its
-            // content is unchanged and is faulted in again by the next access.
-            let _ = unsafe {
-                self.memory.unchecked_advise_range(UncheckedAdvice::DontNeed, from, to - from)
-            };
+            self.unmap_pages(from, to - from);
         }
+    }
+
+    /// Removes a range from the page tables. Its pages stay in the page cache, and stay dirty.
+    fn unmap_pages(&self, offset: usize, bytes: usize) {
+        self.check(offset, bytes);
+        // SAFETY: the range is within the mapping (checked), which is shared and backed by a file,
+        // so its content is unchanged and is faulted in again by the next access. An error only
+        // leaves the pages mapped.
+        let _ =
+            unsafe { self.memory.unchecked_advise_range(UncheckedAdvice::DontNeed, offset, bytes) };
     }
 
     /// Whether the file is still as long as the map. A `stat` would make the next write update the
@@ -168,6 +174,11 @@ impl Map for OsMap {
 
     fn sync(&self, offset: usize, bytes: usize) -> Result<()> {
         self.check(offset, bytes);
+        // Writeback write-protects each mapped page, with a TLB flush on every CPU that runs this
+        // process. Unmapping takes one flush for the whole range.
+        if bytes >= UNMAP_BYTES_MIN {
+            self.unmap_pages(offset, bytes);
+        }
         let failed = |source| Error::from_io("sync", &self.path, source);
         self.memory.flush_range(offset, bytes).map_err(failed)
     }
@@ -175,5 +186,7 @@ impl Map for OsMap {
 
 /// The number of written bytes that are unmapped at a time.
 const RELEASE_STEP_BYTES: usize = 256 << 10;
+/// The size from which unmapping an append before its sync is worth the system call.
+const UNMAP_BYTES_MIN: usize = 3 * PAGE_BYTES;
 /// The smallest page size of the supported platforms. Larger pages only cause some redundant work.
 const PAGE_BYTES: usize = 4096;
