@@ -114,13 +114,6 @@ impl Sharing {
         effort: Effort,
         budget: &mut Budget,
     ) -> Sharing {
-        let permille_max = match effort {
-            Effort::Low => SPARSE_PERMILLE,
-            Effort::Normal => FULL_PERMILLE,
-            Effort::Aggressive => AGGRESSIVE_PERMILLE,
-            Effort::Reclaim { space_is_needed: true } => RECLAIM_PERMILLE,
-            Effort::Reclaim { space_is_needed: false } => GARBAGE_PERMILLE,
-        };
         let extents = arena.extents().references().zip(&by_shard[0]).enumerate();
         let mut extents: Vec<_> = extents
             .map(|(number, (old, &readable))| {
@@ -134,6 +127,14 @@ impl Sharing {
                 ExtentUsage { number, old, bytes: old.bytes(), readable, permille, disk_bytes }
             })
             .collect();
+        let permille_max = match effort {
+            Effort::Low => SPARSE_PERMILLE,
+            Effort::Normal => FULL_PERMILLE,
+            Effort::Aggressive => AGGRESSIVE_PERMILLE,
+            Effort::Reclaim { space_is_needed: true } => RECLAIM_PERMILLE,
+            Effort::Reclaim { space_is_needed: false } if are_used_extents_dense(&extents) => 0,
+            Effort::Reclaim { space_is_needed: false } => GARBAGE_PERMILLE,
+        };
         extents.sort_by_key(|it| (!it.old.extent.is_corrupt(), it.permille));
         let mut left = effort.copied_bytes(extents.iter().map(|extent| extent.bytes).sum());
         let mut numbers = vec![None; extents.len()];
@@ -202,6 +203,15 @@ impl Sharing {
     }
 }
 
+/// Whether dropping the unused extents leaves little garbage, as when values expire in the order in
+/// which they were written. Copying would then move the values that expire next.
+fn are_used_extents_dense(extents: &[ExtentUsage<'_>]) -> bool {
+    let used = extents.iter().filter(|it| it.permille > 0);
+    let bytes: u64 = used.clone().map(|it| it.old.extent.len() as u64).sum();
+    let weighted: u64 = used.map(|it| it.old.extent.len() as u64 * it.permille).sum();
+    weighted >= bytes * DENSE_PERMILLE
+}
+
 /// A non-aggressive memory compaction copies at most 1/8 of a shard's long values, by size.
 const COPIED_DIVISOR: u64 = 8;
 /// A memory compaction may always copy this many bytes of long values, since that is quick.
@@ -217,4 +227,6 @@ const AGGRESSIVE_PERMILLE: u64 = 999;
 const RECLAIM_PERMILLE: u64 = 980;
 /// The same if space is plentiful. A store with 20% garbage always has such a file.
 const GARBAGE_PERMILLE: u64 = 800;
+/// The average utilization from which no file is rewritten while space is plentiful.
+const DENSE_PERMILLE: u64 = 950;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;
