@@ -134,10 +134,11 @@ impl Arena {
         unsafe { &*pointer }
     }
 
-    /// Prefetches the `index`th word of the record at `at` into the CPU caches.
+    /// Prefetches the `index`th word of the record at `at` into the CPU caches. The word may be
+    /// out of bounds.
     #[inline]
     pub(crate) fn prefetch(&self, at: Offset, index: usize) {
-        prefetch(self.pointer(at, index * 8, 8));
+        prefetch(self.map.as_ptr().wrapping_add(at.bytes() + index * 8));
     }
 
     /// The payload of the record at `at`: the `len` immutable bytes after its `words` 8-byte words.

@@ -148,6 +148,13 @@ impl<'a> Version<'a> {
         jump.jump().unwrap_or(jump)
     }
 
+    /// Prefetches the fields of a typical version, which may span two cache lines.
+    #[inline]
+    pub(crate) fn prefetch_header(self) {
+        self.arena.prefetch(self.at, 0);
+        self.arena.prefetch(self.at, LINE_WORDS - 1);
+    }
+
     /// Prefetches what is needed to add a version after this one: this version's header, and the
     /// version that [`Version::jump_of_next`] reads.
     pub(crate) fn prefetch_head_and_jump(self) {

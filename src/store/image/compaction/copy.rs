@@ -152,7 +152,7 @@ impl ShardBuilder {
                 }
                 shard_bytes += NODE_BYTES + walker.key.len() as u64;
                 let usage = &mut usage[self.shards.len() - 1];
-                for version in &walker.kept {
+                for version in walker.versions() {
                     let bytes = version.value_bytes() as u64;
                     let extent = version.value_at().map(|at| at.extent as usize);
                     let is_counted = extent.is_none() || self.options.sizing == Sizing::Total;
@@ -266,7 +266,7 @@ fn walk(
 
 /// Restores the sub-revision of each copied key version from the old shard's change log.
 fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard]) {
-    copied.sort_unstable_by_key(|copied| (copied.revision, copied.sub));
+    copied.sort_unstable_by_key(|copied| copied.revision);
     let marks = change_log::marks(arena);
     for run in copied.chunk_by_mut(|a, b| a.revision == b.revision) {
         let revision = run[0].revision;
@@ -275,6 +275,7 @@ fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard])
             change.sub = mark.map_or(0, |mark| marks[mark].sub);
             continue;
         }
+        run.sort_unstable_by_key(|copied| copied.sub);
         let key = |it: &CopiedChange| {
             let arena = new[it.shard as usize].1.arena();
             Node { arena, at: it.change.node }.key()
@@ -333,9 +334,20 @@ impl<'a> KeyWalker<'a> {
             self.kept.push(version);
         }
         let before = if is_last { None } else { version.before() }?;
-        before.arena.prefetch(before.at, 0);
+        before.prefetch_header();
         self.next = Next::Version(before);
         Some(())
+    }
+
+    /// The readable versions, oldest first. Those of a long history have left the CPU caches since
+    /// they were collected, so they are prefetched again.
+    fn versions(&self) -> impl Iterator<Item = Version<'a>> {
+        let mut ahead = self.kept.iter().rev().skip(WALKERS);
+        self.kept.iter().rev().copied().inspect(move |_| {
+            if let Some(version) = ahead.next() {
+                version.prefetch_header();
+            }
+        })
     }
 
     fn finish(
@@ -346,7 +358,7 @@ impl<'a> KeyWalker<'a> {
     ) -> Result<(), Unreadable> {
         let mut result = Ok(());
         if !self.kept.is_empty() {
-            let versions = self.kept.iter().rev().map_while(|&version| {
+            let versions = self.versions().map_while(|version| {
                 let value = sharing.content(version).inspect_err(|&error| result = Err(error));
                 Some((version.header(), value.ok()?))
             });
