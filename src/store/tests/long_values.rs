@@ -68,6 +68,31 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
 }
 
 #[test]
+fn reclaiming_copies_values_only_if_dropping_unused_extents_leaves_much_garbage() {
+    // Every `step`th key is overwritten, so a step of 1 leaves only one partly used extent.
+    for (step, should_copy) in [(1, false), (2, true)] {
+        let mut client = one_shard();
+        let mut model = Model::new();
+        let mut random = Random(4);
+        let per_extent = EXTENT_BYTES as u64 / VALUE_BYTES;
+        let updated = (0..30 * per_extent + per_extent / 2).step_by(step);
+        for key in (0..60 * per_extent).chain(updated) {
+            put(&mut client, &mut model, &mut random, key);
+        }
+        let before = extents(&client);
+        let now = client.store.revision();
+        compact(&mut client.store, now);
+        let image = compacted(client.store.next_reclaiming_compaction(false, u64::MAX).unwrap());
+        assert!(matches!(client.store.adopt(image), Adoption::Adopted));
+        let after = extents(&client);
+        let is_new = |extent: &Arc<Extent>| !before.iter().any(|it| Arc::ptr_eq(it, extent));
+        assert_eq!(after.iter().any(is_new), should_copy, "step {step}");
+        assert!(after.len() <= 62, "step {step}: {} extents", after.len());
+        assert_eq!(rows(&client.store.reader(), now), model);
+    }
+}
+
+#[test]
 fn long_values_may_exceed_the_arena_capacity() {
     let mut client = one_shard();
     let mut model = Model::new();
