@@ -4,7 +4,8 @@
 //!
 //! - A routine renewal is covered by exactly the revocations that cover its predecessor.
 //! - A node's new key is [dated](key_date) after the certificate that it replaces, even if the
-//!   clocks of the two issuers differ.
+//!   clocks of the two issuers differ. If the operator copies it to a running node, this holds once
+//!   the new certificate has arrived.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -43,8 +44,9 @@ impl Authority {
         with_new_key: bool,
     ) -> Result<PathBuf, Error> {
         let (_, old) = self.read_leaf(name)?;
-        // A node's new key must follow its predecessor, if only by a millisecond.
-        let enrolled_ms = Some(old.earliest_issue_ms() + u64::from(with_new_key && is_node(&old)));
+        // A node's new key must follow its predecessor, and `renew_own` needs a date between them.
+        let later_ms = if with_new_key && is_node(&old) { 2 } else { 0 };
+        let enrolled_ms = Some(old.earliest_issue_ms() + later_ms);
         let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
         self.renew_with(name, terms, with_new_key)
     }
@@ -226,11 +228,13 @@ mod tests {
 
     #[test]
     fn files_that_reach_a_running_node_one_at_a_time_retire_only_the_old_key() {
-        for order in [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]] {
+        let orders = [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]];
+        let cases = [Authority::renew, Authority::extend].map(|it| orders.map(|order| (it, order)));
+        for (renew, order) in cases.concat() {
             let (dir, authority) = issued_at(SystemTime::now() - HOUR / 2);
             let load = || Credentials::load(dir.path(), "n1").unwrap();
             let old_ms = load().certificate().earliest_issue_ms();
-            authority.renew("n1", 1, true).unwrap();
+            renew(&authority, "n1", 1, true).unwrap();
             let new_ms = load().certificate().earliest_issue_ms();
             let copies = order.map(|file| (file, fs::read(dir.path().join(file)).unwrap()));
             for file in order {

@@ -128,7 +128,7 @@ impl CertificateWatcher {
             if needs_renewal(&settings) {
                 let path = renew(&settings, Some(current.certificate()))?;
                 tracing::info!(
-                    "replaced {}, which was not valid now or for its key",
+                    "replaced {}, which had expired, was not yet valid, or did not match its key",
                     path.display()
                 );
             }
