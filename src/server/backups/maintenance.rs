@@ -38,8 +38,10 @@ pub(super) async fn run(job: &Job) {
             job.update(|state| state.check_error = error);
         }
         // Pruning does not wait for a successful upload, because the target may be full.
-        let needs_pruning = job.update(|state| std::mem::take(&mut state.needs_pruning));
-        if needs_pruning || is_uploader && Instant::now() >= next_prune {
+        let needs_pruning = job.update(|state| state.needs_pruning);
+        let is_due = needs_pruning || is_uploader && Instant::now() >= next_prune;
+        if is_due && has_current_schedule(job).await {
+            job.update(|state| state.needs_pruning = false);
             let pruned = prune(job).await;
             if pruned.is_ok() {
                 job.update(|state| state.known.prune_error = None);
@@ -130,9 +132,6 @@ async fn repair(job: &Job, gap: RangeInclusive<Index>) -> bool {
 
 /// Deletes expired backups, and a limited number of segments. Continues if more may remain.
 async fn prune(job: &Job) -> Result<ControlFlow<()>, String> {
-    if !has_current_schedule(job).await {
-        return Ok(ControlFlow::Continue(()));
-    }
     let Retention { hourly, daily, monthly } = job.schedule.retention;
     let retention = backup::Retention { hourly, daily, monthly };
     let segments = job.with_target(move |target, timeline| {
