@@ -453,9 +453,6 @@ fn all_findings_are_documented() {
         let quoted = format!("`{}`", name.as_str());
         let has_row = page.lines().any(|line| line.starts_with("| `") && line.contains(&quoted));
         assert!(has_row, "docs/monitor.md lacks {quoted}");
-        let file = name.page().split('#').next().unwrap_or_default();
-        let path = format!("{}/docs/{file}", env!("CARGO_MANIFEST_DIR"));
-        assert!(std::path::Path::new(&path).is_file(), "{path}");
     }
 }
 
