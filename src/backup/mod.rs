@@ -20,6 +20,7 @@ mod archive;
 mod catalog;
 mod coverage;
 mod error;
+mod former_nodes;
 mod location;
 mod manifest;
 mod merge;

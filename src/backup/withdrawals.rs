@@ -9,10 +9,12 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use super::catalog::Listing;
 use super::error::Error;
+use super::former_nodes::{self, DatedMembership};
 use super::names::{Timeline, format_time};
 use super::recovery::Recovered;
 use super::selection::History;
 use super::target::Target;
+use crate::proto;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
 use crate::raft::{EntryKind, Index};
 use crate::store::{ClusterMetadata, Withdrawal};
@@ -41,6 +43,8 @@ enum Relation {
 /// The metadata of a cluster at one log index.
 struct MetadataReplay {
     metadata: ClusterMetadata,
+    /// Empty if the members are those of the recovery point.
+    members: DatedMembership,
     level: Level,
     index: Index,
     /// The time of the last replayed write or, if there was none, of the initial state.
@@ -64,7 +68,7 @@ impl Target {
         recovered: &mut Recovered,
         options: &CarryOptions,
     ) -> Result<Vec<Withdrawal>, Error> {
-        let Recovered { store, backup: loaded, warnings, time_ms, .. } = recovered;
+        let Recovered { store, meta, backup: loaded, warnings, time_ms, .. } = recovered;
         let mut metadata = ClusterMetadata::clone(store.metadata());
         let own = self.history(loaded.timeline.clone())?;
         let base = self.newest_readable(&own, store.applied_index().next())?.unwrap_or_else(|| {
@@ -74,6 +78,10 @@ impl Target {
         latest.check(&own.timeline, options.allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         metadata.carry_permissions(&latest.metadata);
+        if let Ok(members) = proto::decode(&meta.membership, "membership") {
+            let revocations = &latest.metadata.enrollment.revocations;
+            former_nodes::revoke(&mut metadata, &members, &latest.members, revocations);
+        }
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
@@ -180,12 +188,10 @@ impl Target {
             });
             match read {
                 Ok(it) => {
-                    return Ok(Some(MetadataReplay::new(
-                        &it.metadata,
-                        it.level,
-                        it.index,
-                        name.time_ms,
-                    )));
+                    let time_ms = name.time_ms;
+                    let mut replay = MetadataReplay::new(&it.metadata, it.level, it.index, time_ms);
+                    replay.members = DatedMembership { membership: it.membership, time_ms };
+                    return Ok(Some(replay));
                 }
                 Err(error) if error.affects_one_object() => {}
                 Err(error) => return Err(error),
@@ -206,10 +212,18 @@ impl Target {
         while let Some(first) = from {
             let end = self.read_run(timeline, first, &mut |segment, _| {
                 for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
-                    if entry.index > replay.index && entry.kind == EntryKind::Command {
-                        replay.apply(body);
+                    if entry.index <= replay.index {
+                        continue;
                     }
-                    replay.index = replay.index.max(entry.index);
+                    if entry.kind == EntryKind::Command {
+                        replay.apply(body);
+                    } else if entry.kind == EntryKind::Membership
+                        && let Ok(membership) = proto::decode(body, "membership")
+                    {
+                        let time_ms = segment.committed_by(entry.index);
+                        replay.members = DatedMembership { membership, time_ms };
+                    }
+                    replay.index = entry.index;
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
@@ -276,6 +290,7 @@ impl MetadataReplay {
     ) -> MetadataReplay {
         MetadataReplay {
             metadata: metadata.clone(),
+            members: DatedMembership::default(),
             level,
             index,
             written_ms,

@@ -182,3 +182,29 @@ fn a_token_cluster_is_restored_by_either_procedure_but_only_once() {
     assert_contains(&log, &format!("[[members]]:\netcd_listen = \"{}.1:2379\"\n", machines.net));
     assert_contains(&run(&other, &format!("timeout 60 {line}")).1, "refusing to restore n2");
 }
+
+#[test]
+fn a_node_that_was_removed_after_the_recovery_point_stays_out() {
+    // The removal is first only in the archive, and then in a full backup.
+    for last_step in ["backup disable", "backup now"] {
+        let mut cluster = FileCluster::bootstrap(&[1]);
+        cluster.ok(ADMIN, "mkdir ../backups && quicraft backup enable $(realpath ../backups)");
+        cluster.until(ADMIN, "quicraft backup now", "");
+        let revision = cluster.ok(ADMIN, "quicraft put earlier value");
+        cluster.ok(ADMIN, "quicraft put later value");
+        cluster.join(2);
+        cluster.until_healthy(&[1, 2]);
+        cluster.until(ADMIN, "quicraft member remove n2", "");
+        cluster.until_healthy(&[1]);
+        cluster.until(ADMIN, &format!("quicraft {last_step}"), "");
+        cluster.nodes.clear();
+
+        let restore = format!("quicraft snapshot restore ../backups --revision {revision}");
+        let output = cluster.ok(1, &format!("rm -r data && {}", restore.trim()));
+        assert_contains(&output, "the certificates of n2 are revoked");
+        cluster.start_all(&[1]);
+        cluster.until_healthy(&[1]);
+        let rejoin = "! timeout 60 quicraft node --join 10.0.0.1:7001 --rejoin";
+        assert_contains(&cluster.ok(2, rejoin), "revoked");
+    }
+}
