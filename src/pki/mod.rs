@@ -245,7 +245,7 @@ pub enum Error {
     /// The certificate was not issued by any of the trusted CAs.
     #[error(
         "{path} was not issued by the CA in {authority}: they belong to different \
-         clusters{left_out}"
+         clusters, or a rotation has dropped its CA and it must be issued again{left_out}"
     )]
     Foreign {
         /// The certificate file.

@@ -38,7 +38,8 @@ pub enum Disconnect {
     /// Our certificate was revoked.
     #[error(
         "refused: our certificate was revoked. `quicraft token client NAME` or, with ca.key, \
-         `quicraft cert renew NAME --new-key` issues a new one"
+         `quicraft cert renew NAME --new-key` issues a new one. For a node, see `quicraft manual \
+         membership.md#replace-a-node`"
     )]
     CertificateRevoked,
     /// The peer considers our certificate corrupt or unsupported.
