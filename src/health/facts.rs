@@ -18,6 +18,8 @@ pub struct ClusterState {
     pub members: Vec<MemberView>,
     /// The nodes that a client has reached, but that are not among the members.
     pub non_members: Vec<MemberView>,
+    /// The names of the members at whose address the observer has found another cluster.
+    pub foreign_members: Vec<String>,
 }
 
 /// One member's state, as seen by the observer.
@@ -167,8 +169,9 @@ impl ClusterState {
         let mut pairs = BTreeSet::new();
         let mut by_key: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, report) in self.reports_by_name() {
-            for peer in &report.separate_peers {
-                pairs.extend([(name, &*peer.name), (&*peer.name, name)]);
+            let reported = report.separate_peers.iter().map(|peer| &peer.name);
+            for peer in reported.chain(&self.foreign_members).filter(|peer| *peer != name) {
+                pairs.extend([(name, &**peer), (&**peer, name)]);
             }
             // Nodes that reject each other's certificates never compare their origins themselves.
             let Some(origin) = &report.origin else { continue };

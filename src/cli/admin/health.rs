@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::cli::console::{Exit, Failure, Result};
-use crate::client::{Client, NodeReport, NodeStatus};
+use crate::client::{Client, Error, NodeReport, NodeStatus};
 use crate::health::{ClusterState, Evaluation, MemberView, Name, Unreachable, evaluate};
 use crate::proto::report::Report;
 
@@ -27,8 +27,11 @@ async fn collect_once(client: &Client) -> ClusterState {
     if probes.iter().map(|probe| &probe.status.member).ne(&client.members()) {
         probes = client.inspect_all().await;
     }
+    let statuses = probes.iter().map(|probe| &probe.status);
+    let foreign = statuses.filter(|it| matches!(it.status, Err(Error::OtherCluster { .. })));
     ClusterState {
         observer: None,
+        foreign_members: foreign.map(|it| it.member.name.clone()).collect(),
         members: probes.into_iter().map(member_facts).collect(),
         non_members: client.inspect_non_members().await.into_iter().map(member_facts).collect(),
     }

@@ -35,7 +35,11 @@ pub(super) fn healthy(all: u64) -> ClusterState {
         let member = MemberInfo { id, name, peer_address, client_address, kind: MemberKind::Voter };
         MemberView { member, report: Ok(report), round_trip: None }
     };
-    ClusterState { observer: None, members: (1..=all).map(seen).collect(), non_members: Vec::new() }
+    ClusterState {
+        observer: None,
+        members: (1..=all).map(seen).collect(),
+        ..ClusterState::default()
+    }
 }
 
 impl ClusterState {

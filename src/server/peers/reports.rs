@@ -66,7 +66,7 @@ pub(crate) async fn collect_reports(service: &Arc<Service>, last: Duration) -> C
     }
     let mut members = queries.join_all().await;
     members.sort_by_key(|seen| seen.member.id);
-    ClusterState { observer: Some(own), members, non_members: Vec::new() }
+    ClusterState { observer: Some(own), members, ..ClusterState::default() }
 }
 
 /// Records the statistics of the past second.

@@ -92,3 +92,13 @@ fn a_node_that_was_restored_with_another_list_is_reported_although_it_is_revoked
     cluster.start_all(&[3]);
     expect(&cluster, 3, "split_brain: n3 belongs to a different restore than n1");
 }
+
+#[test]
+fn a_majority_that_returns_after_a_forced_cluster_reports_the_split() {
+    let mut cluster = FileCluster::bootstrap(&[1, 2, 3]);
+    cluster.back_up_and_stop();
+    cluster.start(1, "quicraft node --force-new-cluster");
+    cluster.until_healthy(&[1]);
+    cluster.start_all(&[2, 3]);
+    expect(&cluster, 2, "split_brain: n1 belongs to a different cluster than n2. Either side");
+}

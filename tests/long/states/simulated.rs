@@ -88,7 +88,7 @@ async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
         let state = ClusterState {
             observer: None,
             members: members.collect::<Option<_>>()?,
-            non_members: Vec::new(),
+            ..ClusterState::default()
         };
         // A link to a node that has just started is not reported as down.
         let mut reports = state.members.iter().flat_map(|view| &view.report);

@@ -34,7 +34,7 @@ fn facts() -> ClusterState {
     ClusterState {
         observer: None,
         members: vec![seen(1, report), seen(2, gone)],
-        non_members: Vec::new(),
+        ..ClusterState::default()
     }
 }
 

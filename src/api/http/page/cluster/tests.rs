@@ -68,7 +68,7 @@ fn an_unreachable_member_keeps_its_last_values_and_times_use_the_local_clock() {
     ];
     let gone = std::mem::replace(&mut all[2].report, Err(Unreachable::default()));
     let last_report = LastReport { at: now - Duration::from_secs(7), report: gone.unwrap() };
-    let facts = ClusterState { observer: Some(1), members: all, non_members: Vec::new() };
+    let facts = ClusterState { observer: Some(1), members: all, ..ClusterState::default() };
     let view = view(&facts, &BTreeMap::from([(3, last_report)]), 1, now);
     assert_eq!((view.takes_writes, view.failure_tolerance), (true, 0));
     let [first, second, third] = &view.nodes[..] else { panic!("{view:?}") };
