@@ -288,15 +288,17 @@ fn status_text(status: &BackupStatus) -> String {
             let age = humantime::format_duration(Duration::from_secs(age_ms / 1000));
             format!("{}, {age} ago", backup_text(&backup))
         });
+        // Nodes that have restarted know nothing about a target that they cannot read.
+        let absent = |text| if status.errors.is_empty() { text } else { "unknown" };
         let archive = match status.archived_index {
             _ if status.gap => "has a gap until the next full backup succeeds".to_owned(),
             Some(index) => format!("through entry {index}, lag {} s", status.archive_lag_ms / 1000),
-            None => "not started".to_owned(),
+            None => absent("not started").to_owned(),
         };
         rows.extend([
             ("schedule", schedule_text(status.interval_s, status.retention)),
             ("uploader", status.uploader.clone().unwrap_or_else(|| "none".to_owned())),
-            ("last backup", last.unwrap_or_else(|| "none".to_owned())),
+            ("last backup", last.unwrap_or_else(|| absent("none").to_owned())),
             ("archive", archive),
         ]);
         rows.extend(status.running.map(progress_of).map(|(step, done, bytes)| {
