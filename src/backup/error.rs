@@ -123,13 +123,12 @@ impl Error {
         matches!(self, Error::Location(_) | Error::Future { .. })
     }
 
-    /// Whether the location, the recovery point or a cluster name matches no single backup history.
+    /// Whether the location, the recovery point or a cluster name matches no backup history.
     pub fn is_mismatch(&self) -> bool {
         matches!(
             self,
             Error::NoDirectory(_)
                 | Error::NoBackups { .. }
-                | Error::SeveralClusters { .. }
                 | Error::BeforeFirstBackup { .. }
                 | Error::AfterArchive { .. }
                 | Error::UnrelatedTimeline(_)

@@ -295,6 +295,7 @@ async fn single_backups_of_a_wiped_cluster_and_its_replacement_are_not_mixed() {
         fs::remove_dir_all(member.data()).unwrap();
     }
     assert_fails(&member, "", "snapshot restore target --data-dir data", "several clusters");
+    assert!(member.data().exists(), "the directory must stay reserved for the restore");
 }
 
 #[tokio::test]
