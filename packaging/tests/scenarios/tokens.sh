@@ -23,7 +23,7 @@ save_ca() {
 }
 
 enroll_workstation() {
-  bash -ec "$(admin token client operator --role admin | grep -o 'quicraft login.*') --timeout 60s"
+  bash -ec "$(admin token client operator --role admin | grep -o 'quicraft login.*')"
 }
 
 restore_first_node() {
