@@ -4,7 +4,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use harness::short_lived::shorten;
+use harness::states::deployment::Deployment;
 use harness::states::expected::{HEALTHY, State};
+use harness::states::sources::Finding;
+use harness::states::suggestions::commands_in;
 use harness::{Bootstrap, Cluster, test_each_bootstrap};
 
 test_each_bootstrap! {
@@ -23,7 +26,7 @@ async fn a_certificate_expires() {
     let findings = deployment
         .expect_state(State { name: "expiry is near", findings: &expiring, ..HEALTHY })
         .await;
-    deployment.run_suggestion(&findings[0]);
+    renew_as_suggested(&deployment, &findings[0]);
     deployment.expect_state(State { name: "renewed with the suggested command", ..HEALTHY }).await;
 
     shorten(&certs, "n3", Duration::from_secs(15));
@@ -34,10 +37,19 @@ async fn a_certificate_expires() {
     let findings = deployment
         .expect_state(State { name: "a certificate has expired", findings: &expired, ..HEALTHY })
         .await;
-    deployment.run_suggestion(&findings[0]);
+    renew_as_suggested(&deployment, &findings[0]);
     deployment.include(2);
     deployment.expect_state(State { name: "renewed, and the node is back", ..HEALTHY }).await;
     deployment.finish();
+}
+
+/// The finding's command keeps a short lifetime, and prints the command that extends it.
+fn renew_as_suggested(deployment: &Deployment, finding: &Finding) {
+    let output = deployment.exec(&deployment.cluster.path(""), finding.command.as_ref().unwrap());
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let extend = commands_in(&printed).find(|command| command.ends_with("renew n3"));
+    deployment.printed_by(extend.expect(&printed));
 }
 
 /// C source of an `LD_PRELOAD` library that sets the wall clock of a process one hour ahead.

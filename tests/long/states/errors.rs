@@ -163,7 +163,7 @@ fn readmit_n2(deployment: &Deployment, log: &str, on_n3: &str) -> String {
         let token = suggested(log, "token node").replace("NAME", "n2");
         deployment.printed_by(&format!("{token} {on_n3}"))
     } else {
-        let renew = suggested(log, "cert renew").replace("NAME", "n2");
+        let renew = suggested(log, "cert renew --new-key").replace("NAME", "n2");
         assert!(deployment.exec(&deployment.cluster.path(""), &renew).status.success());
         suggested(log, "node --join --rejoin")
     }
