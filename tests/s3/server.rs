@@ -77,6 +77,13 @@ impl Server {
         self.process = Some(Process::spawn(&mut command, &self.path("log")));
         let upload = format!("copyto --ignore-times server.crt :s3:{BUCKET}/ready");
         run_until(self.dir.path(), &self.client_line(&upload), |_| true);
+        if self.product == Product::SeaweedFs {
+            // The first upload starts the creation of the bucket's volumes. If the master's election
+            // interrupts that, further uploads stall for 15 s.
+            run_until(self.dir.path(), &format!("ls data/{BUCKET}_*.dat"), |volumes| {
+                volumes.lines().count() >= BUCKET_VOLUMES_MIN
+            });
+        }
     }
 
     fn seaweedfs_line(&self) -> String {
@@ -182,3 +189,5 @@ impl Drop for Server {
 }
 
 const SERVICES: [&str; 4] = ["s3", "master", "volume", "filer"];
+/// SeaweedFS creates at least this many volumes for a new bucket.
+const BUCKET_VOLUMES_MIN: usize = 6;
