@@ -50,7 +50,7 @@ deploy_with_files() {
 # restore_nodes CONFIG N...: restores the workstation's cluster.snap on existing nodes.
 restore_nodes() {
   local machine script
-  script=$(manual 'sudo -u quicraft quicraft snapshot restore' | sed "s,/etc/quicraft/node.toml,$1,")
+  script=$(manual 'sudo -u quicraft env --chdir' | sed "s,/etc/quicraft/node.toml,$1,")
   for machine in "${@:2}"; do on "$machine" 'sudo systemctl stop quicraft'; done
   for machine in "${@:2}"; do
     upload "$machine" cluster.snap
