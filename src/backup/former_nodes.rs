@@ -17,7 +17,7 @@ pub(super) struct DatedMembership {
     pub(super) time_ms: u64,
 }
 
-/// Adds revocations to `metadata`, which belongs to the recovery point with the `recovered` members.
+/// Adds revocations to the `metadata` of a recovery point, whose members are `recovered`.
 pub(super) fn revoke(
     metadata: &mut ClusterMetadata,
     recovered: &Membership,

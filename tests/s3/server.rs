@@ -78,8 +78,8 @@ impl Server {
         let upload = format!("copyto --ignore-times server.crt :s3:{BUCKET}/ready");
         run_until(self.dir.path(), &self.client_line(&upload), |_| true);
         if self.product == Product::SeaweedFs {
-            // The first upload starts the creation of the bucket's volumes. If the master's election
-            // interrupts that, further uploads stall for 15 s.
+            // The first upload starts the creation of the bucket's volumes. If the master's
+            // election interrupts that, further uploads stall for 15 s.
             run_until(self.dir.path(), &format!("ls data/{BUCKET}_*.dat"), |volumes| {
                 volumes.lines().count() >= BUCKET_VOLUMES_MIN
             });
