@@ -151,8 +151,11 @@ impl ClusterState {
     pub(super) fn is_foreign(&self, view: &MemberView) -> bool {
         let name = &view.member.name;
         let pairs = self.separated_pairs();
+        // A pair is symmetric, unless the observer knows which of its nodes has left.
+        let names = self.members.iter().map(|other| &other.member.name);
+        let mut remaining = names.filter(|other| !self.foreign_members.contains(other));
         self.responding().any(|(_, report)| report.foreign_peers.contains(name))
-            || self.members.iter().any(|other| pairs.contains(&(&**name, &*other.member.name)))
+            || remaining.any(|other| pairs.contains(&(name, other)))
     }
 
     /// The members, followed by the other nodes that the observer has reached.

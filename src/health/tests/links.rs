@@ -23,6 +23,14 @@ fn followers_that_cannot_reach_each_other_leave_no_fault_tolerance() {
 }
 
 #[test]
+fn a_member_of_another_cluster_does_not_hide_a_broken_link() {
+    let mut facts = cut(healthy(5).silenced(5), (3, 2), 10_000);
+    facts.foreign_members.push("n5".to_owned());
+    let text = render(&facts);
+    assert!(text.contains("n2 and n3 are running but not connected"), "{text}");
+}
+
+#[test]
 fn fault_tolerance_depends_on_the_best_connected_voters() {
     let tolerance = |links: &[(u64, u64)]| {
         let facts = links.iter().fold(healthy(5), |facts, link| cut(facts, *link, 10_000));
