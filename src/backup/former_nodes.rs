@@ -1,8 +1,9 @@
-//! Keeps out the nodes that a cluster has removed or revoked after a recovery point.
+//! Keeps out the nodes that a cluster or its successor has removed or revoked after a recovery
+//! point.
 //!
 //! A restored cluster blocks no names, and revokes only the node certificates that precede its
-//! state. Later removals therefore become revocations. The voters of the recovery point are exempt,
-//! because the operator restores them.
+//! state. Later removals therefore become revocations. A voter of the recovery point is exempt if
+//! the operator restores it.
 
 use std::sync::Arc;
 
@@ -17,30 +18,49 @@ pub(super) struct DatedMembership {
     pub(super) time_ms: u64,
 }
 
-/// Adds revocations to the `metadata` of a recovery point, whose members are `recovered`.
-pub(super) fn revoke(
-    metadata: &mut ClusterMetadata,
-    recovered: &Membership,
-    latest: &DatedMembership,
-    latest_revocations: &Revocations,
-) {
-    let mut later = latest_revocations.clone();
-    // A name that was blocked at the recovery point may have been added and removed again.
-    let has_grown = latest.membership.last_id > recovered.last_id;
-    for name in &latest.membership.fenced {
-        if has_grown || !recovered.fenced.contains(name) {
-            let owner = CertificateOwner { is_node: true, name: name.clone() };
-            let before_ms = later.get(&owner).map_or(0, |it| it.before_ms).max(latest.time_ms);
-            later.insert(owner, Revocation { before_ms, until_ms: u64::MAX });
+/// Decides which nodes a restore revokes.
+pub(super) struct FormerNodes {
+    /// The membership at the recovery point.
+    recovered: Membership,
+    exempt: Vec<String>,
+}
+
+impl FormerNodes {
+    /// `restored` has the names of the new cluster's members, unless they are the recovered voters.
+    pub(super) fn new(recovered: Membership, restored: Option<&[String]>) -> FormerNodes {
+        let voters = recovered.voters.iter().filter_map(|id| recovered.name_of(*id));
+        let mut exempt: Vec<String> = voters.map(str::to_owned).collect();
+        if let Some(restored) = restored {
+            exempt.retain(|name| restored.contains(name));
         }
+        FormerNodes { recovered, exempt }
     }
-    let is_voter =
-        |name: &str| recovered.voters.iter().any(|id| recovered.name_of(*id) == Some(name));
-    later.retain(|owner, _| owner.is_node && owner.name != ALL_NODES && !is_voter(&owner.name));
-    let known = Arc::make_mut(&mut metadata.enrollment.revocations);
-    for (owner, new) in later {
-        if revocation_of(known, &owner).is_none_or(|old| old.before_ms < new.before_ms) {
-            known.insert(owner, new);
+
+    /// Adds the removals and node revocations of a later state to the recovered `metadata`.
+    pub(super) fn revoke(
+        &self,
+        metadata: &mut ClusterMetadata,
+        latest: &DatedMembership,
+        latest_metadata: &ClusterMetadata,
+    ) {
+        let mut later = Revocations::clone(&latest_metadata.enrollment.revocations);
+        // A name that was blocked at the recovery point may have been added and removed again.
+        let has_grown = latest.membership.last_id > self.recovered.last_id;
+        for name in &latest.membership.fenced {
+            if has_grown || !self.recovered.fenced.contains(name) {
+                let owner = CertificateOwner { is_node: true, name: name.clone() };
+                let before_ms = later.get(&owner).map_or(0, |it| it.before_ms).max(latest.time_ms);
+                later.insert(owner, Revocation { before_ms, until_ms: u64::MAX });
+            }
+        }
+        later.retain(|owner, _| {
+            owner.is_node && owner.name != ALL_NODES && !self.exempt.contains(&owner.name)
+        });
+        let known = Arc::make_mut(&mut metadata.enrollment.revocations);
+        for (owner, new) in later {
+            if revocation_of(known, &owner).map_or(0, |old| old.before_ms) < new.before_ms {
+                known.insert(owner, new);
+            }
         }
     }
 }

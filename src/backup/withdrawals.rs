@@ -9,7 +9,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use super::catalog::Listing;
 use super::error::Error;
-use super::former_nodes::{self, DatedMembership};
+use super::former_nodes::{DatedMembership, FormerNodes};
 use super::names::{Timeline, format_time};
 use super::recovery::Recovered;
 use super::selection::History;
@@ -28,6 +28,8 @@ pub struct CarryOptions {
     pub successors: Vec<String>,
     /// The timelines to ignore.
     pub rehearsals: Vec<String>,
+    /// The names of the new cluster's members, unless they are the voters of the recovery point.
+    pub members: Option<Vec<String>>,
 }
 
 /// How another cluster with the same CA relates to the restored one.
@@ -78,10 +80,9 @@ impl Target {
         latest.check(&own.timeline, options.allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         metadata.carry_permissions(&latest.metadata);
-        if let Ok(members) = proto::decode(&meta.membership, "membership") {
-            let revocations = &latest.metadata.enrollment.revocations;
-            former_nodes::revoke(&mut metadata, &members, &latest.members, revocations);
-        }
+        let membership = meta.decoded_membership().unwrap_or_default();
+        let former_nodes = FormerNodes::new(membership, options.members.as_deref());
+        former_nodes.revoke(&mut metadata, &latest.members, &latest.metadata);
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
@@ -108,7 +109,7 @@ impl Target {
             } else {
                 Relation::Unknown
             };
-            self.carry_from(&other, relation, options, &mut metadata, warnings)?;
+            self.carry_from(&other, relation, options, &former_nodes, &mut metadata, warnings)?;
         }
         let withdrawals = metadata.withdrawals_since(store.metadata());
         store.replace_metadata(metadata);
@@ -150,6 +151,7 @@ impl Target {
         other: &History,
         relation: Relation,
         options: &CarryOptions,
+        former_nodes: &FormerNodes,
         metadata: &mut ClusterMetadata,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
@@ -162,6 +164,9 @@ impl Target {
         let latest = self.replay_metadata(other, base)?;
         latest.check(timeline, allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
+        if relation != Relation::Concurrent {
+            former_nodes.revoke(metadata, &latest.members, &latest.metadata);
+        }
         match relation {
             Relation::Successor => metadata.carry_permissions(&latest.metadata),
             _ if !metadata.allows_more_than(&latest.metadata) => {}

@@ -327,7 +327,7 @@ fn a_later_cluster_passes_on_its_withdrawals_only_as_a_declared_successor() {
     cluster.back_up(&target).unwrap();
     let carry = |successors: &[String], rehearsals: &[String]| {
         let (successors, rehearsals) = (successors.to_vec(), rehearsals.to_vec());
-        let options = CarryOptions { allows_missing: true, successors, rehearsals };
+        let options = CarryOptions { allows_missing: true, successors, rehearsals, members: None };
         target.carry_withdrawals(&mut target.recover(revision(2), &RECOVERY).unwrap(), &options)
     };
     let later = [cluster.timeline.to_string()];

@@ -336,10 +336,12 @@ pub(crate) fn restore_member(
     let gap = args.gap();
     let owner = DirOwner::of(data);
     let reservation = reserve();
-    let restored = open(&args.file, &args.point, settings, &reservation).and_then(|backup| {
+    let configured = (!args.members_from_backup).then_some(&*settings.members);
+    let opened = open(&args.file, &args.point, configured, settings, &reservation);
+    let restored = opened.and_then(|backup| {
         members::print_differences(&backup, settings, args.members_from_backup);
         let voters = backup.members(settings).voters;
-        let members = if args.members_from_backup { &voters } else { &settings.members };
+        let members = configured.unwrap_or(&voters);
         let note = members_note(&backup, settings, members);
         let (about, status) = (backup.about.clone(), || format!("restoring {}", data.display()));
         let first = with_progress(status, || init(backup, gap));
@@ -419,16 +421,18 @@ fn restore_failure(error: startup::Error, args: &RestoreArgs, settings: &Setting
 }
 
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
-/// Long values wait on the file system of the new data directory.
+/// Long values wait on the file system of the new data directory. `members` is the member list
+/// that replaces the backup's voters, if any.
 pub(crate) fn open(
     source: &Path,
     flags: &PointFlags,
+    members: Option<&[Member]>,
     limits: &Settings,
     reservation: &Reservation,
 ) -> Result<Backup> {
     let scratch = Scratch::Files(reservation.dir().to_owned());
     if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
-        return target::recover(source, flags, limits, scratch, reservation);
+        return target::recover(source, flags, members, limits, scratch, reservation);
     }
     let status = || format!("reading {}", source.display());
     let backup = with_progress(status, || Backup::open_local(source, flags, &scratch));

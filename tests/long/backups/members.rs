@@ -183,28 +183,74 @@ fn a_token_cluster_is_restored_by_either_procedure_but_only_once() {
     assert_contains(&run(&other, &format!("timeout 60 {line}")).1, "refusing to restore n2");
 }
 
+/// Enables backups to `../backups`, and returns a revision that precedes all further changes.
+fn mark_recovery_point(cluster: &FileCluster) -> String {
+    cluster.ok(ADMIN, "mkdir ../backups && quicraft backup enable $(realpath ../backups)");
+    cluster.until(ADMIN, "quicraft backup now", "");
+    let revision = cluster.ok(ADMIN, "quicraft put earlier value");
+    cluster.ok(ADMIN, "quicraft put later value");
+    revision.trim().to_owned()
+}
+
+fn remove_n2_and_stop(cluster: &mut FileCluster, last_step: &str) {
+    cluster.until_healthy(&[1, 2]);
+    cluster.until(ADMIN, "quicraft member remove n2", "");
+    cluster.until_healthy(&[1]);
+    cluster.until(ADMIN, &format!("quicraft {last_step}"), "");
+    cluster.nodes.clear();
+}
+
+/// Restores n1 with this command, and tries to add n2 with its old certificate.
+fn assert_n2_stays_out(cluster: &mut FileCluster, restore: &str) {
+    let output = cluster.ok(1, &format!("rm -r data && {restore}"));
+    assert_contains(&output, "the certificates of n2 are revoked");
+    cluster.start_all(&[1]);
+    cluster.until_healthy(&[1]);
+    let rejoin = "! timeout 60 quicraft node --join 10.0.0.1:7001 --rejoin";
+    assert_contains(&cluster.ok(2, rejoin), "revoked");
+}
+
 #[test]
 fn a_node_that_was_removed_after_the_recovery_point_stays_out() {
     // The removal is first only in the archive, and then in a full backup.
     for last_step in ["backup disable", "backup now"] {
         let mut cluster = FileCluster::bootstrap(&[1]);
-        cluster.ok(ADMIN, "mkdir ../backups && quicraft backup enable $(realpath ../backups)");
-        cluster.until(ADMIN, "quicraft backup now", "");
-        let revision = cluster.ok(ADMIN, "quicraft put earlier value");
-        cluster.ok(ADMIN, "quicraft put later value");
+        let revision = mark_recovery_point(&cluster);
         cluster.join(2);
-        cluster.until_healthy(&[1, 2]);
-        cluster.until(ADMIN, "quicraft member remove n2", "");
-        cluster.until_healthy(&[1]);
-        cluster.until(ADMIN, &format!("quicraft {last_step}"), "");
-        cluster.nodes.clear();
-
+        remove_n2_and_stop(&mut cluster, last_step);
         let restore = format!("quicraft snapshot restore ../backups --revision {revision}");
-        let output = cluster.ok(1, &format!("rm -r data && {}", restore.trim()));
-        assert_contains(&output, "the certificates of n2 are revoked");
-        cluster.start_all(&[1]);
-        cluster.until_healthy(&[1]);
-        let rejoin = "! timeout 60 quicraft node --join 10.0.0.1:7001 --rejoin";
-        assert_contains(&cluster.ok(2, rejoin), "revoked");
+        assert_n2_stays_out(&mut cluster, &restore);
     }
+}
+
+#[test]
+fn a_removed_voter_stays_out_unless_it_is_restored() {
+    let mut cluster = FileCluster::bootstrap(&[1, 2]);
+    let revision = mark_recovery_point(&cluster);
+    // This certificate is newer than the recovery point.
+    cluster.ok(ADMIN, "rm certs/n2.*");
+    cluster.configure(2, &[1, 2]);
+    remove_n2_and_stop(&mut cluster, "backup now");
+
+    let restore = format!("quicraft snapshot restore ../backups --revision {revision}");
+    let output = cluster.ok(1, &format!("rm -r data && {restore}"));
+    assert!(!output.contains("are revoked"), "{output}");
+    cluster.configure(1, &[1]);
+    assert_n2_stays_out(&mut cluster, &restore);
+}
+
+#[test]
+fn a_node_that_a_successor_has_removed_stays_out() {
+    let mut cluster = FileCluster::bootstrap(&[1]);
+    let revision = mark_recovery_point(&cluster);
+    cluster.until(ADMIN, "quicraft backup now", "");
+    cluster.nodes.clear();
+    let timeline = cluster.ok(ADMIN, "ls -d ../backups/*");
+    let restore = format!("quicraft snapshot restore {} --revision {revision}", timeline.trim());
+    cluster.ok(1, &format!("rm -r data && {restore}"));
+    cluster.start_all(&[1]);
+    cluster.until(ADMIN, "quicraft backup enable $(realpath ../backups)", "");
+    cluster.join(2);
+    remove_n2_and_stop(&mut cluster, "backup now");
+    assert_n2_stays_out(&mut cluster, &restore);
 }

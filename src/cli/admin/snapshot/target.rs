@@ -13,7 +13,7 @@ use crate::cli::console::{
 };
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
-use crate::server::Settings;
+use crate::server::{Member, Settings};
 use crate::startup::{Backup, Reservation};
 use crate::store::{self, Scratch, snapshot::Label};
 use crate::unix_time::unix_ms;
@@ -23,6 +23,7 @@ use crate::unix_time::unix_ms;
 pub(super) fn recover(
     source: &str,
     flags: &PointFlags,
+    members: Option<&[Member]>,
     limits: &Settings,
     scratch: Scratch,
     reservation: &Reservation,
@@ -71,6 +72,7 @@ pub(super) fn recover(
         allows_missing: flags.allow_missing_withdrawals,
         successors: flags.successor.clone(),
         rehearsals: flags.rehearsal.clone(),
+        members: members.map(|all| all.iter().map(|member| member.name.clone()).collect()),
     };
     let recover = || {
         let mut recovered = target.recover(wanted, &options)?;
