@@ -82,4 +82,5 @@ async def measure(cluster: Cluster) -> Figures:
         "median restart, s": statistics.median(times),
         "worst restart, s": max(times),
         "peak memory of a restart, MiB": max(peaks),
+        "updates before the last restart": updates.total,
     }
