@@ -110,7 +110,7 @@ impl Name {
             Name::DiskNearlyFull => ("disk_nearly_full", "alerts/DiskNearlyFull.md"),
             Name::StoreFull => ("store_full", "alerts/StoreNearlyFull.md"),
             Name::StoreNearlyFull => ("store_nearly_full", "alerts/StoreNearlyFull.md"),
-            Name::TooSmall => ("too_small", "membership-rules.md#a-member-is-too-small"),
+            Name::TooSmall => ("too_small", "recover.md#the-store-is-full"),
             Name::SnapshotFails => ("snapshot_fails", "alerts/DiskNearlyFull.md"),
             Name::ValuesUnreadable => ("values_unreadable", "recover.md#values-are-unreadable"),
             Name::CertificateExpired => ("certificate_expired", "recover.md#certificates-expire"),

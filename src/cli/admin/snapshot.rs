@@ -113,7 +113,7 @@ pub(crate) enum SnapshotCommand {
 #[derive(Clone, Debug, Args)]
 #[command(mut_args(hide_node_setting))]
 pub(crate) struct RestoreArgs {
-    /// Snapshot to restore, or - for standard input
+    /// Backup file, backup target, data directory of a stopped node, or - for standard input
     #[arg(value_name = "FILE|-")]
     pub(crate) file: PathBuf,
     /// Number of revisions to skip. With the default, the first revision is derived from the

@@ -49,7 +49,8 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
     let reference = args.reference.as_deref().unwrap_or(CONTENTS);
     let text = look_up(reference).ok_or_else(|| {
         Failure::usage(format!(
-            "the manual has no page or section {}: `quicraft manual` lists the pages",
+            "the manual has no page or section {}: `quicraft manual` lists the pages, and \
+             `quicraft manual --search TERM` searches them",
             terminal_text(reference.as_bytes())
         ))
     })?;
