@@ -2,10 +2,8 @@
 //! point.
 //!
 //! A restored cluster blocks no names, and revokes only the node certificates that precede its
-//! state. Later removals therefore become revocations. A voter of the recovery point is exempt if
-//! the operator restores it.
-
-use std::sync::Arc;
+//! state. Later removals therefore become revocations, except for a voter of the recovery point
+//! that the operator restores. Later revocations apply to such a voter too.
 
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations, revocation_of};
 use crate::raft::Membership;
@@ -22,45 +20,48 @@ pub(super) struct DatedMembership {
 pub(super) struct FormerNodes {
     /// The membership at the recovery point.
     recovered: Membership,
-    exempt: Vec<String>,
+    /// The voters of that membership that are members of the new cluster.
+    restored: Vec<String>,
 }
 
 impl FormerNodes {
-    /// `restored` has the names of the new cluster's members, unless they are the recovered voters.
-    pub(super) fn new(recovered: Membership, restored: Option<&[String]>) -> FormerNodes {
+    /// `members` has the names of the new cluster's members, unless they are the recovered voters.
+    pub(super) fn new(recovered: Membership, members: Option<&[String]>) -> FormerNodes {
         let voters = recovered.voters.iter().filter_map(|id| recovered.name_of(*id));
-        let mut exempt: Vec<String> = voters.map(str::to_owned).collect();
-        if let Some(restored) = restored {
-            exempt.retain(|name| restored.contains(name));
+        let mut restored: Vec<String> = voters.map(str::to_owned).collect();
+        if let Some(members) = members {
+            restored.retain(|name| members.contains(name));
         }
-        FormerNodes { recovered, exempt }
+        FormerNodes { recovered, restored }
     }
 
-    /// Adds the removals and node revocations of a later state to the recovered `metadata`.
-    pub(super) fn revoke(
+    /// Whether this voter of the recovery point is a member of the new cluster.
+    pub(super) fn is_restored(&self, name: &String) -> bool {
+        self.restored.contains(name)
+    }
+
+    /// The node revocations that `metadata` lacks, according to a later state and its `members`.
+    pub(super) fn missing_revocations(
         &self,
-        metadata: &mut ClusterMetadata,
-        latest: &DatedMembership,
-        latest_metadata: &ClusterMetadata,
-    ) {
-        let mut later = Revocations::clone(&latest_metadata.enrollment.revocations);
+        metadata: &ClusterMetadata,
+        later: &ClusterMetadata,
+        members: &DatedMembership,
+    ) -> Revocations {
+        let mut all = Revocations::clone(&later.enrollment.revocations);
+        all.retain(|owner, _| owner.is_node && owner.name != ALL_NODES);
         // A name that was blocked at the recovery point may have been added and removed again.
-        let has_grown = latest.membership.last_id > self.recovered.last_id;
-        for name in &latest.membership.fenced {
+        let has_grown = members.membership.last_id > self.recovered.last_id;
+        for name in members.membership.fenced.iter().filter(|name| !self.is_restored(name)) {
             if has_grown || !self.recovered.fenced.contains(name) {
                 let owner = CertificateOwner { is_node: true, name: name.clone() };
-                let before_ms = later.get(&owner).map_or(0, |it| it.before_ms).max(latest.time_ms);
-                later.insert(owner, Revocation { before_ms, until_ms: u64::MAX });
+                let before_ms = all.get(&owner).map_or(0, |it| it.before_ms).max(members.time_ms);
+                all.insert(owner, Revocation { before_ms, until_ms: u64::MAX });
             }
         }
-        later.retain(|owner, _| {
-            owner.is_node && owner.name != ALL_NODES && !self.exempt.contains(&owner.name)
+        all.retain(|owner, new| {
+            let known = revocation_of(&metadata.enrollment.revocations, owner);
+            known.map_or(0, |it| it.before_ms) < new.before_ms
         });
-        let known = Arc::make_mut(&mut metadata.enrollment.revocations);
-        for (owner, new) in later {
-            if revocation_of(known, &owner).map_or(0, |old| old.before_ms) < new.before_ms {
-                known.insert(owner, new);
-            }
-        }
+        all
     }
 }

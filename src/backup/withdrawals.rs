@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
 
 use super::catalog::Listing;
 use super::error::Error;
@@ -82,7 +83,8 @@ impl Target {
         metadata.carry_permissions(&latest.metadata);
         let membership = meta.decoded_membership().unwrap_or_default();
         let former_nodes = FormerNodes::new(membership, options.members.as_deref());
-        former_nodes.revoke(&mut metadata, &latest.members, &latest.metadata);
+        let nodes = former_nodes.missing_revocations(&metadata, &latest.metadata, &latest.members);
+        Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
@@ -164,8 +166,18 @@ impl Target {
         let latest = self.replay_metadata(other, base)?;
         latest.check(timeline, allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
-        if relation != Relation::Concurrent {
-            former_nodes.revoke(metadata, &latest.members, &latest.metadata);
+        let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
+        for (owner, revocation) in nodes {
+            // A rehearsal on other machines revokes the certificates of the real members.
+            if relation != Relation::Successor && former_nodes.is_restored(&owner.name) {
+                warnings.push(format!(
+                    "{timeline} has revoked certificates of {}, which remain valid. Unless it was \
+                     a rehearsal, restore with --successor {timeline}",
+                    owner.name
+                ));
+            } else {
+                Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
+            }
         }
         match relation {
             Relation::Successor => metadata.carry_permissions(&latest.metadata),

@@ -56,7 +56,8 @@ impl RestoreFlags {
 impl Request<'_> {
     /// Opens the backup, and checks that it fits in the memory of a node with these settings.
     pub(super) fn open(&self, limits: &Settings, reservation: &Reservation) -> Result<Backup> {
-        let backup = snapshot::open(self.source, self.point, None, limits, reservation)?;
+        // No node keeps its certificate.
+        let backup = snapshot::open(self.source, self.point, Some(&[]), limits, reservation)?;
         let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
         if needed > available {

@@ -11,6 +11,7 @@ use super::file_cluster::{ADMIN, FileCluster, assert_contains};
 
 const PAGE: &str = include_str!("../../../docs/restore.md");
 const RESTORE: &str = "quicraft snapshot restore ../cluster.snap";
+const N2_REVOKED: &str = "the certificates of n2 are revoked";
 
 /// Runs the manual's steps on these stopped nodes, and returns the output of each restore.
 fn restore_as_documented(machines: &Machines, numbers: &[usize]) -> Vec<String> {
@@ -203,9 +204,13 @@ fn remove_n2_and_stop(cluster: &mut FileCluster, last_step: &str) {
 /// Restores n1 with this command, and tries to add n2 with its old certificate.
 fn assert_n2_stays_out(cluster: &mut FileCluster, restore: &str) {
     let output = cluster.ok(1, &format!("rm -r data && {restore}"));
-    assert_contains(&output, "the certificates of n2 are revoked");
+    assert_contains(&output, N2_REVOKED);
     cluster.start_all(&[1]);
     cluster.until_healthy(&[1]);
+    assert_n2_cannot_join(cluster);
+}
+
+fn assert_n2_cannot_join(cluster: &FileCluster) {
     let rejoin = "! timeout 60 quicraft node --join 10.0.0.1:7001 --rejoin";
     assert_contains(&cluster.ok(2, rejoin), "revoked");
 }
@@ -224,19 +229,35 @@ fn a_node_that_was_removed_after_the_recovery_point_stays_out() {
 }
 
 #[test]
-fn a_removed_voter_stays_out_unless_it_is_restored() {
-    let mut cluster = FileCluster::bootstrap(&[1, 2]);
-    let revision = mark_recovery_point(&cluster);
-    // This certificate is newer than the recovery point.
-    cluster.ok(ADMIN, "rm certs/n2.*");
-    cluster.configure(2, &[1, 2]);
-    remove_n2_and_stop(&mut cluster, "backup now");
+fn a_removed_voter_stays_out_if_it_is_omitted_or_was_revoked() {
+    for is_revoked in [false, true] {
+        let mut cluster = FileCluster::bootstrap(&[1, 2, 3]);
+        let revision = mark_recovery_point(&cluster);
+        // This certificate is newer than the recovery point.
+        cluster.ok(ADMIN, "rm certs/n2.*");
+        cluster.configure(2, &[1, 2, 3]);
+        cluster.until(ADMIN, "quicraft member remove n2", "");
+        cluster.until_healthy(&[1, 3]);
+        if is_revoked {
+            cluster.ok(ADMIN, "quicraft cert revoke n2 --node");
+        }
+        cluster.until(ADMIN, "quicraft backup now", "");
+        cluster.nodes.clear();
 
-    let restore = format!("quicraft snapshot restore ../backups --revision {revision}");
-    let output = cluster.ok(1, &format!("rm -r data && {restore}"));
-    assert!(!output.contains("are revoked"), "{output}");
-    cluster.configure(1, &[1]);
-    assert_n2_stays_out(&mut cluster, &restore);
+        let restore =
+            format!("rm -r data && quicraft snapshot restore ../backups --revision {revision}");
+        for number in [1, 3] {
+            let output = cluster.ok(number, &restore);
+            assert_eq!(output.contains(N2_REVOKED), is_revoked, "{output}");
+            if !is_revoked {
+                cluster.configure(number, &[1, 3]);
+                assert_contains(&cluster.ok(number, &restore), N2_REVOKED);
+            }
+        }
+        cluster.start_all(&[1, 3]);
+        cluster.until(ADMIN, "quicraft put restored value", "");
+        assert_n2_cannot_join(&cluster);
+    }
 }
 
 #[test]
