@@ -88,8 +88,10 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
     let old = store.preview(options.identity.cluster);
     let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
     new.last_member_id = known_membership(settings).last_id;
-    // As in etcd, the survivor keeps its member ID, although its node ID may change.
-    new.rebase.etcd_ids = old.metadata.etcd_ids.as_ref().map(|ids| {
+    // As in etcd, the survivor keeps its member ID, although its node ID may change. A young
+    // cluster may not have replicated its IDs yet.
+    let initial_ids = settings.etcd_member.as_ref().and_then(|member| member.etcd_ids.as_ref());
+    new.rebase.etcd_ids = old.metadata.etcd_ids.as_deref().or(initial_ids).map(|ids| {
         let members = new.members.keys().map(|node| (node.0, ids.member(old_id))).collect();
         EtcdIds { cluster: ids.cluster, members }
     });
