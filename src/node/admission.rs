@@ -208,6 +208,11 @@ impl Admission {
         all.into_iter().flatten().all(|known| known.fenced.contains(name))
     }
 
+    /// The names of the removed members, according to the latest membership.
+    pub fn fenced_names(&self) -> Vec<String> {
+        self.latest.fenced.iter().cloned().collect()
+    }
+
     /// The name of a member, if a known membership has it.
     pub fn name_of(&self, id: NodeId) -> Option<&str> {
         self.roster().membership_of(id)?.name_of(id)

@@ -31,6 +31,8 @@ pub(crate) fn known_owners(service: &Service) -> KnownOwners {
         let name = token.used_by.clone().or_else(|| token.name.clone())?;
         Some(CertificateOwner { is_node: token.role.is_none(), name })
     }));
+    let removed = service.membership.fenced_names().into_iter();
+    owners.extend(removed.map(|name| CertificateOwner { is_node: true, name }));
     KnownOwners { owners, tokens }
 }
 

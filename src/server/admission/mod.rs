@@ -190,6 +190,11 @@ impl AdmissionState {
         }
     }
 
+    /// The names of the removed members.
+    pub fn fenced_names(&self) -> Vec<String> {
+        self.admission.borrow().fenced_names()
+    }
+
     /// Whether `who` has the name of a removed member. Always false for a client.
     pub fn is_fenced(&self, who: &IdentityKind) -> bool {
         matches!(who, IdentityKind::Node { name } if self.admission.borrow().is_fenced(name))

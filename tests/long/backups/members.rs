@@ -239,7 +239,8 @@ fn a_removed_voter_stays_out_if_it_is_omitted_or_was_revoked() {
         cluster.until(ADMIN, "quicraft member remove n2", "");
         cluster.until_healthy(&[1, 3]);
         if is_revoked {
-            cluster.ok(ADMIN, "quicraft cert revoke n2 --node");
+            let output = cluster.ok(ADMIN, "rm certs/n2.* && quicraft cert revoke n2 --node");
+            assert_contains(&output, "revoked all existing certificates of n2");
         }
         cluster.until(ADMIN, "quicraft backup now", "");
         cluster.nodes.clear();
