@@ -121,6 +121,9 @@ impl NodeRestore {
         if let Some(old_ca) = old_ca {
             let dir = old_ca.from.as_ref().unwrap_or(&settings.certs);
             server::check_ca_not_dropped(dir, &backup.about.metadata)?;
+            if !certificates::can_issue(dir) {
+                same_ca::check_not_revoked(settings, &backup.about)?;
+            }
         }
         let restored = recorded(&settings.data, &self.arguments, || {
             certificates::create(settings, old_ca.as_ref())?;

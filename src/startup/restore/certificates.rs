@@ -108,10 +108,15 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
     Ok(())
 }
 
+/// Whether this directory has the key of a CA. Without one, the node keeps its certificate.
+pub(super) fn can_issue(certs: &Path) -> bool {
+    has_signer(certs) || certs.join(CA_KEY_FILE).exists()
+}
+
 /// Issues a new certificate to the node, and one to an administrator unless there is a usable one.
 fn issue_certificates(settings: &Settings, has_old_ca: bool) -> Result {
     let Settings { certs, name, members, certificate_life, .. } = settings;
-    if !has_signer(certs) && !certs.join(CA_KEY_FILE).exists() {
+    if !can_issue(certs) {
         return Ok(());
     }
     first_start::remember_signer(certs);

@@ -38,6 +38,18 @@ pub(super) async fn check(
             saved.advice(name)
         )));
     }
+    check_not_revoked(settings, backup)?;
+    server::distrust_dropped_cas(std::slice::from_ref(settings), &backup.metadata)?;
+    Ok(())
+}
+
+/// Fails if the backup's cluster has revoked the node's certificate.
+pub(super) fn check_not_revoked(settings: &Settings, backup: &Preview) -> Result {
+    let credentials = server::load_credentials(settings)?;
+    if backup.cluster != pki::cluster_id(&credentials.identity().cluster) {
+        return Ok(());
+    }
+    let name = &settings.name;
     let owner = credentials.identity().owner();
     let revocation = revocation_of(&backup.metadata.enrollment.revocations, &owner);
     if revocation.is_some_and(|it| it.covers(credentials.certificate().earliest_issue_ms())) {
@@ -46,7 +58,6 @@ pub(super) async fn check(
              {name} --new-key` on the machine that has ca.key, and copy both files to {name}"
         )));
     }
-    server::distrust_dropped_cas(std::slice::from_ref(settings), &backup.metadata)?;
     Ok(())
 }
 
