@@ -82,7 +82,8 @@ impl Target {
         metadata.carry_revocations(&latest.metadata);
         metadata.carry_permissions(&latest.metadata);
         let membership = meta.decoded_membership().unwrap_or_default();
-        let former_nodes = FormerNodes::new(membership, options.members.as_deref());
+        let former_nodes =
+            FormerNodes::new(membership, &latest.members.membership, options.members.as_deref());
         let nodes = former_nodes.missing_revocations(&metadata, &latest.metadata, &latest.members);
         Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
         // The certificates that were issued later are still accepted.
@@ -167,17 +168,26 @@ impl Target {
         latest.check(timeline, allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
+        let mut ignored = Vec::new();
         for (owner, revocation) in nodes {
             // A rehearsal on other machines revokes the certificates of the real members.
-            if relation != Relation::Successor && former_nodes.is_restored(&owner.name) {
-                warnings.push(format!(
-                    "{timeline} has revoked certificates of {}, which remain valid. Unless it was \
-                     a rehearsal, restore with --successor {timeline}",
-                    owner.name
-                ));
-            } else {
+            let is_adopted = match relation {
+                Relation::Successor => true,
+                Relation::Unknown => !former_nodes.is_restored(&owner.name),
+                Relation::Concurrent => false,
+            };
+            if is_adopted {
                 Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
+            } else {
+                ignored.push(owner.name);
             }
+        }
+        if !ignored.is_empty() {
+            warnings.push(format!(
+                "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless \
+                 it was a rehearsal, restore with --successor {timeline}",
+                ignored.join(", ")
+            ));
         }
         match relation {
             Relation::Successor => metadata.carry_permissions(&latest.metadata),

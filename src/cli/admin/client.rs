@@ -292,7 +292,7 @@ async fn query_since<T: DeserializeOwned>(
 /// Reports a withdrawal that a restore has carried forward.
 pub(crate) fn print_withdrawal(withdrawal: &Withdrawal) {
     let text = match withdrawal {
-        Withdrawal::Certificates(name) => format!("the certificates of {name} are revoked"),
+        Withdrawal::Certificates(name) => format!("earlier certificates of {name} are revoked"),
         Withdrawal::Authority(id) => format!("CA {id} is dropped"),
         Withdrawal::Authentication => "etcd authentication is enabled".to_owned(),
         Withdrawal::User(name) => format!("the etcd user {name:?} is deleted"),

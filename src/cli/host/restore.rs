@@ -56,7 +56,7 @@ impl RestoreFlags {
 impl Request<'_> {
     /// Opens the backup, and checks that it fits in the memory of a node with these settings.
     pub(super) fn open(&self, limits: &Settings, reservation: &Reservation) -> Result<Backup> {
-        // No node keeps its certificate.
+        // The new cluster inherits none of the old members.
         let backup = snapshot::open(self.source, self.point, Some(&[]), limits, reservation)?;
         let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);

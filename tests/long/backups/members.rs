@@ -11,7 +11,7 @@ use super::file_cluster::{ADMIN, FileCluster, assert_contains};
 
 const PAGE: &str = include_str!("../../../docs/restore.md");
 const RESTORE: &str = "quicraft snapshot restore ../cluster.snap";
-const N2_REVOKED: &str = "the certificates of n2 are revoked";
+const N2_REVOKED: &str = "earlier certificates of n2 are revoked";
 
 /// Runs the manual's steps on these stopped nodes, and returns the output of each restore.
 fn restore_as_documented(machines: &Machines, numbers: &[usize]) -> Vec<String> {
@@ -250,13 +250,20 @@ fn a_removed_voter_stays_out_if_it_is_omitted_or_was_revoked() {
         for number in [1, 3] {
             let output = cluster.ok(number, &restore);
             assert_eq!(output.contains(N2_REVOKED), is_revoked, "{output}");
-            if !is_revoked {
-                cluster.configure(number, &[1, 3]);
-                assert_contains(&cluster.ok(number, &restore), N2_REVOKED);
+            cluster.configure(number, &[1, 3]);
+            assert_contains(&cluster.ok(number, &restore), N2_REVOKED);
+        }
+        if is_revoked {
+            for command in ["snapshot restore", "node --new --restore"] {
+                let line =
+                    format!("timeout 60 quicraft {command} ../backups --revision {revision}");
+                let output = cluster.refused(2, &format!("rm -rf data && {line}"));
+                assert_contains(&output, "has revoked this certificate of n2");
             }
+            cluster.ok(2, "rm -rf data");
         }
         cluster.start_all(&[1, 3]);
-        cluster.until(ADMIN, "quicraft put restored value", "");
+        cluster.until_healthy(&[1, 3]);
         assert_n2_cannot_join(&cluster);
     }
 }
@@ -275,4 +282,26 @@ fn a_node_that_a_successor_has_removed_stays_out() {
     cluster.join(2);
     remove_n2_and_stop(&mut cluster, "backup now");
     assert_n2_stays_out(&mut cluster, &restore);
+}
+
+#[test]
+fn a_voter_that_a_successor_has_left_out_is_revoked_unless_that_was_a_rehearsal() {
+    let mut cluster = FileCluster::bootstrap(&[1, 2]);
+    mark_recovery_point(&cluster);
+    cluster.until(ADMIN, "quicraft backup now", "");
+    cluster.nodes.clear();
+    let original = cluster.ok(ADMIN, "ls ../backups").trim().to_owned();
+    cluster.start(1, "quicraft node --force-new-cluster");
+    cluster.until(ADMIN, "quicraft backup enable $(realpath ../backups)", "");
+    cluster.until(ADMIN, "quicraft backup now", "");
+    cluster.nodes.clear();
+    let later = cluster.ok(ADMIN, &format!("ls ../backups | grep -vxF {original}"));
+    let later = later.trim();
+
+    let restore = format!("rm -rf data && quicraft snapshot restore ../backups/{original}");
+    assert_contains(&cluster.ok(2, &restore), &format!("restore with --successor {later}"));
+    cluster.ok(2, &format!("{restore} --rehearsal {later}"));
+    let restore = format!("{restore} --successor {later}");
+    assert_contains(&cluster.refused(2, &restore), "has revoked this certificate of n2");
+    cluster.ok(1, &restore);
 }
