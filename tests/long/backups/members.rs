@@ -187,8 +187,9 @@ fn a_token_cluster_is_restored_by_either_procedure_but_only_once() {
 /// Enables backups to `../backups`, and returns a revision that precedes all further changes.
 fn mark_recovery_point(cluster: &FileCluster) -> String {
     cluster.ok(ADMIN, "mkdir ../backups && quicraft backup enable $(realpath ../backups)");
-    cluster.until(ADMIN, "quicraft backup now", "");
     let revision = cluster.ok(ADMIN, "quicraft put earlier value");
+    // The nodes may be killed before they have archived that revision.
+    cluster.until(ADMIN, "quicraft backup now", "");
     cluster.ok(ADMIN, "quicraft put later value");
     revision.trim().to_owned()
 }
