@@ -29,8 +29,12 @@ def run_scenarios(options: Options, work: Path) -> None:
         stores["etcd"] = [options.etcd or build_etcd("etcd")]
     results = Results.start({name: run([it[0], "--version"]) for name, it in stores.items()})
     report.print_header(results.versions)
+    # The order alternates, so that no store always runs first.
+    order: list[str] = []
+    for number in range(options.rounds):
+        order.extend(reversed(stores) if number % 2 else stores)
     for name in options.only:
-        for store in [*stores] * options.rounds:
+        for store in order:
             figures = asyncio.run(measure(options, SCENARIOS[name], stores[store], work))
             report.print_progress(f"{name}, {store}", figures)
             results.add(name, f"`{name}`", store, figures)
