@@ -2,7 +2,7 @@
 //!
 //! The first write to an allocated block changes file system metadata, which costs a second device
 //! flush. Zeroing the block beforehand avoids that, but writes it twice. Blocks are therefore
-//! zeroed only ahead of appends that are smaller than the journal write that they would cause.
+//! zeroed only while most appends are smaller than the journal write that each would cause.
 //!
 //! Old segments are not recycled instead: recovery tells a torn write from corruption by the
 //! sectors that are still zero (see `scan.rs`).
@@ -30,6 +30,8 @@ pub(super) struct ActiveSegment {
     pub(super) blocks: AlignedBuffer,
     /// The offset up to which zeros have been written.
     zeroed: u64,
+    /// One bit for each of the last eight appends, which is set if the append was large.
+    large_appends: u8,
 }
 
 impl ActiveSegment {
@@ -43,7 +45,18 @@ impl ActiveSegment {
     ) -> ActiveSegment {
         let BlankSegment { file, map, bytes, zeroed, .. } = blank;
         let buffer = Vec::new();
-        ActiveSegment { seq, bytes, codec, file, map, end, buffer, blocks, zeroed }
+        ActiveSegment {
+            seq,
+            bytes,
+            codec,
+            file,
+            map,
+            end,
+            buffer,
+            blocks,
+            zeroed,
+            large_appends: 0,
+        }
     }
 
     /// Whether `bytes` more bytes fit in the segment.
@@ -82,11 +95,15 @@ impl ActiveSegment {
 
     /// Writes zeros ahead of the records in a segment that was not zeroed completely, so that only
     /// one append in many changes file system metadata. A large write amortizes that cost itself.
+    /// A small append among large ones gets no zeros, because those would fill most of the blocks.
     fn zero_ahead(&mut self) -> disk::Result<()> {
+        let is_large = self.buffer.len() >= LARGE_APPEND_BYTES;
+        self.large_appends = (self.large_appends << 1) | u8::from(is_large);
+        let are_small = !is_large && self.large_appends.count_ones() <= LARGE_APPENDS_MAX;
         // The block that contains `end` holds durable records.
         let from = self.zeroed.max(self.end.next_multiple_of(BLOCK_BYTES) as u64);
         let needed = (self.end + self.buffer.len()).next_multiple_of(BLOCK_BYTES) as u64;
-        if needed > from && self.buffer.len() < LARGE_APPEND_BYTES {
+        if needed > from && are_small {
             let to = needed.max(from + ZERO_AHEAD_BYTES).min(self.bytes);
             self.file.write_zeros(from..to)?;
             self.zeroed = to;
@@ -120,3 +137,5 @@ pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;
 const ZERO_AHEAD_BYTES: u64 = 256 << 10;
 /// The size from which an append is written to blocks that have not been zeroed.
 const LARGE_APPEND_BYTES: usize = 12 << 10;
+/// Nothing is zeroed while more than this many of the last eight appends were large.
+const LARGE_APPENDS_MAX: u32 = 3;

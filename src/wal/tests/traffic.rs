@@ -51,6 +51,21 @@ fn only_small_appends_are_preceded_by_zeros() {
     });
 }
 
+#[test]
+fn mixed_appends_are_preceded_by_zeros_only_if_most_are_small() {
+    for_each_io(|io| {
+        let Some((_dir, mut rig)) = open_counted(io) else { return };
+        let mixed: u64 =
+            (0..12).map(|_| traffic(&mut rig, 4, 64 << 10) + traffic(&mut rig, 1, 5000)).sum();
+        assert!(mixed < 5 << 20, "{io:?}: {mixed} bytes for 3 MiB of mostly large appends");
+        let mixed: u64 =
+            (0..48).map(|_| traffic(&mut rig, 1, 64 << 10) + traffic(&mut rig, 3, 100)).sum();
+        assert!(mixed > 6 << 20, "{io:?}: {mixed} bytes for 3 MiB of mostly small appends");
+        let before = rig.contents();
+        assert!(rig.reopen().contents() == before);
+    });
+}
+
 /// Readahead would bring the evicted pages back as large folios.
 #[test]
 fn a_mapped_append_writes_only_its_own_pages_after_they_were_evicted() {
@@ -61,8 +76,8 @@ fn a_mapped_append_writes_only_its_own_pages_after_they_were_evicted() {
     let active = dir.path().join(rig.files(".wal").pop().unwrap());
     OsDisk.open(&active).unwrap().drop_cache().unwrap();
     traffic(&mut rig, 15, 120 << 10);
-    // The first small append also writes zeros.
-    traffic(&mut rig, 1, 5000);
+    // One of the first small appends also writes zeros.
+    traffic(&mut rig, 8, 5000);
     let small = traffic(&mut rig, 50, 500);
     assert!(small < 50 * 8192, "{small} bytes for 50 small appends");
     let before = rig.contents();
