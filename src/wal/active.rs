@@ -103,7 +103,8 @@ impl ActiveSegment {
         // The block that contains `end` holds durable records.
         let from = self.zeroed.max(self.end.next_multiple_of(BLOCK_BYTES) as u64);
         let needed = (self.end + self.buffer.len()).next_multiple_of(BLOCK_BYTES) as u64;
-        if needed > from && are_small {
+        // Zeros would extend a truncated file, and so prevent the SIGBUS that stops the node.
+        if needed > from && are_small && self.file.bytes()? >= self.bytes {
             let to = needed.max(from + ZERO_AHEAD_BYTES).min(self.bytes);
             self.file.write_zeros(from..to)?;
             self.zeroed = to;

@@ -307,13 +307,19 @@ async fn offline_tools_dump_verify_and_salvage_a_wal(mode: Bootstrap) {
 }
 
 async fn truncating_a_mapped_segment_stops_the_node_with_an_error(mode: Bootstrap) {
+    check_truncation_after_a_put(mode, 1).await;
+    // This value fills the zeroed blocks, so the next append is preceded by zeros.
+    check_truncation_after_a_put(mode, 300_000).await;
+}
+
+async fn check_truncation_after_a_put(mode: Bootstrap, value_bytes: usize) {
     let mut cluster = Cluster::builder()
         .mode(mode)
-        .settings("segment = \"64KiB\"\nlog_io = \"map\"\nlog_format = \"json\"\n")
+        .settings("log_io = \"map\"\nlog_format = \"json\"\n")
         .start()
         .await;
     let client = cluster.client().await;
-    client.put("k", "v").await.unwrap();
+    client.put("k", incompressible(value_bytes)).await.unwrap();
     let active = files(&cluster, 0, "wal").pop().unwrap();
     fs::File::options().write(true).open(active).unwrap().set_len(4096).unwrap();
     let writer = tokio::spawn(async move { client.put("k", incompressible(9000)).await });
