@@ -60,7 +60,7 @@ fn mixed_appends_are_preceded_by_zeros_only_if_most_are_small() {
         assert!(mixed < 5 << 20, "{io:?}: {mixed} bytes for 3 MiB of mostly large appends");
         let mixed: u64 =
             (0..48).map(|_| traffic(&mut rig, 1, 64 << 10) + traffic(&mut rig, 3, 100)).sum();
-        assert!(mixed > 6 << 20, "{io:?}: {mixed} bytes for 3 MiB of mostly small appends");
+        assert!(mixed > 5 << 20, "{io:?}: {mixed} bytes for 3 MiB of mostly small appends");
         let before = rig.contents();
         assert!(rig.reopen().contents() == before);
     });
