@@ -1,6 +1,7 @@
 //! `quicraft manual`: prints and searches the manual, which is compiled into the binary so that the
 //! references in messages work on a machine that has nothing else.
 
+mod commands;
 mod moved;
 
 use std::cmp::Reverse;
@@ -14,8 +15,8 @@ use super::output::{print_line, terminal_text};
 /// Arguments of `quicraft manual`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ManualArgs {
-    /// A page such as backup.md, a section such as restore.md#after-a-restore, or a heading such as
-    /// scan. Without it, the table of contents is printed
+    /// A page such as backup.md, a section such as restore.md#after-a-restore, or a heading or
+    /// command such as scan. Without it, the table of contents is printed
     #[arg(value_name = "PAGE[#SECTION]")]
     reference: Option<String>,
     /// List the sections that mention a term, most relevant first
@@ -59,7 +60,15 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
 
 /// The text of a page, or of a section with its subsections.
 fn look_up(reference: &str) -> Option<&'static str> {
-    text_at(reference).or_else(|| moved_text(reference)).or_else(|| section_of_any_page(reference))
+    text_at(reference)
+        .or_else(|| moved_text(reference))
+        .or_else(|| section_of_any_page(reference))
+        .or_else(|| command_text(reference))
+}
+
+fn command_text(command: &str) -> Option<&'static str> {
+    let (_, reference) = commands::SECTIONS.iter().find(|(name, _)| *name == command)?;
+    text_at(reference)
 }
 
 /// The text for a reference whose page or section has moved.
@@ -169,7 +178,10 @@ fn headings(page: &'static str) -> Vec<Heading> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
     use crate::health::Name;
 
     #[test]
@@ -209,6 +221,18 @@ mod tests {
         }
         for reference in ["no-such-topic", "no-such-page.md#scan", "", "#"] {
             assert_eq!(look_up(reference), None, "{reference}");
+        }
+    }
+
+    #[test]
+    fn every_command_leads_to_text_that_mentions_it() {
+        for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
+            let name = command.get_name();
+            assert!(look_up(name).is_some_and(|text| mentions(text, name) > 0), "{name}");
+        }
+        for (name, reference) in commands::SECTIONS {
+            assert!(Cli::command().find_subcommand(name).is_some_and(|it| !it.is_hide_set()));
+            assert_eq!(look_up(name), text_at(reference), "{name}");
         }
     }
 
