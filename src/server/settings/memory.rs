@@ -215,8 +215,12 @@ mod tests {
         row("Unread native responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
         row("Working memory, MiB", |budget| budget.working_bytes() as u64 >> 20);
         row("Incomplete requests, MiB", |budget| budget.partial_request_bytes() as u64 >> 20);
-        row("etcd clients with a full store, MiB", |it| it.client_bytes(u64::MAX) as u64 >> 20);
-        row("etcd clients with an empty store, MiB", |it| it.client_bytes(0) as u64 >> 20);
+        row("Memory for etcd clients while the store is full, MiB", |it| {
+            it.client_bytes(u64::MAX) as u64 >> 20
+        });
+        row("Memory for etcd clients while the store is empty, MiB", |it| {
+            it.client_bytes(0) as u64 >> 20
+        });
         row("Queued requests, MiB", |budget| budget.queued_request_bytes() as u64 >> 20);
         row("Pending writes, MiB", |budget| budget.pending_write_bytes() as u64 >> 20);
         row("WAL cache, KiB", |budget| budget.log_cache_bytes() as u64 >> 10);
