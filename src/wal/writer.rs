@@ -593,7 +593,7 @@ impl Writer {
     ) -> Result<MovedRecords, Error> {
         self.mark_durable();
         self.unsynced.carried = tail;
-        // Keep the first segment small, because it is zeroed in the write path.
+        // Keep the first segment small, because startup waits for its allocation.
         let preferred_bytes = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
         let op = "create a segment in";
         let path = self.log_dir.dir.clone();

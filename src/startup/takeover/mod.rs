@@ -14,7 +14,8 @@
 //! | Serve | [`crate::server`] | Quicraft | As any node | | `rollback` converts |
 //!
 //! `cli/etcd/supervisor.rs` runs etcd's process, `api::standby` forwards a standby's clients, and
-//! [`crate::migration`] reads and writes etcd's files.
+//! [`crate::migration`] reads and writes etcd's files. `startup::etcd_peer_port` queries etcd's
+//! members, both for a takeover and for the check for an existing cluster.
 
 pub mod etcd_check;
 mod import;
