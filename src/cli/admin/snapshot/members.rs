@@ -50,7 +50,9 @@ pub(crate) fn members_note(backup: &Backup, settings: &Settings, members: &[Memb
     let mut note = match members {
         [only] => format!("The new cluster starts with {} as its only member.", only.name),
         _ => format!(
-            "The new cluster has the members {}: restore each with the same backup and members.",
+            "The new cluster has the members {}: restore each with the same backup and members. \
+             If one no longer exists, see \
+             `quicraft manual restore.md#restore-onto-other-members`.",
             members.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", ")
         ),
     };
