@@ -28,6 +28,8 @@ pub(super) struct Segment {
     pub(super) header: SegmentHeader,
     pub(super) codec: Codec,
     pub(super) bytes: Vec<u8>,
+    /// The number of bytes that were read from the file. The rest of `bytes` is filled with zeros.
+    length: usize,
     /// Whether some pages could not be read. They are filled with [`UNREADABLE`] in `bytes`.
     has_unreadable: bool,
     written_end: OnceLock<usize>,
@@ -108,8 +110,8 @@ impl UnreadSegment {
         let path = self.path.clone();
         let header = self.header;
         let codec = Codec::new(header.salt);
-        let preamble =
-            Segment { path, header, codec, bytes, has_unreadable, written_end: OnceLock::new() };
+        let written_end = OnceLock::new();
+        let preamble = Segment { path, header, codec, bytes, length, has_unreadable, written_end };
         let mut offset = SEGMENT_HEADER_BYTES;
         while let Some((head, _)) = preamble.record(offset) {
             if head.kind == Kind::Position {
@@ -127,11 +129,10 @@ impl UnreadSegment {
     pub(super) fn read(self, memory: Vec<u8>) -> Result<Segment, Error> {
         let UnreadSegment { path, header, file, length, .. } = self;
         let (mut bytes, has_unreadable) = read(&*file, length, memory)?;
-        // The missing end of a truncated file is treated as never written. Any durable records it
-        // held are still reported as missing.
         bytes.resize(header.bytes as usize, 0);
         let codec = Codec::new(header.salt);
-        Ok(Segment { path, header, codec, bytes, has_unreadable, written_end: OnceLock::new() })
+        let written_end = OnceLock::new();
+        Ok(Segment { path, header, codec, bytes, length, has_unreadable, written_end })
     }
 
     /// Whether the segment is large enough to be worth reading on a separate thread.
@@ -192,6 +193,13 @@ impl Segment {
             let last = self.bytes.chunks(PAGE_BYTES).rposition(is_written);
             last.map_or(0, |last| ((last + 1) * PAGE_BYTES).min(self.bytes.len()))
         })
+    }
+
+    /// Whether a truncation has removed part of the record at `offset`, or of the blank header that
+    /// would show that there is no such record. A crash never shortens a preallocated file.
+    pub(super) fn is_truncated_at(&self, offset: usize) -> bool {
+        let bytes = self.record_header(offset).map_or(BLOCK_BYTES, |head| head.record_bytes());
+        self.length < (offset + bytes).min(self.bytes.len())
     }
 
     /// Whether the invalid record at `offset` is a torn write: its header or a sector of its body

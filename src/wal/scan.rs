@@ -9,6 +9,7 @@
 //! | at that offset | verdict |
 //! |---|---|
 //! | `b <= D` | acknowledged records are corrupt: report them and resume at the next valid record |
+//! | the file is truncated there | any number of acknowledged records may be lost: the tail is corrupt |
 //! | only zeros up to the end | clean end |
 //! | header never written (zero), or valid records after it | torn or reordered write: discard from `b` |
 //! | header valid, and a sector of the body never written | torn write: discard from `b` |
@@ -57,11 +58,12 @@ pub(super) struct Scan {
     pub(super) corruptions: Vec<Corruption>,
     /// The trailing records not known to be durable, in order. They are not yet in `replay`.
     pub(super) tail: Vec<TailRecord>,
-    /// Whether corrupt bytes follow the records in `tail`.
+    /// Whether corrupt or missing bytes follow the records in `tail`.
     suspect: bool,
     /// The previous segment's buffer, reused because faulting in new pages costs more than reading.
     buffer: Vec<u8>,
-    /// The path of the last segment, and the offset at which its never-written end starts.
+    /// The path of the last segment, and the offset from which it may be truncated. One blank
+    /// record header precedes that offset, so that a later scan still finds a clean end.
     pub(super) unused: Option<(PathBuf, u64)>,
     /// The number and CRC of the record before the last segment, if that segment has no new data.
     empty_last: Option<(u64, Option<u32>)>,
@@ -372,8 +374,17 @@ impl Scan {
     /// records known to be durable precede `offset`.
     fn classify_end(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
         let expected = self.tail.last().map_or(self.ordinal, |last| last.head.ordinal) + 1;
+        if segment.is_truncated_at(offset) {
+            let reason = format!(
+                "the file was truncated at record {expected}, and may have lost acknowledged \
+                 records"
+            );
+            self.corruptions.push(Corruption::new(&segment.path, offset, reason));
+            self.suspect = true;
+            return Ok(());
+        }
         if offset >= segment.bytes.len() || segment.is_blank_from(offset) {
-            self.unused = Some((segment.path.clone(), offset as u64));
+            self.unused = Some((segment.path.clone(), (offset + BLOCK_BYTES) as u64));
             return Ok(());
         }
         let is_out_of_order = segment.headers_after(offset, expected).next().is_some();

@@ -113,6 +113,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "crash: leader",
     "crash: one node",
     "disk: bit rot",
+    "disk: WAL truncated",
     "disk: early entry corrupted",
     "disk: files lost on a majority",
     "disk: filled",

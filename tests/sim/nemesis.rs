@@ -2,7 +2,8 @@
 //!
 //! Corruption that a node cannot recover from locally is injected into fewer than half of the
 //! nodes, and only into records that later ones attest to be durable, because a corrupt last write
-//! before a crash is indistinguishable from a torn one (`docs/guarantees.md`).
+//! before a crash is indistinguishable from a torn one (`docs/guarantees.md`). A truncation is
+//! always detectable, so it may remove any records.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -42,9 +43,10 @@ enum Fault {
     CloneDisk,
     RollBack,
     RotEarly,
+    TruncateWal,
 }
 
-const FAULTS: [Fault; 27] = [
+const FAULTS: [Fault; 28] = [
     Fault::CrashOne,
     Fault::CrashLeader,
     Fault::CrashAll,
@@ -72,6 +74,7 @@ const FAULTS: [Fault; 27] = [
     Fault::CloneDisk,
     Fault::RollBack,
     Fault::RotEarly,
+    Fault::TruncateWal,
 ];
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -159,6 +162,7 @@ impl World {
             Fault::CloneDisk => self.clone_disk(anyone)?,
             Fault::RollBack => self.roll_back(),
             Fault::RotEarly => self.corrupt_early_entry(anyone)?,
+            Fault::TruncateWal => self.truncate_wal(anyone),
         }
         Ok(())
     }
@@ -234,6 +238,23 @@ impl World {
         let lost = self.hosts.iter().filter(|host| host.is_unreliable()).count();
         let is_spare = self.hosts[node].is_corrupt || lost < (self.options.nodes - 1) / 2;
         self.oracle.is_bootstrapped() && is_spare
+    }
+
+    /// Crashes a node, and truncates its newest WAL segment within the records.
+    fn truncate_wal(&mut self, node: usize) {
+        const SEGMENT_HEADER_BYTES: u64 = 4096;
+        if self.hosts[node].process.is_none() || !self.may_corrupt(node) {
+            return;
+        }
+        self.crash_one(node, "disk: WAL truncated");
+        let host = &mut self.hosts[node];
+        let files = host.disk.files();
+        let newest = files.iter().rfind(|path| path.extension().is_some_and(|e| e == "wal"));
+        host.disk.tamper(newest.expect("a node has a WAL"), |bytes| {
+            let last = bytes.iter().rposition(|byte| *byte != 0).expect("a segment has records");
+            bytes.truncate(self.rng.between(SEGMENT_HEADER_BYTES, last as u64) as usize);
+        });
+        host.is_corrupt = true;
     }
 
     /// Silently corrupts a file on a node's disk.

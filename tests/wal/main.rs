@@ -158,10 +158,13 @@ fn prefixes(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for (index, (path, written)) in subject.files.iter().enumerate() {
+        // Only the blank record header after the last record shows that no record is missing.
+        let is_last_segment = index + 2 == subject.files.len();
+        let needed = if is_last_segment { written.next_multiple_of(64) + 64 } else { *written };
         for length in (half..subject.bytes(index).len()).step_by(test_size(202, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
-                if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };
+                if is_mark || length >= needed { Touched::Nothing } else { Touched::Perhaps };
             subject.check(table.row("a file truncated"), touched, |disk| {
                 disk.tamper(path, |bytes| bytes.truncate(length));
             });

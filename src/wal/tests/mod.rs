@@ -9,6 +9,7 @@ mod repair;
 mod rig;
 mod skipping;
 mod traffic;
+mod truncated;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -29,6 +29,7 @@ test_each_bootstrap! {
 test_each_mode! {
     three_nodes_with_different_corrupt_entries_repair_each_other,
     a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member,
+    a_node_with_a_truncated_wal_waits_for_the_only_complete_copy,
     a_node_recovers_from_files_corrupted_while_it_runs,
     a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command,
     a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer,
@@ -165,6 +166,31 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(mode: Bootstra
     cluster.kill9(0);
     fill(&client, 3).await;
     check(&client, 3).await;
+}
+
+async fn a_node_with_a_truncated_wal_waits_for_the_only_complete_copy(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().size(3).mode(mode).start().await;
+    let client = cluster.client().await;
+    fill_concurrently(&client, 1).await;
+    cluster.converge().await;
+    cluster.kill9(2);
+    fill_concurrently(&client, 2).await;
+    cluster.kill9(1);
+    cluster.kill9(0);
+    let active = files(&cluster, 1, "wal").pop().unwrap();
+    let end = fs::read(&active).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+    fs::File::options().write(true).open(active).unwrap().set_len(end as u64 - 8192).unwrap();
+    let report = cluster.cli(&["log", "verify", "data/n2"]);
+    assert_eq!(report.status.code(), Some(1), "{report:?}");
+
+    cluster.spawn(2);
+    cluster.spawn(1);
+    until("n2 reports the corruption", async || cluster.log(1).contains("corrupt").then_some(()))
+        .await;
+    cluster.spawn(0);
+    until("n2 has rejoined", async || cluster.log(1).contains("as new member 4").then_some(()))
+        .await;
+    check(&client, 2).await;
 }
 
 async fn a_node_recovers_from_files_corrupted_while_it_runs(mode: Bootstrap) {
