@@ -87,12 +87,13 @@ pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Item)) -> Result<
     let mut names = disk.list(dir)?;
     names.retain(|name| parse_name(name).or(parse(name, REPAIR_SUFFIX)).is_some());
     names.sort_unstable();
-    for name in names {
+    for name in &names {
         let path = dir.join(name);
         match UnreadSegment::open(disk, path.clone())? {
             SegmentFile::Segment(segment) => {
                 segment.check_version(false)?;
-                dump_segment(&segment.read(Vec::new())?, visit);
+                let is_last = names.last() == Some(name);
+                dump_segment(&segment.read(Vec::new())?, is_last, visit);
             }
             SegmentFile::BadHeader(reason) => {
                 visit(Item::Corruption(Corruption::new(&path, 0, reason)))
@@ -103,7 +104,7 @@ pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Item)) -> Result<
     Ok(())
 }
 
-fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
+fn dump_segment(segment: &Segment, is_last: bool, visit: &mut dyn FnMut(Item)) {
     let header = &segment.header;
     visit(Item::Segment {
         path: segment.path.clone(),
@@ -140,6 +141,9 @@ fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
         let durable = head.durable;
         visit(Item::Record { offset: offset as u64, ordinal, durable, content });
         offset += head.record_bytes();
+    }
+    if is_last && offset < segment.bytes.len() && segment.is_truncated_at(offset) {
+        visit(Item::Corruption(Corruption::new(&segment.path, offset, "the file was truncated")));
     }
 }
 

@@ -128,6 +128,8 @@ impl UnreadSegment {
     /// Disk errors other than unreadable sectors.
     pub(super) fn read(self, memory: Vec<u8>) -> Result<Segment, Error> {
         let UnreadSegment { path, header, file, length, .. } = self;
+        // Ignore a partial block: zeros could complete a record that the memory map does not cover.
+        let length = length / BLOCK_BYTES * BLOCK_BYTES;
         let (mut bytes, has_unreadable) = read(&*file, length, memory)?;
         bytes.resize(header.bytes as usize, 0);
         let codec = Codec::new(header.salt);

@@ -160,7 +160,7 @@ fn prefixes(half: usize) -> Table {
     for (index, (path, written)) in subject.files.iter().enumerate() {
         // Only the blank record header after the last record shows that no record is missing.
         let is_last_segment = index + 2 == subject.files.len();
-        let needed = if is_last_segment { written.next_multiple_of(64) + 64 } else { *written };
+        let needed = written.next_multiple_of(64) + if is_last_segment { 64 } else { 0 };
         for length in (half..subject.bytes(index).len()).step_by(test_size(202, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =

@@ -19,10 +19,16 @@ fn a_truncation_of_records_that_the_mark_does_not_cover_is_corruption() {
             rig.sync();
         }
         let (path, end) = last_segment(&disk, &rig);
-        for length in (4096..end).step_by(16) {
+        for length in (4096..end).step_by(12) {
             let copy = disk.fork();
             copy.tamper(&path, |bytes| bytes.truncate(length));
-            let opened = open(Arc::new(copy), &rig.dir, OWNER, rig.options).unwrap();
+            let copy: Arc<dyn Disk> = Arc::new(copy);
+            let report = read::<Error>(&copy, &rig.dir, None, |_, _, _| Ok(())).unwrap();
+            assert!(report.has_unknown_loss, "at {length}");
+            let mut last = None;
+            dump(&*copy, &rig.dir, &mut |item| last = Some(item)).unwrap();
+            assert!(matches!(last, Some(Item::Corruption(_))), "at {length}");
+            let opened = open(copy, &rig.dir, OWNER, rig.options).unwrap();
             let OpenOutcome::Corrupt(corrupt) = opened else { panic!("intact at {length}") };
             assert!(!corrupt.is_repairable(), "the end of the log is unknown at {length}");
         }
