@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::format::Kind;
-use super::loaded::{self, SegmentFile, UnreadSegment};
+use super::loaded::{SegmentFile, UnreadSegment};
 use super::log::Log;
 use super::mark::{Mark, MarkFile, mark_path};
 use super::repair::{CorruptLog, finish_repair};
@@ -230,8 +230,8 @@ fn open_mark(log_dir: &LogDir, names: &[String]) -> Result<Option<MarkFile>, Err
     MarkFile::create(&**disk, dir, Mark::new(*identity)).map(Some)
 }
 
-/// Finds the last segment. One segment beyond those listed in the mark file may exist, without
-/// acknowledged records. Other unlisted files are moved aside, and a message is returned.
+/// Finds the last segment. One segment beyond those listed in the mark file may exist, after a
+/// crash or on a full disk. Other unlisted files are moved aside, and a message is returned.
 fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), Error> {
     let LogDir { disk, dir, identity } = log_dir;
     let seqs: Vec<u32> = disk.list(dir)?.iter().filter_map(|name| parse_name(name)).collect();
@@ -239,13 +239,16 @@ fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), 
     let mut last = mark.last_seq;
     for seq in seqs.into_iter().filter(|seq| *seq > mark.last_seq) {
         let path = segment_path(dir, seq);
-        let is_valid = seq == mark.last_seq.saturating_add(1)
-            && matches!(
-                UnreadSegment::open(&**disk, path.clone())?,
-                loaded::SegmentFile::Segment(segment)
-                    if segment.header.seq == seq && segment.header.identity == *identity
-            );
-        if is_valid {
+        let is_next = seq == mark.last_seq.saturating_add(1)
+            && match UnreadSegment::open(&**disk, path.clone())? {
+                SegmentFile::Segment(segment) => {
+                    segment.header.seq == seq && segment.header.identity == *identity
+                }
+                // The header was durable before the file got its name, so records may be lost.
+                SegmentFile::BadHeader(_) => true,
+                SegmentFile::Missing => false,
+            };
+        if is_next {
             last = seq;
             continue;
         }

@@ -36,6 +36,22 @@ fn a_truncation_of_records_that_the_mark_does_not_cover_is_corruption() {
 }
 
 #[test]
+fn an_emptied_segment_that_the_mark_does_not_list_is_corruption() {
+    let (disk, mut rig) = Rig::memory(LogIo::Write);
+    let mark = rig.dir.join("wal.mark");
+    let outdated = disk.dump(&mark).unwrap();
+    while rig.files(".wal").len() < 2 {
+        rig.append(1, 1, 1000);
+        rig.sync();
+    }
+    let copy = disk.fork();
+    copy.tamper(&mark, |bytes| *bytes = outdated);
+    copy.tamper(&last_segment(&disk, &rig).0, Vec::clear);
+    let opened = open(Arc::new(copy), &rig.dir, OWNER, rig.options).unwrap();
+    assert!(matches!(opened, OpenOutcome::Corrupt(corrupt) if !corrupt.is_repairable()));
+}
+
+#[test]
 fn the_truncation_by_an_interrupted_recovery_is_not_corruption() {
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     while !last_segment(&disk, &rig).1.is_multiple_of(4096) {
