@@ -240,13 +240,15 @@ impl World {
         self.oracle.is_bootstrapped() && is_spare
     }
 
-    /// Crashes a node, and truncates its newest WAL segment within the records.
+    /// Cuts a node's power, and truncates its newest WAL segment within the records.
     fn truncate_wal(&mut self, node: usize) {
         const SEGMENT_HEADER_BYTES: u64 = 4096;
         if self.hosts[node].process.is_none() || !self.may_corrupt(node) {
             return;
         }
-        self.crash_one(node, "disk: WAL truncated");
+        self.coverage.count("disk: WAL truncated");
+        self.crash(node, true);
+        self.restart_later(node);
         let host = &mut self.hosts[node];
         let files = host.disk.files();
         let newest = files.iter().rfind(|path| path.extension().is_some_and(|e| e == "wal"));
