@@ -130,15 +130,7 @@ impl World {
                 let host = &mut self.hosts[target];
                 host.sync_us = if host.sync_us > usual { usual } else { slow };
             }
-            Fault::FullDisk => {
-                self.coverage.count("disk: filled");
-                let free_bytes = self.rng.below(40_000);
-                let disk = &self.hosts[target].disk;
-                disk.set_capacity(Some(disk.used_bytes() + free_bytes));
-                let node = target;
-                let until = self.rng.between(100_000, 1_000_000);
-                self.schedule(until, crate::event::Event::Free { node });
-            }
+            Fault::FullDisk => self.fill_disk(target),
             Fault::FailSync => {
                 let kind = if self.rng.coin() { ErrorKind::Other } else { ErrorKind::StorageFull };
                 self.hosts[target].commit_bounds.was_full |= kind == ErrorKind::StorageFull;
@@ -165,6 +157,15 @@ impl World {
             Fault::TruncateWal => self.truncate_wal(anyone),
         }
         Ok(())
+    }
+
+    fn fill_disk(&mut self, node: usize) {
+        self.coverage.count("disk: filled");
+        let free_bytes = self.rng.below(40_000);
+        let disk = &self.hosts[node].disk;
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+        let until = self.rng.between(100_000, 1_000_000);
+        self.schedule(until, crate::event::Event::Free { node });
     }
 
     fn change_clocks(&mut self, fault: Fault, target: usize) {
