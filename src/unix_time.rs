@@ -11,3 +11,8 @@ pub(crate) fn unix_time(time: SystemTime) -> Duration {
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     u64::try_from(unix_time(time).as_millis()).unwrap_or(u64::MAX)
 }
+
+/// [`unix_time`] in microseconds.
+pub(crate) fn unix_us(time: SystemTime) -> u64 {
+    u64::try_from(unix_time(time).as_micros()).unwrap_or(u64::MAX)
+}

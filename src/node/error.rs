@@ -78,20 +78,22 @@ pub enum Error {
          with a new member"
     )]
     Outdated(PathBuf),
-    /// Truncating the WAL would discard a membership change.
+    /// Truncating the WAL would discard entries of a cluster with several members.
     #[error(
-        "truncating the WAL would discard the current membership ({members}), and this node could \
-         then form a second cluster. Nothing was changed. If another member is running, start this \
-         node and it will repair its WAL. Otherwise, start it with --force-new-cluster to \
-         continue without the lost entries, or export the keys with `quicraft log salvage {} \
-         --keys keys.json`",
+        "cannot discard entries of a cluster with several members ({members}), because their \
+         histories could diverge. Nothing was changed. If the other members have their data, start \
+         all nodes, and this node will repair its WAL. Otherwise, start it with \
+         --force-new-cluster to continue without the lost entries, or export the keys with \
+         `quicraft log salvage {} --keys keys.json`",
         dir.display()
     )]
-    MembershipLost {
+    HasOtherMembers {
         dir: PathBuf,
         /// The names of the members.
         members: String,
     },
+    #[error("nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it")]
+    NothingToSalvage,
     /// The repaired WAL or snapshot does not fit on the disk. The repair can be repeated.
     #[error("the repair is waiting for disk space: {0}")]
     RepairNeedsSpace(Box<Error>),

@@ -67,8 +67,9 @@ pub use open::repair::{Repair, RepairRequest, RepairStatus};
 pub use open::restore::{
     NewCluster, State, adopt_origin, restore, restore_at, restore_in_term, restore_state,
 };
-pub use open::salvage::{Salvaged, check_truncation, salvage, salvage_intact, truncate_log};
+pub use open::salvage::{Salvaged, salvage, salvage_intact};
 pub use open::stopped::StoppedNode;
+pub use open::truncation::{Truncation, check_truncation, truncate_log};
 pub use open::{OpenOptions, Opened, Opening, data_id, open};
 pub use promise::Promise;
 pub use recorded::known_membership;

@@ -11,6 +11,7 @@ pub(super) mod repair;
 pub(super) mod restore;
 pub(super) mod salvage;
 pub(super) mod stopped;
+pub(super) mod truncation;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};

@@ -21,7 +21,7 @@ use super::directory::{decide, preview};
 use super::error::Result;
 use super::first_start::{self, write_first_files};
 use super::plan::{Action, Intent};
-use super::successor::{OldNodes, plan_successor, unix_us};
+use super::successor::{OldNodes, plan_successor};
 use crate::config::ConfigArgs;
 use crate::datadir::{self, Joined};
 use crate::disk::OsDisk;
@@ -33,6 +33,7 @@ use crate::raft::Contact;
 use crate::server::{self, Member, Settings};
 use crate::store::snapshot::Preview;
 use crate::store::{Rebase, Recovery};
+use crate::unix_time::unix_us;
 
 /// An opened backup.
 pub struct Backup {

@@ -18,7 +18,7 @@ use crate::random;
 use crate::server::{Error, Settings, load_credentials, own_member};
 use crate::store::Rebase;
 use crate::store::snapshot::Preview;
-use crate::unix_time::unix_time;
+use crate::unix_time::unix_us;
 
 /// What a successor does with the node certificates that its CA has already issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +63,4 @@ pub(super) fn plan_successor(
         new.rebase.revocations = revocations;
     }
     Ok(new)
-}
-
-pub(super) fn unix_us(time: SystemTime) -> u64 {
-    let since = unix_time(time);
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }

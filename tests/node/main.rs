@@ -22,6 +22,7 @@ mod rollback;
 mod sessions;
 mod snapshots;
 mod traffic;
+mod truncation;
 mod value_reads;
 
 use cluster::Cluster;

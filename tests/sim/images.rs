@@ -5,9 +5,10 @@
 //! Salvaged disks and images from before the joins are only opened.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use quicraft::disk::{Disk, MemDisk};
+use quicraft::disk::MemDisk;
 use quicraft::node::{self, Admission, Node, OpenOptions, Opening, PeerRejection};
 use quicraft::proto::handshake::{TailWith, VERSIONS};
 use quicraft::proto::peer::PeerHello;
@@ -61,6 +62,22 @@ impl Host {
         let node = &process?.node;
         let is_durable = node.core().durable_index() == node.core().last_index();
         (is_durable && !self.may_be_full() && !self.is_corrupt).then_some(node)
+    }
+
+    /// The segment of a durable entry, and the offset of a byte in its record.
+    fn locate_entry(&self, wanted: Index) -> Result<Option<(PathBuf, usize)>, Violation> {
+        let (mut segment, mut found) = (None, None);
+        wal::dump(&self.image(), &self.dir.join("wal"), &mut |item| match item {
+            Item::Segment { path, .. } => segment = Some(path),
+            Item::Record { offset, content: RecordContent::Entry { index, .. }, .. }
+                if index == wanted =>
+            {
+                found = segment.clone().map(|path| (path, offset as usize + 20));
+            }
+            Item::Record { .. } | Item::Corruption(_) => {}
+        })
+        .map_err(|error| error.to_string())?;
+        Ok(found)
     }
 }
 
@@ -185,57 +202,58 @@ impl World {
     pub(crate) fn corrupt_early_entry(&mut self, anyone: usize) -> Result<(), Violation> {
         let node = if self.options.starts_alone && self.rng.coin() { 0 } else { anyone };
         let host = &self.hosts[node];
-        let Some(running) = host.idle_node().filter(|_| self.may_corrupt(node)) else {
-            return Ok(());
-        };
-        let members = running.core().membership().members();
-        // A corrupt entry at the end of the WAL would look like a torn write.
-        let last = running.core().last_index().0.saturating_sub(40).min(30);
-        if last == 0 || running.newest_snapshot().is_some() {
+        let Some(running) = host.idle_node() else { return Ok(()) };
+        if running.core().membership().last_id == 1 {
+            return self.check_salvage(node);
+        }
+        let last = running.core().last_index().0.saturating_sub(TAIL_ENTRIES).min(30);
+        if !self.may_corrupt(node) || last == 0 || running.newest_snapshot().is_some() {
             return Ok(());
         }
         let chosen = Index(1 + self.rng.below(last));
-        let (mut segment, mut found) = (None, None);
-        wal::dump(&host.image(), &host.dir.join("wal"), &mut |item| match item {
-            Item::Segment { path, .. } => segment = Some(path),
-            Item::Record { offset, content: RecordContent::Entry { index, .. }, .. }
-                if index == chosen =>
-            {
-                found = segment.clone().map(|path| (path, offset as usize));
-            }
-            Item::Record { .. } | Item::Corruption(_) => {}
-        })
-        .map_err(|error| error.to_string())?;
-        let Some((path, offset)) = found else { return Ok(()) };
+        let Some((path, offset)) = host.locate_entry(chosen)? else { return Ok(()) };
         self.coverage.count("disk: early entry corrupted");
         self.crash(node, false);
-        self.hosts[node].disk.tamper(&path, |bytes| bytes[offset + 20] ^= 1);
+        self.hosts[node].disk.tamper(&path, |bytes| bytes[offset] ^= 1);
         self.hosts[node].is_corrupt = true;
         self.restart_later(node);
-        self.check_salvage(node, &members)
-    }
-
-    /// Checks on a copy of the disk that `log salvage` is refused or keeps the members.
-    fn check_salvage(&mut self, node: usize, members: &BTreeSet<NodeId>) -> Result<(), Violation> {
         let options = self.options_on(node, &self.hosts[node].image());
-        let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
-        match node::truncate_log(&disk, &options.dir, options.log) {
-            Ok(Some(_)) => self.coverage.count("salvage: accepted"),
-            Err(node::Error::MembershipLost { .. }) => {
-                self.coverage.count("salvage: refused");
-                return Ok(());
-            }
+        match node::check_truncation(&options.disk, &options.dir) {
+            Err(node::Error::HasOtherMembers { .. }) => self.coverage.count("salvage: refused"),
+            Ok(kept) if kept.is_lossless => {}
             other => return Err(format!("n{}: salvage ends with {other:?}", node + 1)),
         }
-        let opened = match node::open(options) {
-            Ok(Opening::Ready(opened)) => opened,
-            Ok(Opening::Repair(_)) | Err(_) => {
-                return Err(format!("n{} does not start after a salvage", node + 1));
-            }
-        };
-        match opened.node.core().membership().members() {
-            left if left == *members => Ok(()),
-            left => Err(format!("n{}: salvage leaves {left:?} of {members:?}", node + 1)),
+        Ok(())
+    }
+
+    /// Checks on a corrupt copy of a single node's disk that `log salvage` reuses no revision.
+    fn check_salvage(&mut self, node: usize) -> Result<(), Violation> {
+        let host = &self.hosts[node];
+        let Some(running) = host.idle_node() else { return Ok(()) };
+        let chosen = Index(running.core().last_index().0.saturating_sub(TAIL_ENTRIES));
+        if chosen <= Index(1) {
+            return Ok(());
         }
+        let Some((path, offset)) = host.locate_entry(chosen)? else { return Ok(()) };
+        let image = host.image();
+        image.tamper(&path, |bytes| bytes[offset] ^= 1);
+        let options = self.options_on(node, &image);
+        let kept = node::truncate_log(&options.disk, &options.dir, options.log, self.now)
+            .map_err(|error| format!("the salvage fails: {error}"))?;
+        let Ok(Opening::Ready(opened)) = node::open(options) else {
+            return Err("the node does not start after a salvage".to_owned());
+        };
+        let (oldest, used) = (opened.node.reader().oldest(), running.reader().latest());
+        if kept.last >= running.core().last_index() {
+            return Ok(());
+        }
+        if oldest <= used {
+            return Err(format!("after a salvage, a watch can resume at revision {used}"));
+        }
+        self.coverage.count("salvage: accepted");
+        Ok(())
     }
 }
+
+/// The entries at the end of the WAL, whose corruption could look like a torn write.
+const TAIL_ENTRIES: u64 = 40;

@@ -12,6 +12,7 @@ mod dump;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -24,8 +25,9 @@ use crate::cli::keys::scan::json_row;
 use crate::client::{LeaseId, Row};
 use crate::datadir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
-use crate::node::{self, Salvaged};
+use crate::node::{self, Salvaged, Truncation};
 use crate::store::{self, Range};
+use crate::unix_time::unix_us;
 use crate::wal::{self, Report};
 
 /// Subcommands of `quicraft log`.
@@ -46,9 +48,9 @@ pub(crate) enum LogCommand {
     /// With --keys, exports all keys for `quicraft import` into a new cluster, and marks values
     /// that may be uncommitted. The data directory is not modified.
     ///
-    /// With --yes, discards everything from the first lost entry onwards. Warning: this can lose
-    /// acknowledged writes. It is refused if it would discard a membership change. With neither
-    /// flag, only reports what would be lost.
+    /// With --yes, discards everything from the first lost entry onwards, and continues at a higher
+    /// revision. Warning: this can lose acknowledged writes. Only a single-node cluster can discard
+    /// entries. With neither flag, only reports what would be lost.
     Salvage {
         #[command(flatten)]
         which: LogArgs,
@@ -185,34 +187,34 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             || json!({"whole": true}),
         );
     }
-    let is_lossless =
-        |kept| !report.has_unknown_loss && report.gaps.iter().all(|gap| gap.last <= kept);
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
-        let (covered, _) =
+        let Truncation { last, is_lossless, revision } =
             node::check_truncation(&read_only_disk(), data).map_err(Failure::refused)?;
-        if is_lossless(covered.0) && covered.0 >= report.base.0 {
+        if is_lossless {
             return Err(Failure::refused(
                 "nothing was changed. The snapshot and the intact records contain every entry: \
                  add --yes to repair the WAL; the corrupt files are kept as *.damaged",
             ));
         }
         return Err(Failure::refused(format!(
-            "nothing was changed. If another node has this data, start this node and it will \
-             repair its WAL automatically. Otherwise, add --yes to discard everything from the \
-             first lost entry onwards, including acknowledged writes (a snapshot covers entries \
-             up to {}); the corrupt files are kept as *.damaged",
-            covered.0
+            "nothing was changed. Add --yes to discard everything after entry {last} (revision \
+             {revision}), including acknowledged writes, and to compact the history; the corrupt \
+             files are kept as *.damaged"
         )));
     }
     let options = wal::Options::new(wal::LogIo::default());
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-    let Some(last) = node::truncate_log(&disk, data, options).map_err(Failure::refused)? else {
-        return Err(Failure::refused(
-            "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
+    let now_us = unix_us(SystemTime::now());
+    let Truncation { last, is_lossless, revision } =
+        node::truncate_log(&disk, data, options, now_us).map_err(Failure::refused)?;
+    if !is_lossless {
+        eprint_line(format_args!(
+            "the node continues at revision {revision}. Repeat any revocations and permission \
+             changes that were discarded"
         ));
-    };
-    let which = if is_lossless(last) && last >= report.last { "no" } else { "later" };
+    }
+    let which = if is_lossless { "no" } else { "later" };
     output
         .line(
             || format!("salvaged everything up to entry {last}; {which} entries were discarded"),

@@ -1,9 +1,8 @@
-//! Salvages a stopped node's data: rebuilds its store, or truncates its corrupt WAL.
+//! Rebuilds the store of a stopped node, without modifying its directory.
 //!
 //! If the quorum is permanently lost, it is unknown which of a surviving node's last entries were
 //! committed. They may contain acknowledged writes, so a new cluster must include all of them.
-//! Entries after a lost entry are omitted. Only [`truncate_log`] modifies the directory, and it
-//! never changes the members or their roles.
+//! Entries after a lost entry are omitted.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,13 +10,13 @@ use std::sync::Arc;
 use super::{covers, snapshots_dir};
 use crate::datadir;
 use crate::disk::Disk;
+use crate::node::Error;
 use crate::node::apply::{DecodedEntry, decode_for_store};
-use crate::node::{Error, recorded};
 use crate::proto::command::{Command, Op, Revision};
 use crate::proto::level::Levels;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, Step};
-use crate::raft::{DataId, Index, Membership, Term};
+use crate::raft::{DataId, Index, Term};
 use crate::store::snapshot::{self, SnapshotMeta};
 use crate::store::{self, IntactKeys, Options, Scratch, SnapshotRepair, Store};
 use crate::wal::{self, Corruption};
@@ -45,16 +44,14 @@ pub struct Salvaged {
 /// [`wal::Error::Locked`] while the node is running, [`Error::Gap`] if the start of the log is
 /// lost, [`Error::LevelTooHigh`], [`Error::Inconsistent`], and I/O errors.
 pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
-    if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
-        return Err(Error::Older(dir.to_owned()));
-    }
+    check_format(disk, dir)?;
     let found = offline_snapshots(disk, dir).newest(Options::OFFLINE)?;
     let (store, covered) = match found.loaded {
         Some((store, meta)) => (store, Some((meta.index, meta.term))),
         None => (Store::new(Options::OFFLINE)?, None),
     };
-    let (salvaged, base) = replay(disk, dir, store, covered, |_, _| true)?;
-    covers(dir, covered.unwrap_or_default().0, &found.corrupt, base).map(|()| salvaged)
+    let (salvaged, log) = replay(disk, dir, store, covered, |_, _| true)?;
+    covers(dir, covered.unwrap_or_default().0, &found.corrupt, log.base.0).map(|()| salvaged)
 }
 
 /// Like [`salvage`], but if no intact snapshot reaches the WAL, uses the intact parts of a
@@ -71,8 +68,8 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
     let snapshots = offline_snapshots(disk, dir);
     if let Some((store, meta)) = snapshots.newest_with_lost_values(Options::OFFLINE)?.loaded {
         let covered = Some((meta.index, meta.term));
-        let (salvaged, base) = replay(disk, dir, store, covered, has_values)?;
-        if meta.index >= base {
+        let (salvaged, log) = replay(disk, dir, store, covered, has_values)?;
+        if meta.index >= log.base.0 {
             return Ok(salvaged);
         }
     }
@@ -128,14 +125,14 @@ fn is_independent(command: &Command<'_>, intact: &IntactKeys) -> bool {
 }
 
 /// Applies the entries after `covered` to `store`, up to the first that is lost or for which
-/// `is_known` is false. Also returns the index after which the WAL starts.
-fn replay(
+/// `is_known` is false. Also returns the state of the WAL after `covered`.
+pub(super) fn replay(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     mut store: Store,
     covered: Option<(Index, Term)>,
     is_known: impl Fn(&Store, &Command<'_>) -> bool,
-) -> Result<(Salvaged, Index), Error> {
+) -> Result<(Salvaged, wal::Report), Error> {
     let at = covered.unwrap_or_default();
     let mut last = at;
     let mut loss = None;
@@ -155,9 +152,9 @@ fn replay(
         Ok(())
     })?;
     let committed = report.hard_state.commit_index.max(at.0).min(last.0);
-    let corruption = report.corruptions.into_iter().next();
+    let corruption = report.corruptions.first().cloned();
     let salvaged = Salvaged { store, last, committed, committed_revision, corruption, loss };
-    Ok((salvaged, report.base.0))
+    Ok((salvaged, report))
 }
 
 /// Applies an entry of the WAL in `dir` and returns true, unless `is_known` rejects its command.
@@ -191,80 +188,12 @@ pub(super) fn apply(
     Ok(true)
 }
 
-/// The newest intact snapshot. If the WAL does not lead from there to a newer snapshot that has
-/// only lost values, that snapshot has more data.
-fn truncation_base(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<(Index, Term)>, Error> {
-    let snapshots = snapshots_dir(disk, dir);
-    let intact = snapshots.newest_intact()?;
-    let mut last = intact.unwrap_or_default().0;
-    wal::read(disk, &datadir::wal_dir(dir), intact, |_, meta, _| {
-        if meta.index == last.next() {
-            last = meta.index;
-        }
-        Ok::<(), Error>(())
-    })?;
-    if snapshots.list()?.first().is_none_or(|(newest, _)| *newest <= last) {
-        return Ok(intact);
+/// Rejects a directory in an old format.
+pub(super) fn check_format(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), Error> {
+    if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
+        return Err(Error::Older(dir.to_owned()));
     }
-    let partial = snapshots.newest_with_lost_values(Options::OFFLINE)?.loaded;
-    Ok(partial.map(|(_, meta)| (meta.index, meta.term)).filter(|at| at.0 > last).or(intact))
-}
-
-/// Checks that [`truncate_log`] would keep the members and their roles. Returns the last entry of
-/// the snapshot that the WAL continues, and the owner of the WAL.
-///
-/// # Errors
-/// [`Error::MembershipLost`], [`wal::Error::Locked`] while the node is running, and I/O errors.
-pub fn check_truncation(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-) -> Result<((Index, Term), wal::Identity), Error> {
-    let snapshots = snapshots_dir(disk, dir);
-    let covered = truncation_base(disk, dir)?;
-    let at = covered.unwrap_or_default();
-    let mut last = at.0;
-    let report = wal::read(disk, &datadir::wal_dir(dir), covered, |_, meta, _| {
-        last = meta.index;
-        Ok::<(), Error>(())
-    })?;
-    let logged = report.memberships.iter().rfind(|(index, _)| *index <= last);
-    let kept = match (logged, snapshots.list()?.iter().find(|(index, _)| *index == at.0)) {
-        (Some((index, body)), _) => recorded::decode(*index, body),
-        (None, Some((_, path))) => recorded::decode(at.0, &snapshots.meta(path)?.membership),
-        (None, None) => None,
-    };
-    let latest = recorded::newest(disk, dir, report.identity, &report.memberships)?;
-    let roles = |it: &Membership| (it.members(), it.voters.clone(), it.outgoing.clone());
-    if roles(&kept.unwrap_or_default().membership) != roles(&latest) {
-        return Err(Error::MembershipLost {
-            dir: dir.to_owned(),
-            members: recorded::names(&latest),
-        });
-    }
-    Ok((at, report.identity))
-}
-
-/// Permanently discards a corrupt WAL's entries from the first lost one. Returns the last retained
-/// index, or `None` if nothing was changed because the start of the WAL is lost too.
-///
-/// # Errors
-/// As [`check_truncation`].
-pub fn truncate_log(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    options: wal::Options,
-) -> Result<Option<Index>, Error> {
-    let (covered, identity) = check_truncation(disk, dir)?;
-    let mut log = match wal::open(Arc::clone(disk), &datadir::wal_dir(dir), identity, options)? {
-        wal::OpenOutcome::Corrupt(log) => log,
-        wal::OpenOutcome::Intact(opened) => return Ok(Some(opened.log.last_index())),
-    };
-    log.discard_through(covered);
-    let Some(last) = log.salvage()? else { return Ok(None) };
-    // The record may refer to a discarded address change. The next start writes it again.
-    recorded::remove(&**disk, dir)?;
-    log.repair()?;
-    Ok(Some(last))
+    Ok(())
 }
 
 /// The snapshots of a stopped node. Any values that are embedded in them fitted in its memory.

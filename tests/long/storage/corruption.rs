@@ -10,7 +10,7 @@ use harness::values::incompressible;
 use harness::{
     Bootstrap, Cluster, test_each_bootstrap, test_each_mode, test_native_and_etcd, until,
 };
-use quicraft::client::{Client, RoleName};
+use quicraft::client::{Client, Error, RoleName};
 use tokio::task::JoinSet;
 
 use crate::membership::members::wait_for;
@@ -287,6 +287,7 @@ async fn offline_tools_dump_verify_and_salvage_a_wal(mode: Bootstrap) {
     let mut cluster = Cluster::builder().mode(mode).settings("segment = \"64KiB\"\n").start().await;
     let client = cluster.client().await;
     fill(&client, 1).await;
+    let seen = client.put("last", "1").await.unwrap();
     let busy = cluster.cli(&["log", "verify", "data/n1"]);
     assert_eq!(busy.status.code(), Some(4), "{busy:?}");
     cluster.term(0).await;
@@ -327,7 +328,9 @@ async fn offline_tools_dump_verify_and_salvage_a_wal(mode: Bootstrap) {
         let found = client.get(format!("k{key:03}")).await.unwrap();
         assert_eq!(found.is_some(), key < 50, "k{key:03}");
     }
-    client.put("after", "1").await.unwrap();
+    assert!(client.put("after", "1").await.unwrap() > seen, "a revision was reused");
+    let resumed = async { client.watch("after").since(seen).start().await?.next().await }.await;
+    assert!(matches!(resumed, Err(Error::Compacted { .. })), "{resumed:?}");
     let none = cluster.cli(&["log", "verify", "nowhere"]);
     assert_eq!(none.status.code(), Some(2), "{none:?}");
 }
