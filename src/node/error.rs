@@ -92,7 +92,10 @@ pub enum Error {
         /// The names of the members.
         members: String,
     },
-    #[error("nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it")]
+    #[error(
+        "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it. Restore \
+         a backup (see `quicraft manual restore.md`)"
+    )]
     NothingToSalvage,
     /// The repaired WAL or snapshot does not fit on the disk. The repair can be repeated.
     #[error("the repair is waiting for disk space: {0}")]

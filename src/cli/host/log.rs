@@ -198,8 +198,9 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             ));
         }
         return Err(Failure::refused(format!(
-            "nothing was changed. Add --yes to discard everything after entry {last} (revision \
-             {revision}), including acknowledged writes, and to compact the history; the corrupt \
+            "nothing was changed. Unless a backup has later data, add --yes to discard everything \
+             after entry {last} (revision {revision}) and to compact the history. This can undo \
+             acknowledged writes, revocations, permission changes and `auth enable`; the corrupt \
              files are kept as *.damaged"
         )));
     }

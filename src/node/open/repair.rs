@@ -380,7 +380,10 @@ impl Repair {
                         format!("{all} are lost here, and the other nodes no longer have them")
                     }
                     None => {
-                        format!("{all} are lost here, and no intact file lists the members")
+                        format!(
+                            "{all} are lost here, and no intact file lists another member (for a \
+                         single node, see `quicraft manual recover.md#the-wal-is-corrupt`)"
+                        )
                     }
                 })
             }

@@ -93,7 +93,7 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
 }
 
 /// Whether the existing values on which a command depends are readable.
-fn has_values(store: &Store, command: &Command<'_>) -> bool {
+pub(super) fn has_values(store: &Store, command: &Command<'_>) -> bool {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => store.check_values(op).is_ok(),
         _ => true,

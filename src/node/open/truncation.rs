@@ -10,10 +10,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::salvage::{Salvaged, check_format, offline_snapshots, replay};
+use super::salvage::{Salvaged, check_format, has_values, offline_snapshots, replay};
 use super::snapshots_dir;
 use crate::datadir;
-use crate::disk::Disk;
+use crate::disk::{Disk, Reserve};
 use crate::node::{Error, recorded};
 use crate::proto::command::Revision;
 use crate::proto::revision_clock::first_revision;
@@ -53,9 +53,13 @@ pub fn truncate_log(
     now_us: u64,
 ) -> Result<Truncation, Error> {
     let mut prefix = IntactPrefix::read(disk, dir)?;
-    let opened = wal::open(Arc::clone(disk), &datadir::wal_dir(dir), prefix.log.identity, options)?;
+    let kept = prefix.truncation();
+    let wal_dir = datadir::wal_dir(dir);
+    let opened = wal::open(Arc::clone(disk), &wal_dir, prefix.log.identity, options)?;
     if let wal::OpenOutcome::Corrupt(mut log) = opened {
-        if !prefix.is_lossless() {
+        if !kept.is_lossless {
+            // The snapshot may need the space of the ballast file, which a start recreates.
+            Reserve::discard(&**disk, &wal_dir)?;
             prefix.rebase(now_us);
             prefix.write_snapshot(&snapshots_dir(disk, dir))?;
         }
@@ -63,7 +67,7 @@ pub fn truncate_log(
         log.salvage()?.ok_or(Error::NothingToSalvage)?;
         log.repair()?;
     }
-    Ok(prefix.truncation())
+    Ok(Truncation { revision: prefix.store.revision(), ..kept })
 }
 
 /// A node's state before the first lost entry.
@@ -97,6 +101,7 @@ impl IntactPrefix {
         }
         // A member that the discarded entries added and removed must stay removed.
         prefix.membership.last_id = prefix.membership.last_id.max(latest.last_id);
+        prefix.membership.fenced = latest.fenced;
         Ok(prefix)
     }
 
@@ -120,7 +125,8 @@ impl IntactPrefix {
         from_intact()
     }
 
-    /// Replays the WAL after the snapshot that was `found`.
+    /// Replays the WAL after the snapshot that was `found`. An entry that needs a lost value could
+    /// never be applied, so it is lost too.
     fn after(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -132,7 +138,7 @@ impl IntactPrefix {
             None => (Store::new(Options::OFFLINE)?, None),
         };
         let (Salvaged { store, last, .. }, log) =
-            replay(disk, dir, store, Some(covered), |_, _| true)?;
+            replay(disk, dir, store, Some(covered), has_values)?;
         let kept = match log.memberships.iter().rfind(|(index, _)| *index <= last.0) {
             Some((index, body)) => recorded::decode(*index, body),
             None => saved,
@@ -147,7 +153,8 @@ impl IntactPrefix {
 
     /// The audit record of a truncation that has written its snapshot, but left the WAL corrupt.
     fn interrupted(&self) -> Option<&Recovery> {
-        self.store.metadata().audit.unreported.as_ref().filter(|it| it.action == AUDIT_ACTION)
+        let recovery = self.store.metadata().audit.unreported.as_ref()?;
+        (recovery.action == AUDIT_ACTION && self.log.last == self.covered.0).then_some(recovery)
     }
 
     fn truncation(&self) -> Truncation {
@@ -182,7 +189,9 @@ impl IntactPrefix {
         checkpoint.verify_all = true;
         checkpoint.write(snapshots, &meta, &Pace::default(), &mut || ())?;
         self.covered = (meta.index, meta.term);
-        snapshots.quarantine(&self.corrupt)
+        snapshots.quarantine(&self.corrupt)?;
+        // The WAL will not continue the older snapshots, so they must not count as second copies.
+        snapshots.retain(1).map(drop)
     }
 }
 

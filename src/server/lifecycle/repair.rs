@@ -294,8 +294,8 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} must still be fetched from other nodes before this \
-             node can participate. If those nodes are permanently lost, restart it with \
-             --force-new-cluster to continue without the missing entries",
+             node can participate. If those nodes are permanently lost, or lack the same entries, \
+             restart it with --force-new-cluster to continue without the missing entries",
             counted(repair.missing_entries(), "entry")
         );
     }
