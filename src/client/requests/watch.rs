@@ -103,6 +103,7 @@ impl Watch {
     ///   revision
     /// - a delete for each key that no longer existed at that revision, if the watch had reported
     ///   the key before or it is the only watched key
+    /// - all other values too, if the gap is so large that a restore may have reverted them
     ///
     /// The watch then continues with the changes after the oldest retained revision.
     pub fn fill_gaps(mut self) -> Watch {

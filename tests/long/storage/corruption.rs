@@ -10,7 +10,7 @@ use harness::values::incompressible;
 use harness::{
     Bootstrap, Cluster, test_each_bootstrap, test_each_mode, test_native_and_etcd, until,
 };
-use quicraft::client::{Client, Error, RoleName};
+use quicraft::client::{Client, Error, RoleName, prefix};
 use tokio::task::JoinSet;
 
 use crate::membership::members::wait_for;
@@ -18,6 +18,7 @@ use crate::membership::members::wait_for;
 test_native_and_etcd! {
     three_nodes_without_memory_mapped_wals_repair_each_other,
     offline_tools_dump_verify_and_salvage_a_wal,
+    a_watch_reports_the_keys_that_a_salvage_has_reverted,
     truncating_a_mapped_segment_stops_the_node_with_an_error,
 }
 
@@ -329,10 +330,40 @@ async fn offline_tools_dump_verify_and_salvage_a_wal(mode: Bootstrap) {
         assert_eq!(found.is_some(), key < 50, "k{key:03}");
     }
     assert!(client.put("after", "1").await.unwrap() > seen, "a revision was reused");
-    let resumed = async { client.watch("after").since(seen).start().await?.next().await }.await;
+    let resumed = async { client.watch(prefix("a")).since(seen).start().await?.next().await }.await;
     assert!(matches!(resumed, Err(Error::Compacted { .. })), "{resumed:?}");
     let none = cluster.cli(&["log", "verify", "nowhere"]);
     assert_eq!(none.status.code(), Some(2), "{none:?}");
+}
+
+async fn a_watch_reports_the_keys_that_a_salvage_has_reverted(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    client.put("w/changed", "old").await.unwrap();
+    client.put("w/deleted", "old").await.unwrap();
+    let mut watch = client.watch(prefix("w/")).fill_gaps().start().await.unwrap();
+    client.put("w/added", "new").await.unwrap();
+    client.put("w/changed", "new").await.unwrap();
+    client.delete("w/deleted").await.unwrap();
+    for _ in 0..3 {
+        watch.next().await.unwrap();
+    }
+    cluster.term(0).await;
+    let dump = cluster.cli(&["log", "dump", "data/n1", "-o", "json"]);
+    let dump = String::from_utf8(dump.stdout).unwrap();
+    let line = dump.lines().find(|line| line.contains("w/added")).unwrap();
+    let line: serde_json::Value = serde_json::from_str(line).unwrap();
+    corrupt(&files(&cluster, 0, "wal").remove(1), line["offset"].as_u64().unwrap(), 100);
+    let done = cluster.cli(&["log", "salvage", "data/n1", "--yes"]);
+    assert_eq!(done.status.code(), Some(0), "{done:?}");
+
+    cluster.spawn(0);
+    assert!(matches!(watch.next().await, Err(Error::Compacted { .. })));
+    let changes = watch.next_revision().await.unwrap();
+    let found = changes.into_iter().map(|it| (it.key, it.now.map(|row| row.value)));
+    let expected = [("w/changed", Some("old")), ("w/deleted", Some("old")), ("w/added", None)];
+    let expected = expected.map(|(key, value)| (key.into(), value.map(Into::into)));
+    assert_eq!(Vec::from_iter(found), expected);
 }
 
 async fn truncating_a_mapped_segment_stops_the_node_with_an_error(mode: Bootstrap) {

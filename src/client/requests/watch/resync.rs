@@ -3,6 +3,9 @@
 //! The net effect of a [`Gap`] is each value that was written during it and still exists, and each
 //! key that was deleted, in revision order. The cluster no longer knows which keys were deleted, so
 //! [`KnownKeys`] tracks the keys that have been reported to the caller.
+//!
+//! A restore returns keys to values that were written before the gap. If the gap may contain one,
+//! all other keys are therefore reported too.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +15,7 @@ use crate::client::data::rows::Change;
 use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
 use crate::proto::range::End;
+use crate::proto::revision_clock::may_span_restore;
 
 /// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
@@ -32,23 +36,12 @@ impl Gap {
         watch: &Watch,
         known_keys: &KnownKeys,
     ) -> Result<(Revision, Vec<Change>), Error> {
-        let range = range_of(watch);
-        let written = Filter { revision: (self.from, u64::MAX), ..Filter::ANY };
-        let written = ScanRequest {
-            revision: self.to,
-            sort: Sort::Revision,
-            filter: written,
-            ..range.clone()
-        };
-        let mut rows = watch.client.scan(written).await?;
-        let mut changes = Vec::new();
-        while let Some(row) = rows.next().await? {
-            let key = row.key.clone();
-            let revision = row.revision;
-            changes.push(Change { key, revision, now: Some(row), before: None, stamp: None });
+        let (at, mut changes) = read_values(watch, self.to, (self.from, u64::MAX)).await?;
+        if self.from > 1 && may_span_restore(self.from, at) {
+            let (_, older) = read_values(watch, Some(at), (0, self.from - 1)).await?;
+            changes.extend(older.into_iter().map(|change| Change { revision: at, ..change }));
         }
-        let at = rows.finish().await?.revision;
-        let left = ScanRequest { revision: Some(at), mode: ScanMode::Keys, ..range };
+        let left = ScanRequest { revision: Some(at), mode: ScanMode::Keys, ..range_of(watch) };
         changes.extend(known_keys.missing(watch, left).await?.into_iter().map(|key| Change {
             stamp: None,
             key: key.into(),
@@ -59,6 +52,25 @@ impl Gap {
         changes.retain(|change| watch.kinds.has(change.now.is_some()));
         Ok((at, changes))
     }
+}
+
+/// Reads the watched keys at a revision, and returns that revision with a change for each value
+/// that was written in the inclusive range `written`, in revision order.
+async fn read_values(
+    watch: &Watch,
+    at: Option<Revision>,
+    written: (Revision, Revision),
+) -> Result<(Revision, Vec<Change>), Error> {
+    let filter = Filter { revision: written, ..Filter::ANY };
+    let request = ScanRequest { revision: at, sort: Sort::Revision, filter, ..range_of(watch) };
+    let mut rows = watch.client.scan(request).await?;
+    let mut changes = Vec::new();
+    while let Some(row) = rows.next().await? {
+        let key = row.key.clone();
+        let revision = row.revision;
+        changes.push(Change { key, revision, now: Some(row), before: None, stamp: None });
+    }
+    Ok((rows.finish().await?.revision, changes))
 }
 
 /// A scan of the watched keys, addressed to the same node as the watch.
