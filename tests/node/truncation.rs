@@ -150,7 +150,7 @@ fn a_lost_value_file_does_not_prevent_a_salvage() {
     lost.retain(|path| contains(&image.dump(path).unwrap(), "<01><01>"));
     assert!(!lost.is_empty());
     lost.iter().for_each(|path| image.remove(path).unwrap());
-    truncate(&cluster, NOW_US).unwrap();
+    assert!(truncate(&cluster, NOW_US).unwrap().has_lost_values);
     assert_continues(&mut cluster, &before);
 }
 
@@ -162,7 +162,7 @@ fn a_salvage_that_loses_nothing_keeps_the_revision() {
         let (path, offset) = locate(cell, |index, _| index == before.snapshot_index);
         cell.disk.tamper(&path, |bytes| bytes[offset] ^= 1);
         let kept = truncate(&cluster, NOW_US).unwrap();
-        assert!(kept.is_lossless);
+        assert!(kept.is_lossless && !kept.has_lost_values);
         let found = node::salvage(&disk(&cell.disk), &cell.dir).unwrap();
         assert!(found.corruption.is_none());
         assert_eq!(found.store.revision().0, before.revision);

@@ -189,8 +189,15 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     }
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
-        let Truncation { last, is_lossless, revision } =
+        let Truncation { last, is_lossless, revision, has_lost_values } =
             node::check_truncation(&read_only_disk(), data).map_err(Failure::refused)?;
+        if has_lost_values {
+            eprint_line(format_args!(
+                "{LOST_VALUES}. Copy the directory before the salvage, because `quicraft log dump \
+                 {} --bodies` may still print them",
+                data.display()
+            ));
+        }
         if is_lossless {
             return Err(Failure::refused(
                 "nothing was changed. The snapshot and the intact records contain every entry: \
@@ -207,12 +214,15 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     let options = wal::Options::new(wal::LogIo::default());
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let now_us = unix_us(SystemTime::now());
-    let Truncation { last, is_lossless, revision } =
+    let Truncation { last, is_lossless, revision, has_lost_values } =
         node::truncate_log(&disk, data, options, now_us).map_err(Failure::refused)?;
+    if has_lost_values {
+        eprint_line(format_args!("{LOST_VALUES}"));
+    }
     if !is_lossless {
         eprint_line(format_args!(
-            "the node continues at revision {revision}. Repeat any revocations and permission \
-             changes that were discarded"
+            "the node continues at revision {revision}. Repeat any revocations, permission \
+             changes and `auth enable` that were discarded"
         ));
     }
     let which = if is_lossless { "no" } else { "later" };
@@ -289,3 +299,6 @@ fn owned_row(row: &store::Row<'_>) -> Option<Row> {
         lease: LeaseId(row.lease),
     })
 }
+
+const LOST_VALUES: &str =
+    "some values are unreadable (see `quicraft manual recover.md#values-are-unreadable`)";

@@ -31,6 +31,8 @@ pub struct Truncation {
     pub is_lossless: bool,
     /// The revision of the store, which only [`truncate_log`] raises.
     pub revision: Revision,
+    /// Whether the snapshot has lost values.
+    pub has_lost_values: bool,
 }
 
 /// Reports what [`truncate_log`] would keep, and changes nothing.
@@ -158,8 +160,12 @@ impl IntactPrefix {
     }
 
     fn truncation(&self) -> Truncation {
-        let revision = self.store.revision();
-        Truncation { last: self.last.0, is_lossless: self.is_lossless(), revision }
+        Truncation {
+            last: self.last.0,
+            is_lossless: self.is_lossless(),
+            revision: self.store.revision(),
+            has_lost_values: self.store.has_corrupt_values(),
+        }
     }
 
     fn rebase(&mut self, now_us: u64) {
