@@ -13,6 +13,7 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
 }
 
 /// [`unix_time`] in microseconds.
+#[cfg(feature = "server")]
 pub(crate) fn unix_us(time: SystemTime) -> u64 {
     u64::try_from(unix_time(time).as_micros()).unwrap_or(u64::MAX)
 }
