@@ -237,11 +237,15 @@ impl World {
         let Some((path, offset)) = host.locate_entry(chosen)? else { return Ok(()) };
         let image = host.image();
         image.tamper(&path, |bytes| bytes[offset] ^= 1);
-        let options = self.options_on(node, &image);
+        let mut options = self.options_on(node, &image);
+        // The salvage cannot act as an older version, so the node must not either.
+        options.settings.levels = crate::versions::NEW;
         let kept = node::truncate_log(&options.disk, &options.dir, options.log, self.now)
             .map_err(|error| format!("the salvage fails: {error}"))?;
-        let Ok(Opening::Ready(opened)) = node::open(options) else {
-            return Err("the node does not start after a salvage".to_owned());
+        let opened = match node::open(options) {
+            Ok(Opening::Ready(opened)) => opened,
+            Ok(Opening::Repair(_)) => return Err("the salvaged node needs a repair".to_owned()),
+            Err(error) => return Err(format!("the salvaged node does not start: {error}")),
         };
         let (oldest, used) = (opened.node.reader().oldest(), running.reader().latest());
         if kept.last >= running.core().last_index() {
