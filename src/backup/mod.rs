@@ -24,6 +24,7 @@ mod former_nodes;
 mod location;
 mod manifest;
 mod merge;
+mod metadata_replay;
 mod names;
 mod options;
 mod pack;

@@ -1,0 +1,149 @@
+//! Reconstructs the latest metadata of a timeline, without loading any keys.
+//!
+//! It comes from the newest readable backup, changed by the archived entries after it, even beyond
+//! gaps.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use super::error::Error;
+use super::former_nodes::DatedMembership;
+use super::names::format_time;
+use super::selection::History;
+use super::target::Target;
+use crate::proto;
+use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
+use crate::raft::{EntryKind, Index};
+use crate::store::ClusterMetadata;
+
+/// The metadata of a cluster at one log index.
+pub(super) struct MetadataReplay {
+    pub(super) metadata: ClusterMetadata,
+    /// Empty if the members are those of the recovery point.
+    pub(super) members: DatedMembership,
+    level: Level,
+    index: Index,
+    /// The time of the last replayed write or, if there was none, of the initial state.
+    pub(super) written_ms: u64,
+    /// Whether a migration continued, which can replace the users and is not replayed.
+    pub(super) has_migration: bool,
+    /// A description of the first entries that could not be replayed.
+    pub(super) gap: Option<String>,
+    /// The permission changes that were applied. The log also has their retries.
+    applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
+}
+
+impl Target {
+    /// The metadata in the newest readable backup at or after `from`. The archive after an older
+    /// backup also has the changes in an unreadable newer one.
+    pub(super) fn newest_readable(
+        &self,
+        history: &History,
+        from: Index,
+    ) -> Result<Option<MetadataReplay>, Error> {
+        for name in history.backups.iter().rev().filter(|name| name.index >= from) {
+            let read = self.manifest(&history.timeline, name).and_then(|backup| {
+                let (dir, path) = self.open_backup(&backup)?;
+                dir.preview(&path).map_err(|it| self.snapshot_error(&backup.snapshot_key(), it))
+            });
+            match read {
+                Ok(it) => {
+                    let time_ms = name.time_ms;
+                    let mut replay = MetadataReplay::new(&it.metadata, it.level, it.index, time_ms);
+                    replay.members = DatedMembership { membership: it.membership, time_ms };
+                    return Ok(Some(replay));
+                }
+                Err(error) if error.affects_one_object() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Replays the rest of a timeline, and records the first gap.
+    pub(super) fn replay_metadata(
+        &self,
+        History { timeline, backups }: &History,
+        mut replay: MetadataReplay,
+    ) -> Result<MetadataReplay, Error> {
+        let mut from = Some(replay.index.next());
+        let mut gap = None;
+        let mut cause = None;
+        while let Some(first) = from {
+            let end = self.read_run(timeline, first, &mut |segment, _| {
+                for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
+                    if entry.index <= replay.index {
+                        continue;
+                    }
+                    if entry.kind == EntryKind::Command {
+                        replay.apply(body);
+                    } else if entry.kind == EntryKind::Membership
+                        && let Ok(membership) = proto::decode(body, "membership")
+                    {
+                        let time_ms = segment.committed_by(entry.index);
+                        replay.members = DatedMembership { membership, time_ms };
+                    }
+                    replay.index = entry.index;
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            from = end.as_ref().and_then(|end| end.resume);
+            cause = cause.or(end.and_then(|end| end.corrupt.into_iter().next()));
+            if from.is_some() || backups.last().is_some_and(|newest| replay.index < newest.index) {
+                gap = gap.or(Some((replay.index, replay.written_ms)));
+            }
+        }
+        replay.gap = gap.map(|(last, time_ms)| {
+            let after = format!("after {last}, which was written at {}", format_time(time_ms));
+            match cause {
+                Some(error) => format!("has unreadable entries {after} ({error})"),
+                None => format!("lacks entries {after}"),
+            }
+        });
+        Ok(replay)
+    }
+}
+
+impl MetadataReplay {
+    pub(super) fn new(
+        metadata: &ClusterMetadata,
+        level: Level,
+        index: Index,
+        written_ms: u64,
+    ) -> MetadataReplay {
+        MetadataReplay {
+            metadata: metadata.clone(),
+            members: DatedMembership::default(),
+            level,
+            index,
+            written_ms,
+            has_migration: false,
+            gap: None,
+            applied: BTreeSet::new(),
+        }
+    }
+
+    fn apply(&mut self, body: &[u8]) {
+        let Ok((owner, command, stamp)) = decode_stamped_entry(body) else { return };
+        self.written_ms = stamp.and_then(|stamp| stamp.time_ms).unwrap_or(self.written_ms);
+        let (id, op) = match command {
+            Command::Write { session, seq, op: Op::Users(op), .. } => {
+                ((owner, Some(session), seq), op)
+            }
+            Command::WriteOnce { id, op: Op::Users(op), .. } => ((owner, None, id), op),
+            Command::RaiseLevel { to } => {
+                self.level = self.level.max(to);
+                return;
+            }
+            Command::Write { op: Op::Migrate { .. }, .. }
+            | Command::WriteOnce { op: Op::Migrate { .. }, .. } => {
+                self.has_migration = true;
+                return;
+            }
+            _ => return,
+        };
+        if !op.changes_permissions() || self.applied.insert(id) {
+            self.metadata.apply_at(self.level, &op);
+        }
+    }
+}
