@@ -69,7 +69,7 @@ use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
-pub use self::state::metadata::{ClusterMetadata, User, Withdrawal};
+pub use self::state::metadata::{ClusterMetadata, LastRestore, User, Withdrawal};
 pub use self::state::migration::Migration;
 use self::state::once::DedupTable;
 pub(crate) use self::state::prepare::PreparedWrite;

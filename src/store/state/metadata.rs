@@ -27,13 +27,14 @@ use super::migration::Migration;
 use super::read_only::ReadOnlyClients;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
 use crate::proto::certificate_use::CertificateRecord;
-use crate::proto::command::{Level, Outcome};
+use crate::proto::command::{Level, Outcome, Revision};
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
 };
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp, Permission, ROOT, Secret, UsersRefusal};
+use crate::raft::Index;
 
 /// The users, roles and auth tokens, and other small cluster-wide tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +82,17 @@ pub struct ClusterMetadata {
     /// The IDs for etcd clients, which snapshots store in a separate section.
     #[serde(skip)]
     pub etcd_ids: Option<Arc<EtcdIds>>,
+    /// Where the history was last discontinued, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub last_restore: Option<LastRestore>,
+}
+
+/// The first state after the latest restore, forced recovery, salvage or takeover. A state that
+/// clients or backups have seen before it may have been discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRestore {
+    pub index: Index,
+    pub revision: Revision,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -122,6 +134,7 @@ impl Default for ClusterMetadata {
             audit: Arc::default(),
             authorities: Arc::default(),
             etcd_ids: None,
+            last_restore: None,
         }
     }
 }

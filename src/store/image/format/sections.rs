@@ -31,6 +31,7 @@
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
+//! | `RSTR` | the first log index and revision after the last restore, in postcard; omitted if there has been none; readers may skip it |
 //! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
 //! | `DICT` | the compression dictionaries in order (a dropped one is empty), in postcard; omitted if there are none, as before feature level 11 |
 //! | `SAVE` | for each shard, how much larger it would be without compression, and then optionally for each shard a bitmap of the dictionaries that it uses, in postcard; omitted if no value is compressed |
@@ -100,6 +101,7 @@ impl Tag {
         ETCD_IDS = b"EIDS",
         AUDIT = b"AUDT",
         HISTORY = b"HIST",
+        LAST_RESTORE = b"RSTR",
         STAMPS = b"STMP",
         DICTIONARIES = b"DICT",
     }
@@ -126,10 +128,16 @@ impl Section {
     /// The table entry for a new section of this length.
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
         // Older releases may skip the sections that a restore writes at any feature level.
-        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::ETCD_IDS, Tag::AUTHORITIES, Tag::READ_ONLY]
-            .contains(&tag)
-            && tag != Tag::SECOND_COPIES;
-        Section { tag, is_required, version: 0, bytes }
+        let optional = [
+            Tag::DEAD,
+            Tag::AUDIT,
+            Tag::ETCD_IDS,
+            Tag::AUTHORITIES,
+            Tag::READ_ONLY,
+            Tag::SECOND_COPIES,
+            Tag::LAST_RESTORE,
+        ];
+        Section { tag, is_required: !optional.contains(&tag), version: 0, bytes }
     }
 
     /// Whether this build supports the section's tag and version.

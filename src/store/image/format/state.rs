@@ -54,6 +54,7 @@ impl FrozenState {
     /// while the snapshot is written.
     pub(crate) fn encode(self) -> Sections {
         let mut all = self.encode_tables();
+        all.add_encoded(Tag::LAST_RESTORE, self.metadata.last_restore.as_ref().map(encode));
         all.add_encoded(Tag::STAMPS, self.stamps.encode());
         all.add_encoded(Tag::DICTIONARIES, self.dictionaries.encode());
         all
@@ -155,6 +156,7 @@ impl Sections {
         metadata.backup = self.optional(Tag::BACKUP_SCHEDULE)?;
         metadata.etcd_ids = self.optional(Tag::ETCD_IDS)?;
         metadata.audit = self.optional(Tag::AUDIT)?.unwrap_or_default();
+        metadata.last_restore = self.optional(Tag::LAST_RESTORE)?;
         Some(metadata)
     }
 

@@ -24,7 +24,7 @@ use crate::store::image::shared::writer::SharedWriter;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::records;
 use crate::store::keys::stamps::StampWriter;
-use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
+use crate::store::{ClusterMetadata, Dictionaries, Error, LastRestore, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
 /// tokens are always dropped.
@@ -106,7 +106,9 @@ impl Store {
             self.once.clock(self.sessions.time_ms());
             self.history.clock(self.revision, self.sessions.time_ms());
         }
-        rebase.change_metadata(Arc::make_mut(&mut self.metadata));
+        let metadata = Arc::make_mut(&mut self.metadata);
+        metadata.last_restore = Some(LastRestore { index: self.applied, revision: self.revision });
+        rebase.change_metadata(metadata);
     }
 
     /// Replaces the metadata of a store from which a new cluster is about to be restored.
