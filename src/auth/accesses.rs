@@ -83,7 +83,7 @@ pub fn of_admin(request: &AdminRequest) -> Access<'static> {
     use AdminRequest::*;
     use CertificateRequest::{Authority, ListClients, Renew};
     Access::all(match request {
-        Health | Status | Hello | Pass => Verb::Status,
+        Health | Status | Hello | Pass | LastRestore { .. } => Verb::Status,
         Certificates(Renew { .. } | Authority(AuthorityStep::Status)) => Verb::Status,
         // The prefix and the relayed request are authorized separately.
         Du(_) | Relay { .. } => Verb::Status,

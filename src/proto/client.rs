@@ -483,6 +483,9 @@ pub enum Reply<'a> {
     /// The next bytes of a page's body, which ends with the stream.
     #[serde(borrow)]
     PageChunk(&'a serde_bytes::Bytes),
+    /// The reply to [`AdminRequest::LastRestore`](super::inspect::AdminRequest::LastRestore): the
+    /// first revision after the latest restore, forced recovery, salvage or takeover, if any.
+    LastRestore(Option<u64>),
 }
 
 /// Why a request was rejected. The variant determines how the client should react.

@@ -92,6 +92,11 @@ pub enum AdminRequest {
     Status,
     /// The relayed form of a request for the members and the leader.
     Hello,
+    /// Requests [`LastRestore`](super::client::Reply::LastRestore).
+    LastRestore {
+        /// A revision that the client has read, and that the node must have applied.
+        seen: u64,
+    },
 }
 
 impl AdminRequest {

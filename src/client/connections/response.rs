@@ -95,6 +95,8 @@ pub(in crate::client) enum Response {
     Relayed(Result<Bytes, RelayFailure>),
     PageHead(crate::proto::inspect::PageHead),
     PageChunk(Bytes),
+    /// See [`Reply::LastRestore`].
+    LastRestore(Option<u64>),
 }
 
 impl Response {
@@ -167,6 +169,7 @@ impl Response {
             Reply::Relayed(reply) => Response::Relayed(reply.map(|reply| body.slice_ref(reply))),
             Reply::PageHead(head) => Response::PageHead(head),
             Reply::PageChunk(bytes) => Response::PageChunk(body.slice_ref(bytes)),
+            Reply::LastRestore(revision) => Response::LastRestore(revision),
             Reply::Health(checks) => Response::Health(checks),
             Reply::Pass(pass) => Response::Pass(pass),
             Reply::Report(files) => {

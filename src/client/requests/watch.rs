@@ -103,7 +103,7 @@ impl Watch {
     ///   revision
     /// - a delete for each key that no longer existed at that revision, if the watch had reported
     ///   the key before or it is the only watched key
-    /// - all other values too, if the gap is so large that a restore may have reverted them; these
+    /// - all other values too, if the gap contains a restore, which may have reverted them; these
     ///   changes have the oldest retained revision, and their rows an earlier one
     ///
     /// The watch then continues with the changes after the oldest retained revision.

@@ -131,6 +131,7 @@ impl Action {
             AdminRequest::Health
             | AdminRequest::Status
             | AdminRequest::Hello
+            | AdminRequest::LastRestore { .. }
             | AdminRequest::Relay { .. }
             | AdminRequest::Metrics
             | AdminRequest::Facts

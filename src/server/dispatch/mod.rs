@@ -15,6 +15,7 @@ use crate::node::ReadView;
 use crate::pki::{CA_CERT_FILE, JoinToken, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
+use crate::proto::command::Revision;
 use crate::proto::handshake::VERSIONS;
 use crate::proto::inspect::{AdminRequest, CheckResult, LogLevel, RelayFailure, ReportFile};
 use crate::proto::limits::WAIT_MAX;
@@ -116,6 +117,7 @@ async fn perform(
         AdminRequest::Status => reply(Reply::Status(Box::new(service.status_for(caller)))),
         AdminRequest::Hello => reply(Reply::Hello(service.hello(VERSIONS.max))),
         AdminRequest::Health => reply(Reply::Health(findings(&check_inputs(service).await))),
+        AdminRequest::LastRestore { seen } => reply(last_restore(service, caller, seen).await?),
         AdminRequest::Pass => {
             service.confirm_access_if_possible(caller).await?;
             reply(Reply::Pass(issue_ui_token(service, caller)?))
@@ -175,6 +177,15 @@ async fn perform(
             AdminResponse::Relayed(relay::send(service, caller, to, &request).await)
         }
     })
+}
+
+async fn last_restore(
+    service: &Service,
+    caller: &Caller,
+    seen: u64,
+) -> Result<Reply<'static>, Refusal> {
+    let view = service.read_from(caller, Revision(seen)).await?;
+    Ok(Reply::LastRestore(view.metadata.last_restore.map(|restore| restore.revision.0)))
 }
 
 async fn manage_certificates(

@@ -9,12 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
-use quicraft::client::{Client, ScanRequest};
+use quicraft::client::{Client, Error, ScanRequest, prefix};
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {
     json_lines_carry_every_key_and_value_from_one_cluster_to_another,
     a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster,
+    a_watch_reports_older_values_only_if_it_has_missed_a_restore,
     an_etcd_snapshot_is_restored_and_converted_back,
     concurrent_writes_of_large_values_all_succeed,
 }
@@ -102,6 +103,37 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster(mo
     second.kill9(0);
     second.spawn(0);
     second.converge().await;
+}
+
+async fn a_watch_reports_older_values_only_if_it_has_missed_a_restore(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    client.put("w/reverted", "old").await.unwrap();
+    text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
+    let discarded = client.put("w/reverted", "new").await.unwrap();
+    cluster.term(0).await;
+    fs::remove_dir_all(cluster.path("data/n1")).unwrap();
+    text(&cluster.restore(0, "cluster.snap", &["--skip-revisions", "3"]));
+
+    cluster.spawn(0);
+    let client = cluster.client().await;
+    let first = client.put("w/later", "").await.unwrap();
+    client.compact(client.put("other", "").await.unwrap()).await.unwrap();
+    let last = client.put("w/last", "").await.unwrap();
+    let keys_since = async |revision| {
+        let mut watch =
+            client.watch(prefix("w/")).since(revision).fill_gaps().start().await.unwrap();
+        assert!(matches!(watch.next().await, Err(Error::Compacted { .. })));
+        let mut keys = Vec::new();
+        loop {
+            match watch.next().await.unwrap() {
+                change if change.revision == last => return keys,
+                change => keys.push(change.key),
+            }
+        }
+    };
+    assert_eq!(keys_since(discarded + 1).await, ["w/later", "w/reverted"]);
+    assert_eq!(keys_since(first).await, ["w/later"]);
 }
 
 async fn an_etcd_snapshot_is_restored_and_converted_back(mode: Bootstrap) {

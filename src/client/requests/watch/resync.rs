@@ -4,18 +4,20 @@
 //! key that was deleted, in revision order. The cluster no longer knows which keys were deleted, so
 //! [`KnownKeys`] tracks the keys that have been reported to the caller.
 //!
-//! A restore returns keys to values that were written before the gap. If the gap may contain one,
-//! all other keys are therefore reported too.
+//! A restore returns keys to values that were written before the gap. If the gap contains one, all
+//! other keys are therefore reported too.
 
 use std::collections::BTreeSet;
 
 use super::Watch;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::data::rows::Change;
 use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
+use crate::proto::frame::FrameKind;
+use crate::proto::inspect::AdminRequest;
 use crate::proto::range::End;
-use crate::proto::revision_clock::may_span_restore;
 
 /// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
@@ -37,7 +39,7 @@ impl Gap {
         known_keys: &KnownKeys,
     ) -> Result<(Revision, Vec<Change>), Error> {
         let (at, mut changes) = read_values(watch, self.to, (self.from, u64::MAX)).await?;
-        if self.from > 1 && may_span_restore(self.from, at) {
+        if self.from > 1 && last_restore(watch, at).await?.is_some_and(|it| it >= self.from) {
             let (_, older) = read_values(watch, Some(at), (0, self.from - 1)).await?;
             changes.extend(older.into_iter().map(|change| Change { revision: at, ..change }));
         }
@@ -51,6 +53,20 @@ impl Gap {
         }));
         changes.retain(|change| watch.kinds.has(change.now.is_some()));
         Ok((at, changes))
+    }
+}
+
+/// The revision at which the cluster was last restored, according to a node that has applied `seen`.
+async fn last_restore(watch: &Watch, seen: Revision) -> Result<Option<Revision>, Error> {
+    let request = AdminRequest::LastRestore { seen };
+    let take = |response| match response {
+        Response::LastRestore(revision) => Some(revision),
+        _ => None,
+    };
+    match watch.client.request(FrameKind::Inspect, watch.to, &request, "a watch", take).await {
+        // An older node does not record restores.
+        Err(Error::Invalid { .. }) => Ok(None),
+        result => result,
     }
 }
 
