@@ -163,7 +163,8 @@ pub(crate) const END_MAGIC: &[u8; 8] = b"QUICSEND";
 pub(crate) const PREFIX_BYTES: usize = 104;
 /// The offset of the section count in the header.
 pub(crate) const SECTIONS_AT: usize = 96;
-pub(crate) const SECTIONS_MAX: u64 = 64;
+/// Enough for a section of each type, and one for each shard.
+pub(crate) const SECTIONS_MAX: u64 = 128;
 /// The length of the footer, which starts with the digest.
 pub(crate) const FOOTER_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;
 pub(crate) const DIGEST_BYTES: usize = 16;
