@@ -36,7 +36,8 @@ pub fn time_us(revision: Revision) -> Option<u64> {
 /// 2026-01-01T00:00:00Z.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
 const STEP_US: u64 = 10;
-const SHORT_MIN: u64 = 10_u64.pow(11);
+/// The lowest revision that a correct clock gives a restored cluster.
+pub(crate) const SHORT_MIN: u64 = 10_u64.pow(11);
 const LONG_MIN: u64 = 10_u64.pow(15);
 /// The revisions to skip if the old revision is ahead of this machine's clock: more than three
 /// hours of writes at 90,000 per second.

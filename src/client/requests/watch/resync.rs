@@ -18,6 +18,7 @@ use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRe
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::range::End;
+use crate::proto::revision_clock;
 
 /// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
@@ -64,8 +65,8 @@ async fn last_restore(watch: &Watch, seen: Revision) -> Result<Option<Revision>,
         _ => None,
     };
     match watch.client.request(FrameKind::Inspect, watch.to, &request, "a watch", take).await {
-        // An older node does not record restores.
-        Err(Error::Invalid { .. }) => Ok(None),
+        // An older node does not record restores, so any that it has had may be recent.
+        Err(Error::Invalid { .. }) => Ok((seen >= revision_clock::SHORT_MIN).then_some(seen)),
         result => result,
     }
 }

@@ -163,6 +163,7 @@ async fn check_frame(native: &Native, kind: FrameKind) {
                 "Health",
                 "Status",
                 "Hello",
+                "LastRestore",
                 "Relay",
                 "Pass",
                 "Certificates(Renew",
