@@ -75,6 +75,7 @@ pub fn encode(metadata: &ClusterMetadata) -> Result<Vec<u8>, Error> {
     metadata.alarms.clear();
     metadata.urls.clear();
     metadata.migration = None;
+    metadata.last_restore = None;
     let mut store = Store::new(Options::new(ARENA_BYTES, 0))?;
     store.replace_metadata(metadata);
     store.advance(Index(1));
