@@ -10,7 +10,7 @@ use crate::raft::Membership;
 use crate::store::ClusterMetadata;
 
 /// A membership, and a time by which it was committed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct DatedMembership {
     pub(super) membership: Membership,
     pub(super) time_ms: u64,

@@ -2,6 +2,9 @@
 //!
 //! It comes from the newest readable backup, changed by the archived entries after it, even beyond
 //! gaps.
+//!
+//! A salvage continues the timeline from an earlier state, so the later backups lack the entries
+//! that it has discarded. The part of the timeline before each salvage is therefore replayed too.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,10 +16,12 @@ use super::selection::History;
 use super::target::Target;
 use crate::proto;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
+use crate::proto::users::{MetadataOp, Secret};
 use crate::raft::{EntryKind, Index};
 use crate::store::ClusterMetadata;
 
 /// The metadata of a cluster at one log index.
+#[derive(Clone)]
 pub(super) struct MetadataReplay {
     pub(super) metadata: ClusterMetadata,
     /// Empty if the members are those of the recovery point.
@@ -31,17 +36,63 @@ pub(super) struct MetadataReplay {
     pub(super) gap: Option<String>,
     /// The permission changes that were applied. The log also has their retries.
     applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
+    /// Every password hash that a user has had since the initial state.
+    passwords: Vec<Secret>,
 }
 
 impl Target {
-    /// The metadata in the newest readable backup at or after `from`. The archive after an older
-    /// backup also has the changes in an unreadable newer one.
-    pub(super) fn newest_readable(
+    /// The metadata before each salvage that follows the `recovered` state, and then the latest.
+    /// Empty if there is neither such a state nor a readable backup.
+    pub(super) fn final_states(
         &self,
         history: &History,
-        from: Index,
+        recovered: Option<&MetadataReplay>,
+    ) -> Result<Vec<MetadataReplay>, Error> {
+        let start = recovered.map(|it| it.index).or(history.backups.first().map(|it| it.index));
+        let mut states = Vec::from_iter(self.metadata_before(history, recovered, END)?);
+        while let Some(later) = states.first_mut()
+            && let Some(salvage) = later.metadata.last_restore
+            && start.is_some_and(|start| start < salvage.index && salvage.index <= later.index)
+        {
+            // The salvage may have returned to a password from before the recovered state.
+            let Some(mut earlier) = self.metadata_before(history, None, salvage.index)? else {
+                later.gap = Some("has no readable backup from before a salvage".to_owned());
+                break;
+            };
+            earlier.passwords.extend(recovered.iter().flat_map(|it| it.passwords.clone()));
+            states.insert(0, earlier);
+        }
+        for at in 1..states.len() {
+            let (earlier, later) = states.split_at_mut(at);
+            later[0].repeat_password_changes(&earlier[at - 1]);
+        }
+        Ok(states)
+    }
+
+    /// Whether entries after the newest readable backup cannot be replayed.
+    pub(super) fn has_recent_gap(&self, history: &History) -> Result<bool, Error> {
+        Ok(self.metadata_before(history, None, END)?.is_some_and(|latest| latest.gap.is_some()))
+    }
+
+    /// The metadata after the last entry that precedes `end`.
+    fn metadata_before(
+        &self,
+        history: &History,
+        recovered: Option<&MetadataReplay>,
+        end: Index,
     ) -> Result<Option<MetadataReplay>, Error> {
-        for name in history.backups.iter().rev().filter(|name| name.index >= from) {
+        let from = recovered.map_or(Index(0), |it| it.index.next());
+        let backups = history.backups.iter().filter(|name| (from..end).contains(&name.index));
+        let part =
+            History { timeline: history.timeline.clone(), backups: backups.copied().collect() };
+        let base = self.newest_readable(&part)?.or_else(|| recovered.cloned());
+        base.map(|base| self.replay_metadata(&part, base, end)).transpose()
+    }
+
+    /// The metadata in the newest readable backup. The archive after an older backup also has the
+    /// changes in an unreadable newer one.
+    fn newest_readable(&self, history: &History) -> Result<Option<MetadataReplay>, Error> {
+        for name in history.backups.iter().rev() {
             let read = self.manifest(&history.timeline, name).and_then(|backup| {
                 let (dir, path) = self.open_backup(&backup)?;
                 dir.preview(&path).map_err(|it| self.snapshot_error(&backup.snapshot_key(), it))
@@ -60,11 +111,12 @@ impl Target {
         Ok(None)
     }
 
-    /// Replays the rest of a timeline, and records the first gap.
-    pub(super) fn replay_metadata(
+    /// Replays the entries that precede `before`, and records the first gap.
+    fn replay_metadata(
         &self,
         History { timeline, backups }: &History,
         mut replay: MetadataReplay,
+        before: Index,
     ) -> Result<MetadataReplay, Error> {
         let mut from = Some(replay.index.next());
         let mut gap = None;
@@ -72,6 +124,9 @@ impl Target {
         while let Some(first) = from {
             let end = self.read_run(timeline, first, &mut |segment, _| {
                 for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
+                    if entry.index >= before {
+                        return Ok(ControlFlow::Break(()));
+                    }
                     if entry.index <= replay.index {
                         continue;
                     }
@@ -87,7 +142,7 @@ impl Target {
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
-            from = end.as_ref().and_then(|end| end.resume);
+            from = end.as_ref().and_then(|end| end.resume).filter(|index| *index < before);
             cause = cause.or(end.and_then(|end| end.corrupt.into_iter().next()));
             if from.is_some() || backups.last().is_some_and(|newest| replay.index < newest.index) {
                 gap = gap.or(Some((replay.index, replay.written_ms)));
@@ -120,6 +175,19 @@ impl MetadataReplay {
             has_migration: false,
             gap: None,
             applied: BTreeSet::new(),
+            passwords: metadata.users.values().filter_map(|user| user.password.clone()).collect(),
+        }
+    }
+
+    /// Replaces each password that precedes a salvage with the last one that was set before it.
+    /// Hashes are salted, so a password that was set after the salvage has a new hash.
+    fn repeat_password_changes(&mut self, before_salvage: &MetadataReplay) {
+        for (name, user) in &mut self.metadata.users {
+            if user.password.as_ref().is_some_and(|it| before_salvage.passwords.contains(it))
+                && let Some(discarded) = before_salvage.metadata.users.get(name)
+            {
+                user.password.clone_from(&discarded.password);
+            }
         }
     }
 
@@ -145,5 +213,13 @@ impl MetadataReplay {
         if !op.changes_permissions() || self.applied.insert(id) {
             self.metadata.apply_at(self.level, &op);
         }
+        if let MetadataOp::AddUser { password: Some(password), .. }
+        | MetadataOp::ChangePassword { password, .. } = op
+        {
+            self.passwords.push(password);
+        }
     }
 }
+
+/// An index that follows all entries.
+const END: Index = Index(u64::MAX);

@@ -54,21 +54,28 @@ impl Target {
         let Recovered { store, meta, backup: loaded, warnings, time_ms, .. } = recovered;
         let mut metadata = ClusterMetadata::clone(store.metadata());
         let own = self.history(loaded.timeline.clone())?;
-        let base = self.newest_readable(&own, store.applied_index().next())?.unwrap_or_else(|| {
-            MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms)
-        });
-        let latest = self.replay_metadata(&own, base)?;
-        latest.check(&own.timeline, options.allows_missing, warnings)?;
-        metadata.carry_revocations(&latest.metadata);
-        metadata.carry_permissions(&latest.metadata);
+        let start = MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms);
+        let states = self.final_states(&own, Some(&start))?;
+        let latest = states.last().unwrap_or(&start);
         let membership = meta.decoded_membership().unwrap_or_default();
         let former_nodes =
             FormerNodes::new(membership, &latest.members.membership, options.members.as_deref());
-        let nodes = former_nodes.missing_revocations(&metadata, &latest.metadata, &latest.members);
-        Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
+        for later in &states {
+            later.check(&own.timeline, options.allows_missing, warnings)?;
+            metadata.carry_revocations(&later.metadata);
+            metadata.carry_permissions(&later.metadata);
+            let nodes =
+                former_nodes.missing_revocations(&metadata, &later.metadata, &later.members);
+            Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
+        }
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
+        if states.len() > 1 {
+            // A salvage may have discarded the record of a read-only certificate.
+            let read_only = Arc::make_mut(&mut metadata.read_only);
+            states.iter().for_each(|later| read_only.update(&later.metadata.certificates));
+        }
 
         let times = own.backups.iter().map(|backup| backup.time_ms);
         let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
@@ -99,11 +106,9 @@ impl Target {
         Ok(withdrawals)
     }
 
-    /// Whether a restore of this timeline requires [`CarryOptions::allows_missing`].
+    /// Whether every restore of this timeline requires [`CarryOptions::allows_missing`].
     pub(super) fn lacks_withdrawals(&self, timeline: &Timeline) -> Result<bool, Error> {
-        let history = self.history(timeline.clone())?;
-        let Some(base) = self.newest_readable(&history, Index(0))? else { return Ok(false) };
-        Ok(self.replay_metadata(&history, base)?.gap.is_some())
+        self.has_recent_gap(&self.history(timeline.clone())?)
     }
 
     fn history(&self, timeline: Timeline) -> Result<History, Error> {
@@ -140,14 +145,55 @@ impl Target {
     ) -> Result<(), Error> {
         let timeline = &other.timeline;
         let allows_missing = options.allows_missing || relation == Relation::Concurrent;
-        let Some(base) = self.newest_readable(other, Index(0))? else {
+        let states = self.final_states(other, None)?;
+        if states.is_empty() {
             let cause = format!("{timeline} has no readable backup");
             return report_missing(cause, allows_missing, warnings);
-        };
-        let latest = self.replay_metadata(other, base)?;
-        latest.check(timeline, allows_missing, warnings)?;
-        metadata.carry_revocations(&latest.metadata);
-        let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
+        }
+        for later in states {
+            later.check(timeline, allows_missing, warnings)?;
+            later.carry_into(metadata, timeline, relation, former_nodes, warnings)?;
+        }
+        warnings.dedup();
+        Ok(())
+    }
+}
+
+impl Listing {
+    /// Whether every restore requires [`CarryOptions::allows_missing`] even if all listed objects
+    /// are intact. `archived` has the timeline's ranges of archived entries.
+    pub fn lacks_withdrawals(&self, archived: &[RangeInclusive<Index>]) -> bool {
+        let Some(base) = self.backups.last() else { return false };
+        let run = archived.iter().find(|range| range.contains(&base.index.next()));
+        let reached = run.map_or(base.index, |range| *range.end());
+        reached < self.newest_index || archived.last().is_some_and(|last| reached < *last.end())
+    }
+}
+
+fn report_missing(
+    cause: String,
+    is_allowed: bool,
+    warnings: &mut Vec<String>,
+) -> Result<(), Error> {
+    if !is_allowed {
+        return Err(Error::MissingWithdrawals(cause));
+    }
+    warnings.push(format!("{cause}: {REPEAT}"));
+    Ok(())
+}
+
+impl MetadataReplay {
+    /// Applies the withdrawals in this state of another cluster, as far as its relation allows.
+    fn carry_into(
+        &self,
+        metadata: &mut ClusterMetadata,
+        timeline: &Timeline,
+        relation: Relation,
+        former_nodes: &FormerNodes,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        metadata.carry_revocations(&self.metadata);
+        let nodes = former_nodes.missing_revocations(metadata, &self.metadata, &self.members);
         let mut ignored = Vec::new();
         for (owner, revocation) in nodes {
             // A rehearsal on other machines revokes the certificates of the real members.
@@ -170,8 +216,8 @@ impl Target {
             ));
         }
         match relation {
-            Relation::Successor => metadata.carry_permissions(&latest.metadata),
-            _ if !metadata.allows_more_than(&latest.metadata) => {}
+            Relation::Successor => metadata.carry_permissions(&self.metadata),
+            _ if !metadata.allows_more_than(&self.metadata) => {}
             Relation::Concurrent => warnings.push(format!(
                 "{timeline} has other passwords or fewer permissions, which were not adopted. \
                  Unless it was a rehearsal, {REPEAT}"
@@ -180,32 +226,7 @@ impl Target {
         }
         Ok(())
     }
-}
 
-impl Listing {
-    /// Whether a restore requires [`CarryOptions::allows_missing`] even if all listed objects are
-    /// intact. `archived` has the timeline's ranges of archived entries.
-    pub fn lacks_withdrawals(&self, archived: &[RangeInclusive<Index>]) -> bool {
-        let Some(base) = self.backups.last() else { return false };
-        let run = archived.iter().find(|range| range.contains(&base.index.next()));
-        let reached = run.map_or(base.index, |range| *range.end());
-        reached < self.newest_index || archived.last().is_some_and(|last| reached < *last.end())
-    }
-}
-
-fn report_missing(
-    cause: String,
-    is_allowed: bool,
-    warnings: &mut Vec<String>,
-) -> Result<(), Error> {
-    if !is_allowed {
-        return Err(Error::MissingWithdrawals(cause));
-    }
-    warnings.push(format!("{cause}: {REPEAT}"));
-    Ok(())
-}
-
-impl MetadataReplay {
     /// Reports the changes that could not be replayed.
     fn check(
         &self,

@@ -15,7 +15,7 @@ use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::raft::{EntryKind, Index, Term};
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
-use quicraft::store::{self, Outgoing, Pace, Range, Store};
+use quicraft::store::{self, Outgoing, Pace, Range, Rebase, Store};
 use quicraft::wal::BatchBuilder;
 use tempfile::TempDir;
 
@@ -42,6 +42,8 @@ pub(crate) struct Cluster {
     pub(crate) has_stamps: bool,
     /// Each entry's term, body and commit time, and the state hash after it.
     log: Vec<(Term, Vec<u8>, u64, u64)>,
+    /// The index of the first entry in `log`.
+    first_index: u64,
     pub(crate) archived: u64,
 }
 
@@ -55,6 +57,7 @@ impl Cluster {
             term: Term(1),
             has_stamps: true,
             log: Vec::new(),
+            first_index: 1,
             archived: 0,
         };
         cluster.apply(&Command::OpenSession);
@@ -101,6 +104,16 @@ impl Cluster {
         }
     }
 
+    /// Returns to an archived revision as `quicraft log salvage` does, and takes the next backup.
+    pub(crate) fn salvage(&mut self, kept: Revision, target: &Target) {
+        let first = self.store.revision().plus(1000);
+        self.store = target.recover(RecoveryTarget::Revision(kept), &RECOVERY).unwrap().store;
+        self.store.rebase(&Rebase { keeps_ca: true, ..Rebase::to(first) });
+        self.log.clear();
+        (self.archived, self.first_index) = (self.index(), self.index() + 1);
+        self.back_up(target).unwrap();
+    }
+
     pub(crate) fn index(&self) -> u64 {
         self.store.applied_index().0
     }
@@ -131,11 +144,12 @@ impl Cluster {
     pub(crate) fn segment(&self, first: u64, last: u64) -> Segment {
         let mut builder = BatchBuilder::new(Index(first));
         let mut marks = Vec::new();
-        for (term, body, time_ms, _) in &self.log[first as usize - 1..last as usize] {
+        let [first, last] = [first, last].map(|index| (index - self.first_index) as usize);
+        for (term, body, time_ms, _) in &self.log[first..=last] {
             let index = builder.push(*term, EntryKind::Command, body);
             marks.push(Mark { index, time_ms: *time_ms });
         }
-        let state_hash = Some(self.log[last as usize - 1].3);
+        let state_hash = Some(self.log[last].3);
         Segment { batches: vec![builder.finish()], time_ms: self.now_ms, marks, state_hash }
     }
 

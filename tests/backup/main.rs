@@ -11,4 +11,5 @@ mod metadata;
 mod model;
 mod recovery;
 mod retention;
+mod salvage;
 mod targets;

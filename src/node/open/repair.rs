@@ -382,7 +382,7 @@ impl Repair {
                     None => {
                         format!(
                             "{all} are lost here, and no intact file lists another member (for a \
-                         single node, see `quicraft manual recover.md#the-wal-is-corrupt`)"
+                             single node, see `quicraft manual recover.md#the-wal-is-corrupt`)"
                         )
                     }
                 })

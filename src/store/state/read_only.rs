@@ -27,7 +27,7 @@ impl ReadOnlyClients {
     }
 
     /// Adds the read-only clients in the table, and removes the clients that have been promoted.
-    pub(super) fn update(&mut self, table: &CertificateTable) {
+    pub(crate) fn update(&mut self, table: &CertificateTable) {
         for all in table.by_client().filter(|all| all[0].issuer != CertificateIssuer::External) {
             let newest_ms = |is_read_only: bool| {
                 let matching = all

@@ -257,5 +257,30 @@ mod tests {
             same.carry_permissions(&later);
             prop_assert_eq!(same, later);
         }
+
+        #[test]
+        fn a_restored_state_allows_nothing_that_is_denied_before_or_after_a_salvage(
+            steps in prop::collection::vec(
+                (0..15_u8, 0..2_usize, 0..2_usize, 0..3_usize, any::<bool>()),
+                60,
+            )
+        ) {
+            let after = |state: &ClusterMetadata, steps: &[_]| {
+                let mut state = state.clone();
+                for step in steps {
+                    state.apply_at(Levels::OWN.highest, &operation(*step));
+                }
+                state
+            };
+            let mut first = ClusterMetadata::default();
+            first.users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
+            let mut restored = after(&first, &steps[..30]);
+            let kept = after(&restored, &steps[30..40]);
+            let (discarded, latest) = (after(&kept, &steps[40..50]), after(&kept, &steps[50..]));
+            let both = &allowed(&discarded) & &allowed(&latest);
+            restored.carry_permissions(&discarded);
+            restored.carry_permissions(&latest);
+            prop_assert_eq!(&allowed(&restored) - &both, BTreeSet::new());
+        }
     }
 }
