@@ -1,13 +1,10 @@
-//! Reconstructs the latest metadata of a timeline, without loading any keys.
+//! Reconstructs the metadata of a timeline, without loading any keys.
 //!
 //! It comes from the newest readable backup, changed by the archived entries after it, even beyond
 //! gaps.
-//!
-//! A salvage continues the timeline from an earlier state, so the later backups lack the entries
-//! that it has discarded. The part of the timeline before each salvage is therefore replayed too.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::error::Error;
 use super::former_nodes::DatedMembership;
@@ -16,7 +13,7 @@ use super::selection::History;
 use super::target::Target;
 use crate::proto;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
-use crate::proto::users::{MetadataOp, Secret};
+use crate::proto::users::MetadataOp;
 use crate::raft::{EntryKind, Index};
 use crate::store::ClusterMetadata;
 
@@ -26,73 +23,43 @@ pub(super) struct MetadataReplay {
     pub(super) metadata: ClusterMetadata,
     /// Empty if the members are those of the recovery point.
     pub(super) members: DatedMembership,
-    level: Level,
-    index: Index,
+    pub(super) level: Level,
+    pub(super) index: Index,
     /// The time of the last replayed write or, if there was none, of the initial state.
     pub(super) written_ms: u64,
     /// Whether a migration continued, which can replace the users and is not replayed.
     pub(super) has_migration: bool,
     /// A description of the first entries that could not be replayed.
     pub(super) gap: Option<String>,
-    /// The permission changes that were applied. The log also has their retries.
+    /// The replayed operations that have changed permissions, in order.
+    pub(super) changes: Vec<MetadataOp>,
+    /// The IDs of the permission changes that were applied. The log also has their retries.
     applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
-    /// Every password hash that a user has had since the initial state.
-    passwords: Vec<Secret>,
 }
 
 impl Target {
-    /// The metadata before each salvage that follows the `recovered` state, and then the latest.
-    /// Empty if there is neither such a state nor a readable backup.
-    pub(super) fn final_states(
-        &self,
-        history: &History,
-        recovered: Option<&MetadataReplay>,
-    ) -> Result<Vec<MetadataReplay>, Error> {
-        let start = recovered.map(|it| it.index).or(history.backups.first().map(|it| it.index));
-        let mut states = Vec::from_iter(self.metadata_before(history, recovered, END)?);
-        while let Some(later) = states.first_mut()
-            && let Some(salvage) = later.metadata.last_restore
-            && start.is_some_and(|start| start < salvage.index && salvage.index <= later.index)
-        {
-            // The salvage may have returned to a password from before the recovered state.
-            let Some(mut earlier) = self.metadata_before(history, None, salvage.index)? else {
-                later.gap = Some("has no readable backup from before a salvage".to_owned());
-                break;
-            };
-            earlier.passwords.extend(recovered.iter().flat_map(|it| it.passwords.clone()));
-            states.insert(0, earlier);
-        }
-        for at in 1..states.len() {
-            let (earlier, later) = states.split_at_mut(at);
-            later[0].repeat_password_changes(&earlier[at - 1]);
-        }
-        Ok(states)
-    }
-
-    /// Whether entries after the newest readable backup cannot be replayed.
-    pub(super) fn has_recent_gap(&self, history: &History) -> Result<bool, Error> {
-        Ok(self.metadata_before(history, None, END)?.is_some_and(|latest| latest.gap.is_some()))
-    }
-
-    /// The metadata after the last entry that precedes `end`.
-    fn metadata_before(
+    /// The metadata after the last entry that precedes `end`. The replay starts no earlier than at
+    /// the `recovered` state. `None` if neither that state nor a readable backup precedes `end`.
+    pub(super) fn metadata_before(
         &self,
         history: &History,
         recovered: Option<&MetadataReplay>,
         end: Index,
     ) -> Result<Option<MetadataReplay>, Error> {
+        let recovered = recovered.filter(|it| it.index < end);
         let from = recovered.map_or(Index(0), |it| it.index.next());
-        let backups = history.backups.iter().filter(|name| (from..end).contains(&name.index));
-        let part =
-            History { timeline: history.timeline.clone(), backups: backups.copied().collect() };
-        let base = self.newest_readable(&part)?.or_else(|| recovered.cloned());
-        base.map(|base| self.replay_metadata(&part, base, end)).transpose()
+        let base = self.newest_readable(history, from..end)?.or_else(|| recovered.cloned());
+        base.map(|base| self.replay_metadata(history, base, end)).transpose()
     }
 
-    /// The metadata in the newest readable backup. The archive after an older backup also has the
-    /// changes in an unreadable newer one.
-    fn newest_readable(&self, history: &History) -> Result<Option<MetadataReplay>, Error> {
-        for name in history.backups.iter().rev() {
+    /// The metadata in the newest readable backup among `indexes`. The archive after an older
+    /// backup also has the changes in an unreadable newer one.
+    fn newest_readable(
+        &self,
+        history: &History,
+        indexes: Range<Index>,
+    ) -> Result<Option<MetadataReplay>, Error> {
+        for name in history.backups.iter().rev().filter(|name| indexes.contains(&name.index)) {
             let read = self.manifest(&history.timeline, name).and_then(|backup| {
                 let (dir, path) = self.open_backup(&backup)?;
                 dir.preview(&path).map_err(|it| self.snapshot_error(&backup.snapshot_key(), it))
@@ -112,13 +79,14 @@ impl Target {
     }
 
     /// Replays the entries that precede `before`, and records the first gap.
-    fn replay_metadata(
+    pub(super) fn replay_metadata(
         &self,
         History { timeline, backups }: &History,
         mut replay: MetadataReplay,
         before: Index,
     ) -> Result<MetadataReplay, Error> {
         let mut from = Some(replay.index.next());
+        let newest = backups.iter().rfind(|name| name.index < before);
         let mut gap = None;
         let mut cause = None;
         while let Some(first) = from {
@@ -144,7 +112,7 @@ impl Target {
             })?;
             from = end.as_ref().and_then(|end| end.resume).filter(|index| *index < before);
             cause = cause.or(end.and_then(|end| end.corrupt.into_iter().next()));
-            if from.is_some() || backups.last().is_some_and(|newest| replay.index < newest.index) {
+            if from.is_some() || newest.is_some_and(|newest| replay.index < newest.index) {
                 gap = gap.or(Some((replay.index, replay.written_ms)));
             }
         }
@@ -174,20 +142,8 @@ impl MetadataReplay {
             written_ms,
             has_migration: false,
             gap: None,
+            changes: Vec::new(),
             applied: BTreeSet::new(),
-            passwords: metadata.users.values().filter_map(|user| user.password.clone()).collect(),
-        }
-    }
-
-    /// Replaces each password that precedes a salvage with the last one that was set before it.
-    /// Hashes are salted, so a password that was set after the salvage has a new hash.
-    fn repeat_password_changes(&mut self, before_salvage: &MetadataReplay) {
-        for (name, user) in &mut self.metadata.users {
-            if user.password.as_ref().is_some_and(|it| before_salvage.passwords.contains(it))
-                && let Some(discarded) = before_salvage.metadata.users.get(name)
-            {
-                user.password.clone_from(&discarded.password);
-            }
         }
     }
 
@@ -211,15 +167,14 @@ impl MetadataReplay {
             _ => return,
         };
         if !op.changes_permissions() || self.applied.insert(id) {
+            let before = (self.metadata.revision, self.metadata.has_auth);
             self.metadata.apply_at(self.level, &op);
-        }
-        if let MetadataOp::AddUser { password: Some(password), .. }
-        | MetadataOp::ChangePassword { password, .. } = op
-        {
-            self.passwords.push(password);
+            if before != (self.metadata.revision, self.metadata.has_auth) {
+                self.changes.push(op);
+            }
         }
     }
 }
 
 /// An index that follows all entries.
-const END: Index = Index(u64::MAX);
+pub(super) const END: Index = Index(u64::MAX);

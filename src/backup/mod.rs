@@ -31,6 +31,7 @@ mod pack;
 mod recovery;
 mod replay;
 mod retention;
+mod salvages;
 mod segment;
 mod selection;
 mod target;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use super::catalog::Listing;
 use super::error::Error;
 use super::former_nodes::FormerNodes;
-use super::metadata_replay::MetadataReplay;
+use super::metadata_replay::{END, MetadataReplay};
 use super::names::Timeline;
 use super::recovery::Recovered;
+use super::salvages::Salvage;
 use super::selection::History;
 use super::target::Target;
 use crate::raft::Index;
@@ -40,6 +41,12 @@ enum Relation {
     Unknown,
 }
 
+/// The findings in the restored cluster's timeline that also apply to its successors.
+struct OwnTimeline {
+    former_nodes: FormerNodes,
+    salvages: Vec<Salvage>,
+}
+
 impl Target {
     /// Withdraws from a recovered state all access that its cluster, or a successor with the same
     /// CA, has withdrawn since. Returns what was withdrawn.
@@ -55,28 +62,23 @@ impl Target {
         let mut metadata = ClusterMetadata::clone(store.metadata());
         let own = self.history(loaded.timeline.clone())?;
         let start = MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms);
-        let states = self.final_states(&own, Some(&start))?;
-        let latest = states.last().unwrap_or(&start);
+        let latest = self.metadata_before(&own, Some(&start), END)?;
+        let mut latest = latest.expect("the replay can start at the recovered state");
+        let salvages = self.salvages(&own, Some(&start), &mut latest)?;
+        salvages.iter().for_each(|salvage| salvage.repeat_withdrawals(&mut latest.metadata));
+        latest.check(&own.timeline, options.allows_missing, warnings)?;
+        metadata.carry_revocations(&latest.metadata);
+        metadata.carry_permissions(&latest.metadata);
         let membership = meta.decoded_membership().unwrap_or_default();
         let former_nodes =
             FormerNodes::new(membership, &latest.members.membership, options.members.as_deref());
-        for later in &states {
-            later.check(&own.timeline, options.allows_missing, warnings)?;
-            metadata.carry_revocations(&later.metadata);
-            metadata.carry_permissions(&later.metadata);
-            let nodes =
-                former_nodes.missing_revocations(&metadata, &later.metadata, &later.members);
-            Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
-        }
+        let nodes = former_nodes.missing_revocations(&metadata, &latest.metadata, &latest.members);
+        Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
-        if states.len() > 1 {
-            // A salvage may have discarded the record of a read-only certificate.
-            let read_only = Arc::make_mut(&mut metadata.read_only);
-            states.iter().for_each(|later| read_only.update(&later.metadata.certificates));
-        }
 
+        let findings = OwnTimeline { former_nodes, salvages };
         let times = own.backups.iter().map(|backup| backup.time_ms);
         let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
         for timeline in self.related_timelines(&own.timeline, options)? {
@@ -99,7 +101,7 @@ impl Target {
             } else {
                 Relation::Unknown
             };
-            self.carry_from(&other, relation, options, &former_nodes, &mut metadata, warnings)?;
+            self.carry_from(&other, relation, options, &findings, &mut metadata, warnings)?;
         }
         let withdrawals = metadata.withdrawals_since(store.metadata());
         store.replace_metadata(metadata);
@@ -108,7 +110,8 @@ impl Target {
 
     /// Whether every restore of this timeline requires [`CarryOptions::allows_missing`].
     pub(super) fn lacks_withdrawals(&self, timeline: &Timeline) -> Result<bool, Error> {
-        self.has_recent_gap(&self.history(timeline.clone())?)
+        let history = self.history(timeline.clone())?;
+        Ok(self.metadata_before(&history, None, END)?.is_some_and(|latest| latest.gap.is_some()))
     }
 
     fn history(&self, timeline: Timeline) -> Result<History, Error> {
@@ -139,22 +142,52 @@ impl Target {
         other: &History,
         relation: Relation,
         options: &CarryOptions,
-        former_nodes: &FormerNodes,
+        OwnTimeline { former_nodes, salvages }: &OwnTimeline,
         metadata: &mut ClusterMetadata,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
         let timeline = &other.timeline;
         let allows_missing = options.allows_missing || relation == Relation::Concurrent;
-        let states = self.final_states(other, None)?;
-        if states.is_empty() {
+        let Some(mut latest) = self.metadata_before(other, None, END)? else {
             let cause = format!("{timeline} has no readable backup");
             return report_missing(cause, allows_missing, warnings);
+        };
+        for salvage in self.salvages(other, None, &mut latest)?.iter().chain(salvages) {
+            salvage.repeat_withdrawals(&mut latest.metadata);
         }
-        for later in states {
-            later.check(timeline, allows_missing, warnings)?;
-            later.carry_into(metadata, timeline, relation, former_nodes, warnings)?;
+        latest.check(timeline, allows_missing, warnings)?;
+        metadata.carry_revocations(&latest.metadata);
+        let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
+        let mut ignored = Vec::new();
+        for (owner, revocation) in nodes {
+            // A rehearsal on other machines revokes the certificates of the real members.
+            let is_adopted = match relation {
+                Relation::Successor => true,
+                Relation::Unknown => !former_nodes.is_restored(&owner.name),
+                Relation::Concurrent => false,
+            };
+            if is_adopted {
+                Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
+            } else {
+                ignored.push(owner.name);
+            }
         }
-        warnings.dedup();
+        if !ignored.is_empty() {
+            warnings.push(format!(
+                "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless \
+                 it was a rehearsal, restore with --successor {timeline}",
+                ignored.join(", ")
+            ));
+        }
+        match relation {
+            Relation::Successor => metadata.carry_permissions(&latest.metadata),
+            _ if !metadata.allows_more_than(&latest.metadata) => {}
+            Relation::Concurrent => warnings.push(format!(
+                "{timeline} has other passwords or fewer permissions, which were not adopted. \
+                 Unless it was a rehearsal, {REPEAT}"
+            )),
+            Relation::Unknown => return Err(Error::UnknownRelation(timeline.to_string())),
+        }
         Ok(())
     }
 }
@@ -183,50 +216,6 @@ fn report_missing(
 }
 
 impl MetadataReplay {
-    /// Applies the withdrawals in this state of another cluster, as far as its relation allows.
-    fn carry_into(
-        &self,
-        metadata: &mut ClusterMetadata,
-        timeline: &Timeline,
-        relation: Relation,
-        former_nodes: &FormerNodes,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), Error> {
-        metadata.carry_revocations(&self.metadata);
-        let nodes = former_nodes.missing_revocations(metadata, &self.metadata, &self.members);
-        let mut ignored = Vec::new();
-        for (owner, revocation) in nodes {
-            // A rehearsal on other machines revokes the certificates of the real members.
-            let is_adopted = match relation {
-                Relation::Successor => true,
-                Relation::Unknown => !former_nodes.is_restored(&owner.name),
-                Relation::Concurrent => false,
-            };
-            if is_adopted {
-                Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
-            } else {
-                ignored.push(owner.name);
-            }
-        }
-        if !ignored.is_empty() {
-            warnings.push(format!(
-                "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless \
-                 it was a rehearsal, restore with --successor {timeline}",
-                ignored.join(", ")
-            ));
-        }
-        match relation {
-            Relation::Successor => metadata.carry_permissions(&self.metadata),
-            _ if !metadata.allows_more_than(&self.metadata) => {}
-            Relation::Concurrent => warnings.push(format!(
-                "{timeline} has other passwords or fewer permissions, which were not adopted. \
-                 Unless it was a rehearsal, {REPEAT}"
-            )),
-            Relation::Unknown => return Err(Error::UnknownRelation(timeline.to_string())),
-        }
-        Ok(())
-    }
-
     /// Reports the changes that could not be replayed.
     fn check(
         &self,

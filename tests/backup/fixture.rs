@@ -108,7 +108,7 @@ impl Cluster {
     pub(crate) fn salvage(&mut self, kept: Revision, target: &Target) {
         let first = self.store.revision().plus(1000);
         self.store = target.recover(RecoveryTarget::Revision(kept), &RECOVERY).unwrap().store;
-        self.store.rebase(&Rebase { keeps_ca: true, ..Rebase::to(first) });
+        self.store.rebase(&Rebase { keeps_ca: true, is_salvage: true, ..Rebase::to(first) });
         self.log.clear();
         (self.archived, self.first_index) = (self.index(), self.index() + 1);
         self.back_up(target).unwrap();

@@ -3,7 +3,8 @@
 use quicraft::backup::{CarryOptions, Error, RecoveryTarget, Target};
 use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Op, Revision};
-use quicraft::proto::users::{CertificateOwner, MetadataOp, Revocation, Secret};
+use quicraft::proto::users::access::{AccessChange, ClientChange};
+use quicraft::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
 use quicraft::store::ClusterMetadata;
 
 use crate::fixture::{Cluster, RECOVERY, Storage, assert_contains};
@@ -99,6 +100,7 @@ fn the_password_that_was_set_last_is_restored() {
     let before = set(&mut cluster, "first");
     let kept = set(&mut cluster, "kept");
     let discarded = set(&mut cluster, "discarded");
+    cluster.back_up(&target).unwrap();
     cluster.salvage(kept, &target);
     let password = |at| restore(&target, at).unwrap().users["ann"].password.clone().unwrap().0;
     assert_eq!([before, kept, discarded].map(password), ["discarded"; 3]);
@@ -120,10 +122,9 @@ fn authentication_is_carried_whether_it_was_enabled_before_or_after_a_salvage() 
         add_administrator(&mut cluster, "ann");
         cluster.write(Op::Users(MetadataOp::Enable));
         put(&mut cluster, &target);
-        let mut users = cluster.store.metadata().users.clone();
+        let users = cluster.store.metadata().users.clone();
         if is_discarded {
             cluster.salvage(before, &target);
-            users.remove("ann");
         }
         let restored = restore(&target, before).unwrap();
         assert_eq!((restored.has_auth, restored.users), (true, users));
@@ -148,4 +149,28 @@ fn a_client_stays_read_only_until_it_is_promoted_after_the_salvage() {
     assert!(restore(&target, before).unwrap().read_only.contains("app"));
     issue(&mut cluster, 2, "readwrite");
     assert!(!restore(&target, before).unwrap().read_only.contains("app"));
+}
+
+#[test]
+fn a_confined_client_keeps_the_ranges_that_were_not_withdrawn() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    let ranges = |prefix: &str| vec![Permission::of_prefix(prefix.as_bytes(), true, true)];
+    let change = |cluster: &mut Cluster, name: &str, change| {
+        put(cluster, &target);
+        let change = ClientChange { name: name.to_owned(), external: None, change };
+        cluster.write(Op::Users(MetadataOp::ChangeClient(Box::new(change))));
+        put(cluster, &target)
+    };
+    change(&mut cluster, "denied", AccessChange::Grant([ranges("a/"), ranges("b/")].concat()));
+    let before = change(&mut cluster, "reset", AccessChange::Grant(ranges("a/")));
+    let kept = change(&mut cluster, "reset", AccessChange::Reset);
+    change(&mut cluster, "denied", AccessChange::Deny(ranges("b/")));
+    change(&mut cluster, "discarded", AccessChange::Grant(ranges("a/")));
+    cluster.salvage(kept, &target);
+    change(&mut cluster, "later", AccessChange::Grant(ranges("a/")));
+    let restored = restore(&target, before).unwrap();
+    for name in ["denied", "reset", "discarded", "later"] {
+        assert_eq!(restored.ranges_of_client(name, false), Some(ranges("a/")), "{name}");
+    }
 }

@@ -174,6 +174,7 @@ impl IntactPrefix {
         self.store.rebase(&Rebase {
             now_ms: Some(now_us / 1000),
             keeps_ca: true,
+            is_salvage: true,
             recovery: recovery.or_else(|| Some(Recovery::new(AUDIT_ACTION, old.0))),
             etcd_ids: self.store.metadata().etcd_ids.as_deref().cloned(),
             ..Rebase::to(first_revision(old, now_us))

@@ -185,7 +185,7 @@ async fn last_restore(
     seen: u64,
 ) -> Result<Reply<'static>, Refusal> {
     let view = service.read_from(caller, Revision(seen)).await?;
-    Ok(Reply::LastRestore(view.metadata.last_restore.map(|restore| restore.revision.0)))
+    Ok(Reply::LastRestore(view.metadata.last_restore.as_ref().map(|restore| restore.revision.0)))
 }
 
 async fn manage_certificates(

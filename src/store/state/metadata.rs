@@ -13,6 +13,7 @@ mod confinement;
 mod withdrawals;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -87,12 +88,14 @@ pub struct ClusterMetadata {
     pub last_restore: Option<LastRestore>,
 }
 
-/// The first state after the latest restore, forced recovery, salvage or takeover. A state that
-/// clients or backups have seen before it may have been discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The latest restore, forced recovery, salvage or takeover. A state that clients or backups have
+/// seen before it may have been discarded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRestore {
-    pub index: Index,
+    /// The revision at which the cluster continued.
     pub revision: Revision,
+    /// The log indexes that each salvage of this cluster has skipped, oldest first.
+    pub salvages: Vec<Range<Index>>,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.

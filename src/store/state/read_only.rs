@@ -26,8 +26,15 @@ impl ReadOnlyClients {
         self.0.contains_key(name)
     }
 
+    pub(super) fn extend(&mut self, other: &ReadOnlyClients) {
+        for (name, issued_ms) in &other.0 {
+            let known_ms = self.0.entry(name.clone()).or_default();
+            *known_ms = *issued_ms.max(known_ms);
+        }
+    }
+
     /// Adds the read-only clients in the table, and removes the clients that have been promoted.
-    pub(crate) fn update(&mut self, table: &CertificateTable) {
+    pub(super) fn update(&mut self, table: &CertificateTable) {
         for all in table.by_client().filter(|all| all[0].issuer != CertificateIssuer::External) {
             let newest_ms = |is_read_only: bool| {
                 let matching = all

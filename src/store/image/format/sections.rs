@@ -31,7 +31,7 @@
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
-//! | `RSTR` | the first log index and revision after the last restore, in postcard; omitted if there has been none; readers may skip it |
+//! | `RSTR` | the revision of the last restore, and the log indexes that salvages have skipped, in postcard; omitted if there has been none; readers may skip it |
 //! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
 //! | `DICT` | the compression dictionaries in order (a dropped one is empty), in postcard; omitted if there are none, as before feature level 11 |
 //! | `SAVE` | for each shard, how much larger it would be without compression, and then optionally for each shard a bitmap of the dictionaries that it uses, in postcard; omitted if no value is compressed |

@@ -36,6 +36,8 @@ pub struct Rebase {
     /// Whether [`Dir::restore_from`] returns to a lower `revision` instead of ignoring it. An
     /// earlier rebase must have skipped that revision, with no write since.
     pub may_rewind: bool,
+    /// Whether the same cluster continues, so that its archive may have the skipped log entries.
+    pub is_salvage: bool,
     /// The wall-clock time to which the replicated clock jumps, in Unix milliseconds.
     pub now_ms: Option<u64>,
     /// Whether the new cluster has the same CA. If not, revocations, auth tokens and the known
@@ -55,6 +57,7 @@ impl Rebase {
         Rebase {
             revision,
             may_rewind: false,
+            is_salvage: false,
             now_ms: None,
             keeps_ca: false,
             revocations: Revocations::new(),
@@ -94,6 +97,7 @@ impl Rebase {
 impl Store {
     /// Makes this store the initial state of a new cluster. Repeating the call changes nothing.
     pub fn rebase(&mut self, rebase: &Rebase) {
+        let first_skipped = self.applied.next();
         if rebase.revision > self.revision {
             let advanced = self.applied.plus(rebase.revision.0 - self.revision.0);
             self.applied = rebase.clock_index().map_or(advanced, |index| index.max(advanced));
@@ -107,7 +111,12 @@ impl Store {
             self.history.clock(self.revision, self.sessions.time_ms());
         }
         let metadata = Arc::make_mut(&mut self.metadata);
-        metadata.last_restore = Some(LastRestore { index: self.applied, revision: self.revision });
+        let mut salvages = Vec::new();
+        if rebase.is_salvage {
+            salvages.extend(metadata.last_restore.take().into_iter().flat_map(|it| it.salvages));
+            salvages.extend(Some(first_skipped..self.applied).filter(|it| !it.is_empty()));
+        }
+        metadata.last_restore = Some(LastRestore { revision: self.revision, salvages });
         rebase.change_metadata(metadata);
     }
 

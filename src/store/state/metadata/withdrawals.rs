@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::ClusterMetadata;
 use super::confinement::normalize;
-use crate::proto::users::{Permission, ROOT};
+use crate::proto::users::{CertificateOwner, Permission, ROOT};
 
 /// Access that was withdrawn after the restored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +40,26 @@ impl ClusterMetadata {
 
     /// Adopts the client revocations of a later state.
     pub(crate) fn carry_revocations(&mut self, later: &ClusterMetadata) {
+        self.adopt_revocations(later, |owner| !owner.is_node);
+    }
+
+    /// Adopts the revocations, dropped CAs and read-only clients of a state of the same cluster that
+    /// a salvage has discarded.
+    pub(crate) fn carry_certificate_changes(&mut self, discarded: &ClusterMetadata) {
+        self.adopt_revocations(discarded, |_| true);
+        Arc::make_mut(&mut self.authorities).dropped.extend(discarded.dropped_authorities());
+        let read_only = Arc::make_mut(&mut self.read_only);
+        read_only.extend(&discarded.read_only);
+        read_only.update(&self.certificates);
+    }
+
+    fn adopt_revocations(
+        &mut self,
+        later: &ClusterMetadata,
+        includes: fn(&CertificateOwner) -> bool,
+    ) {
         let revocations = Arc::make_mut(&mut self.enrollment.revocations);
-        for (owner, new) in later.enrollment.revocations.iter().filter(|(it, _)| !it.is_node) {
+        for (owner, new) in later.enrollment.revocations.iter().filter(|(it, _)| includes(it)) {
             let known = revocations.entry(owner.clone()).or_insert(*new);
             known.before_ms = known.before_ms.max(new.before_ms);
             known.until_ms = known.until_ms.max(new.until_ms);
@@ -172,7 +190,7 @@ mod tests {
     use super::*;
     use crate::proto::level::Levels;
     use crate::proto::users::access::{AccessChange, ClientChange};
-    use crate::proto::users::{CertificateOwner, MetadataOp, Revocation};
+    use crate::proto::users::{MetadataOp, Revocation};
     use crate::test_size::test_size;
 
     const NAMES: [&str; 2] = ["ann", "bob"];
@@ -256,31 +274,6 @@ mod tests {
             let mut same = later.clone();
             same.carry_permissions(&later);
             prop_assert_eq!(same, later);
-        }
-
-        #[test]
-        fn a_restored_state_allows_nothing_that_is_denied_before_or_after_a_salvage(
-            steps in prop::collection::vec(
-                (0..15_u8, 0..2_usize, 0..2_usize, 0..3_usize, any::<bool>()),
-                60,
-            )
-        ) {
-            let after = |state: &ClusterMetadata, steps: &[_]| {
-                let mut state = state.clone();
-                for step in steps {
-                    state.apply_at(Levels::OWN.highest, &operation(*step));
-                }
-                state
-            };
-            let mut first = ClusterMetadata::default();
-            first.users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
-            let mut restored = after(&first, &steps[..30]);
-            let kept = after(&restored, &steps[30..40]);
-            let (discarded, latest) = (after(&kept, &steps[40..50]), after(&kept, &steps[50..]));
-            let both = &allowed(&discarded) & &allowed(&latest);
-            restored.carry_permissions(&discarded);
-            restored.carry_permissions(&latest);
-            prop_assert_eq!(&allowed(&restored) - &both, BTreeSet::new());
         }
     }
 }
