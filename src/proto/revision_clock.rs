@@ -17,6 +17,11 @@ pub fn first_revision(old: Revision, now_us: u64) -> Revision {
     if now > old { now } else { old.plus(SKIPPED_IF_CLOCK_IS_BEHIND) }
 }
 
+/// Whether the revisions `from..to` may include those that [`first_revision`] has skipped.
+pub(crate) fn may_span_restore(from: u64, to: u64) -> bool {
+    to >= SKIPPED_IF_CLOCK_IS_BEHIND && to.saturating_sub(from) >= SKIPPED_MIN
+}
+
 /// The short revision at a time in Unix microseconds.
 pub fn short_revision(time_us: u64) -> Revision {
     Revision(time_us.saturating_sub(EPOCH_US) / STEP_US)
@@ -36,9 +41,10 @@ pub fn time_us(revision: Revision) -> Option<u64> {
 /// 2026-01-01T00:00:00Z.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
 const STEP_US: u64 = 10;
-/// The lowest revision that a correct clock gives a restored cluster.
-pub(crate) const SHORT_MIN: u64 = 10_u64.pow(11);
+const SHORT_MIN: u64 = 10_u64.pow(11);
 const LONG_MIN: u64 = 10_u64.pow(15);
+/// The clock's advance in 0.1 s, which is less than the time between two restores of a cluster.
+const SKIPPED_MIN: u64 = 100_000 / STEP_US;
 /// The revisions to skip if the old revision is ahead of this machine's clock: more than three
 /// hours of writes at 90,000 per second.
 const SKIPPED_IF_CLOCK_IS_BEHIND: u64 = 1_000_000_000;

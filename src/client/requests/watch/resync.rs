@@ -18,7 +18,7 @@ use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRe
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::range::End;
-use crate::proto::revision_clock;
+use crate::proto::revision_clock::may_span_restore;
 
 /// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
@@ -40,7 +40,7 @@ impl Gap {
         known_keys: &KnownKeys,
     ) -> Result<(Revision, Vec<Change>), Error> {
         let (at, mut changes) = read_values(watch, self.to, (self.from, u64::MAX)).await?;
-        if self.from > 1 && last_restore(watch, at).await?.is_some_and(|it| it >= self.from) {
+        if self.from > 1 && spans_restore(watch, self.from, at).await? {
             let (_, older) = read_values(watch, Some(at), (0, self.from - 1)).await?;
             changes.extend(older.into_iter().map(|change| Change { revision: at, ..change }));
         }
@@ -57,17 +57,18 @@ impl Gap {
     }
 }
 
-/// The revision at which the cluster was last restored, according to a node that has applied `seen`.
-async fn last_restore(watch: &Watch, seen: Revision) -> Result<Option<Revision>, Error> {
-    let request = AdminRequest::LastRestore { seen };
+/// Whether the cluster was restored between two revisions.
+async fn spans_restore(watch: &Watch, from: Revision, to: Revision) -> Result<bool, Error> {
+    let request = AdminRequest::LastRestore { seen: to };
     let take = |response| match response {
         Response::LastRestore(revision) => Some(revision),
         _ => None,
     };
     match watch.client.request(FrameKind::Inspect, watch.to, &request, "a watch", take).await {
-        // An older node does not record restores, so any that it has had may be recent.
-        Err(Error::Invalid { .. }) => Ok((seen >= revision_clock::SHORT_MIN).then_some(seen)),
-        result => result,
+        Ok(Some(revision)) => Ok(revision >= from),
+        // Version 0.1.1 neither records its restores nor knows the request.
+        Ok(None) | Err(Error::Invalid { .. }) => Ok(may_span_restore(from, to)),
+        Err(error) => Err(error),
     }
 }
 
