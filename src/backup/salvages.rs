@@ -41,6 +41,11 @@ impl Target {
             latest.has_migration |= discarded.has_migration;
             salvages.push(Salvage { kept, discarded });
         }
+        // Version 0.1.1 drops the skipped indexes from a snapshot, but keeps the audit log.
+        let audited = latest.metadata.audit.salvages();
+        if recovered.is_some_and(|it| it.metadata.audit.salvages() + salvages.len() < audited) {
+            latest.gap.get_or_insert("lacks the record of what a salvage has discarded".to_owned());
+        }
         Ok(salvages)
     }
 }

@@ -15,7 +15,7 @@ use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::raft::{EntryKind, Index, Term};
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
-use quicraft::store::{self, Outgoing, Pace, Range, Rebase, Store};
+use quicraft::store::{self, Outgoing, Pace, Range, Rebase, Recovery, Store};
 use quicraft::wal::BatchBuilder;
 use tempfile::TempDir;
 
@@ -108,7 +108,13 @@ impl Cluster {
     pub(crate) fn salvage(&mut self, kept: Revision, target: &Target) {
         let first = self.store.revision().plus(1000);
         self.store = target.recover(RecoveryTarget::Revision(kept), &RECOVERY).unwrap().store;
-        self.store.rebase(&Rebase { keeps_ca: true, is_salvage: true, ..Rebase::to(first) });
+        let recovery = Some(Recovery::new(Recovery::SALVAGE, kept.0));
+        self.store.rebase(&Rebase {
+            recovery,
+            keeps_ca: true,
+            is_salvage: true,
+            ..Rebase::to(first)
+        });
         self.log.clear();
         (self.archived, self.first_index) = (self.index(), self.index() + 1);
         self.back_up(target).unwrap();

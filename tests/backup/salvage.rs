@@ -5,7 +5,7 @@ use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
-use quicraft::store::ClusterMetadata;
+use quicraft::store::{ClusterMetadata, Rebase};
 
 use crate::fixture::{Cluster, RECOVERY, Storage, assert_contains};
 
@@ -82,6 +82,22 @@ fn corrupt_entries_before_a_salvage_are_reported() {
     discard_revocation(&mut cluster, &target, "app", false);
     storage.flip_bit(storage.find(".seg").last().unwrap());
     let after = put(&mut cluster, &target);
+    assert_contains(restore(&target, before).unwrap_err(), "--allow-missing-withdrawals");
+    restore(&target, after).unwrap();
+}
+
+#[test]
+fn a_salvage_that_only_the_audit_log_records_is_reported() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    let before = put(&mut cluster, &target);
+    discard_revocation(&mut cluster, &target, "app", false);
+    let after = put(&mut cluster, &target);
+    put(&mut cluster, &target);
+    // This drops the skipped indexes, as a rollback to version 0.1.1 does.
+    let recovery = cluster.store.metadata().audit.unreported.clone();
+    cluster.store.rebase(&Rebase { recovery, keeps_ca: true, ..Rebase::to(after) });
+    cluster.back_up(&target).unwrap();
     assert_contains(restore(&target, before).unwrap_err(), "--allow-missing-withdrawals");
     restore(&target, after).unwrap();
 }

@@ -156,7 +156,8 @@ impl IntactPrefix {
     /// The audit record of a truncation that has written its snapshot, but left the WAL corrupt.
     fn interrupted(&self) -> Option<&Recovery> {
         let recovery = self.store.metadata().audit.unreported.as_ref()?;
-        (recovery.action == AUDIT_ACTION && self.log.last == self.covered.0).then_some(recovery)
+        (recovery.action == Recovery::SALVAGE && self.log.last == self.covered.0)
+            .then_some(recovery)
     }
 
     fn truncation(&self) -> Truncation {
@@ -175,7 +176,7 @@ impl IntactPrefix {
             now_ms: Some(now_us / 1000),
             keeps_ca: true,
             is_salvage: true,
-            recovery: recovery.or_else(|| Some(Recovery::new(AUDIT_ACTION, old.0))),
+            recovery: recovery.or_else(|| Some(Recovery::new(Recovery::SALVAGE, old.0))),
             etcd_ids: self.store.metadata().etcd_ids.as_deref().cloned(),
             ..Rebase::to(first_revision(old, now_us))
         });
@@ -201,5 +202,3 @@ impl IntactPrefix {
         snapshots.retain(1).map(drop)
     }
 }
-
-const AUDIT_ACTION: &str = "cluster.salvage";

@@ -32,6 +32,9 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// The action of `quicraft log salvage`.
+    pub const SALVAGE: &str = "cluster.salvage";
+
     /// The action `cluster.restore`, for a state with this last revision.
     pub fn restore(revision: u64) -> Recovery {
         Recovery::new("cluster.restore", revision)
@@ -87,6 +90,12 @@ impl AuditLog {
         let records = self.rings.values().flatten().map(|(_, record)| record);
         let done = records.filter(move |it| it.action == action && it.result == AuditResult::Ok);
         done.map(|record| record.target.as_str())
+    }
+
+    /// The number of salvages of this cluster and its predecessors.
+    pub fn salvages(&self) -> usize {
+        let unreported = self.unreported.iter().filter(|it| it.action == Recovery::SALVAGE);
+        self.targets_of(Recovery::SALVAGE).count() + unreported.count()
     }
 
     /// An estimate of the memory that the records use.
