@@ -167,11 +167,21 @@ impl MetadataReplay {
             _ => return,
         };
         if !op.changes_permissions() || self.applied.insert(id) {
-            let before = (self.metadata.revision, self.metadata.has_auth);
-            self.metadata.apply_at(self.level, &op);
-            if before != (self.metadata.revision, self.metadata.has_auth) {
-                self.changes.push(op);
-            }
+            self.apply_op(op);
+        }
+    }
+
+    fn apply_op(&mut self, op: MetadataOp) {
+        // A join token can be redeemed only once, so its ranges are recorded instead.
+        let grant = match &op {
+            MetadataOp::Admit { digest, .. } => self.metadata.enrollment.grants.get(digest),
+            _ => None,
+        };
+        let grant = grant.map(|it| MetadataOp::ChangeClient(Box::new(it.as_ref().clone())));
+        let before = (self.metadata.revision, self.metadata.has_auth);
+        self.metadata.apply_at(self.level, &op);
+        if before != (self.metadata.revision, self.metadata.has_auth) {
+            self.changes.push(grant.unwrap_or(op));
         }
     }
 }

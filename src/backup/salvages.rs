@@ -2,7 +2,7 @@
 //!
 //! A salvage continues the timeline from an earlier state, so later backups lack those withdrawals.
 //! They are repeated on the latest state, as the operator should have done, before a restore
-//! carries that state forward. Discarded grants are not repeated.
+//! carries that state forward.
 
 use super::error::Error;
 use super::metadata_replay::MetadataReplay;
@@ -30,10 +30,11 @@ impl Target {
         let all = latest.metadata.last_restore.iter().flat_map(|it| &it.salvages);
         let mut salvages = Vec::new();
         for skipped in all.rev().filter(|it| start < Some(it.end)) {
-            let Some(mut replay) = self.metadata_before(history, recovered, skipped.start)? else {
+            let base = self.metadata_before(history, recovered, skipped.start)?.or_else(|| {
                 latest.gap = Some("has no backup of the state that a salvage has kept".to_owned());
-                continue;
-            };
+                recovered.cloned()
+            });
+            let Some(mut replay) = base else { continue };
             let (kept, earlier_gap) = (replay.metadata.clone(), replay.gap.take());
             replay.changes.clear();
             let mut discarded = self.replay_metadata(history, replay, skipped.end)?;

@@ -137,6 +137,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         let rebase = Rebase {
             revision: Revision(1 << 51),
             may_rewind: false,
+            is_salvage: false,
             now_ms: Some(77_000),
             keeps_ca,
             revocations,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::ClusterMetadata;
 use super::confinement::normalize;
-use crate::proto::users::{CertificateOwner, Permission, ROOT};
+use crate::proto::users::{CertificateOwner, Permission, ROOT, revocation_of};
 
 /// Access that was withdrawn after the restored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,9 +58,12 @@ impl ClusterMetadata {
         later: &ClusterMetadata,
         includes: fn(&CertificateOwner) -> bool,
     ) {
+        let before = Arc::clone(&self.enrollment.revocations);
         let revocations = Arc::make_mut(&mut self.enrollment.revocations);
         for (owner, new) in later.enrollment.revocations.iter().filter(|(it, _)| includes(it)) {
-            let known = revocations.entry(owner.clone()).or_insert(*new);
+            // A node's own entry overrides the one for all nodes, so it must not be weaker.
+            let old = revocation_of(&before, owner).unwrap_or(*new);
+            let known = revocations.entry(owner.clone()).or_insert(old);
             known.before_ms = known.before_ms.max(new.before_ms);
             known.until_ms = known.until_ms.max(new.until_ms);
         }
@@ -190,7 +193,7 @@ mod tests {
     use super::*;
     use crate::proto::level::Levels;
     use crate::proto::users::access::{AccessChange, ClientChange};
-    use crate::proto::users::{MetadataOp, Revocation};
+    use crate::proto::users::{ALL_NODES, MetadataOp, Revocation};
     use crate::test_size::test_size;
 
     const NAMES: [&str; 2] = ["ann", "bob"];
@@ -249,6 +252,20 @@ mod tests {
             }
         }
         all
+    }
+
+    #[test]
+    fn a_discarded_state_does_not_exempt_a_node_from_a_later_revocation_of_all_nodes() {
+        let node = |name: &str| CertificateOwner { is_node: true, name: name.to_owned() };
+        let revoking = |name, before_ms| {
+            let mut state = ClusterMetadata::default();
+            let revocation = Revocation { before_ms, until_ms: u64::MAX };
+            Arc::make_mut(&mut state.enrollment.revocations).insert(node(name), revocation);
+            state
+        };
+        let mut later = revoking(ALL_NODES, 7);
+        later.carry_certificate_changes(&revoking("n1", 0));
+        assert_eq!(revocation_of(&later.enrollment.revocations, &node("n1")).unwrap().before_ms, 7);
     }
 
     proptest! {
