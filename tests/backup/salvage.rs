@@ -4,7 +4,9 @@ use quicraft::backup::{CarryOptions, Error, RecoveryTarget, Target};
 use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::users::access::{AccessChange, ClientChange};
-use quicraft::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
+use quicraft::proto::users::{
+    CertificateOwner, JoinTokenRecord, Joiner, MetadataOp, Permission, Revocation, Secret,
+};
 use quicraft::store::{ClusterMetadata, Rebase};
 
 use crate::fixture::{Cluster, RECOVERY, Storage, assert_contains};
@@ -189,4 +191,29 @@ fn a_confined_client_keeps_the_ranges_that_were_not_withdrawn() {
     for name in ["denied", "reset", "discarded", "later"] {
         assert_eq!(restored.ranges_of_client(name, false), Some(ranges("a/")), "{name}");
     }
+}
+
+#[test]
+fn a_confinement_by_a_join_token_is_carried() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    let before = put(&mut cluster, &target);
+    put(&mut cluster, &target);
+    let (digest, name) = ([1; 32], || "app".to_owned());
+    let ranges = vec![Permission::of_prefix(b"a/", true, true)];
+    let change = AccessChange::Grant(ranges.clone());
+    let role = Some("readwrite".to_owned());
+    let token =
+        JoinTokenRecord { name: Some(name()), role, until_ms: 9, ..JoinTokenRecord::default() };
+    cluster.write(Op::Users(MetadataOp::CreateConfinedToken {
+        digest,
+        join_token: Box::new(token),
+        creator: Box::new(CertificateOwner { is_node: false, name: "admin".to_owned() }),
+        grant: Box::new(ClientChange { name: name(), external: None, change }),
+    }));
+    let joiner = Box::new(Joiner { key: [2; 32], name: name() });
+    cluster.write(Op::Users(MetadataOp::Admit { digest, joiner, now_ms: 1 }));
+    put(&mut cluster, &target);
+    cluster.salvage(before, &target);
+    assert_eq!(restore(&target, before).unwrap().ranges_of_client("app", false), Some(ranges));
 }
