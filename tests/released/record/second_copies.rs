@@ -4,6 +4,7 @@ use std::path::Path;
 
 use harness::files::files;
 use harness::until;
+use serde_json::json;
 
 use super::{EXPORT, kill_and_save};
 use crate::data::add_bulk_keys;
@@ -34,6 +35,8 @@ pub(super) async fn freeze(release: &Path) {
         (has_main_copy && has_set(".a.values") && has_set(".b.values")).then_some(())
     })
     .await;
+    // The node writes this record in the background, which must precede the recording.
+    restored.cluster.until_audited(json!({"action": "cluster.restore"})).await;
     restored.run("put restored yes");
     kill_and_save(&mut restored, &[EXPORT], &release.join(KEY_COPIES));
 }
