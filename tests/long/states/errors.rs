@@ -9,9 +9,11 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use harness::files::files;
 use harness::states::deployment::Deployment;
 use harness::states::sources::Finding;
 use harness::states::suggestions::{commands_in, form};
+use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_each_mode, until};
 use quicraft::disk::ReadDisk;
 use quicraft::wal::{self, Item, RecordContent};
@@ -20,6 +22,7 @@ test_each_mode! {
     a_node_that_lost_its_data_rejoins,
     a_node_that_lost_acknowledged_entries_rejoins,
     a_single_node_is_salvaged,
+    a_value_that_the_snapshot_has_lost_is_printed_from_the_wal,
     a_removed_node_is_added_again,
     a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines,
 }
@@ -102,6 +105,29 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
     deployment.run_on(0, &format!("{salvage} --yes"));
     deployment.start_node(0);
     until_key_on(&deployment, 0).await;
+}
+
+async fn a_value_that_the_snapshot_has_lost_is_printed_from_the_wal(bootstrap: Bootstrap) {
+    let mut deployment = with_a_key(bootstrap, 1).await;
+    let client = deployment.cluster.client().await;
+    client.put("earlier", "lost-before-the-snapshot").await.unwrap();
+    client.put("long", [&b"only-in-the-wal"[..], &incompressible(300_000)].concat()).await.unwrap();
+    deployment.run_on(0, "quicraft snapshot save unused.snap");
+    for value in ["lost-after-the-snapshot", "second", "third"] {
+        client.put("later", value).await.unwrap();
+    }
+    deployment.cluster.term(0).await;
+    corrupt(&deployment.data_path(0, "wal"), b"lost-before-the-snapshot");
+    corrupt(&deployment.data_path(0, "wal"), b"lost-after-the-snapshot");
+    for file in files(&deployment.data_path(0, "snapshots"), "values") {
+        if String::from_utf8_lossy(&fs::read(&file).unwrap()).contains("only-in-the-wal") {
+            fs::remove_file(file).unwrap();
+        }
+    }
+    let salvage = format!("quicraft log salvage {}", deployment.data_path(0, "").display());
+    let dump = suggested(&deployment.error_of(0, &salvage), "log dump --bodies");
+    let printed = deployment.exec(&deployment.node_dir(0), &dump).stdout;
+    assert!(String::from_utf8_lossy(&printed).contains("only-in-the-wal"));
 }
 
 async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(bootstrap: Bootstrap) {
