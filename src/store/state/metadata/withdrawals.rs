@@ -43,8 +43,8 @@ impl ClusterMetadata {
         self.adopt_revocations(later, |owner| !owner.is_node);
     }
 
-    /// Adopts the revocations, dropped CAs and read-only clients of a state of the same cluster that
-    /// a salvage has discarded.
+    /// Adopts the revocations, dropped CAs and read-only clients of a state of the same cluster
+    /// that a salvage has discarded.
     pub(crate) fn carry_certificate_changes(&mut self, discarded: &ClusterMetadata) {
         self.adopt_revocations(discarded, |_| true);
         Arc::make_mut(&mut self.authorities).dropped.extend(discarded.dropped_authorities());
