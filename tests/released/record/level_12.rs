@@ -1,6 +1,7 @@
 //! Records the commands and the state that need feature level 12.
 
 use std::path::Path;
+use std::thread;
 
 use harness::until;
 use harness::values::incompressible;
@@ -49,5 +50,12 @@ pub(super) async fn freeze(release: &Path) {
 async fn defragment(node: &Node) {
     node.cluster.client().await.put("filler", incompressible(100 << 10)).await.unwrap();
     discard(node, "filler").await;
-    node.post("/v3/maintenance/defragment", &json!({}), "");
+    // The request waits for a second snapshot, which needs a new entry. Without these writes, that
+    // entry could be the retirement of a dictionary, which the sample must have only in its WAL.
+    thread::scope(|scope| {
+        let request = scope.spawn(|| node.post("/v3/maintenance/defragment", &json!({}), ""));
+        while !request.is_finished() {
+            node.run("put defragmented yes");
+        }
+    });
 }
