@@ -126,6 +126,9 @@ async fn disable_backups(
     schedule: Option<Schedule>,
 ) -> Result<(), Refusal> {
     let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
+    // The change would otherwise let the node purge the entries that are not archived yet.
+    let final_upload = Arc::new(());
+    service.inbox.update(|input| input.final_upload = Some(Arc::downgrade(&final_upload)));
     set_schedule(service, caller, Schedule { is_enabled: false, ..schedule.clone() }).await?;
     let job = Job::new(Arc::clone(service), schedule);
     let mut error = None;
