@@ -13,6 +13,8 @@ use super::{Compaction, DEAD_BYTES_MIN, Source, counts};
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::Store;
+use crate::store::image::format::header::SECTIONS_MAX;
+use crate::store::image::format::sections::Tag;
 use crate::store::keys::divided::DividedExtents;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::shard_writer::ShardWriter;
@@ -264,6 +266,7 @@ const SHARD_DIVISOR: u64 = 8;
 const SPLIT_FACTOR: u64 = 3;
 /// The maximum number of shards, limited by the number of sections in a snapshot.
 const SHARDS_MAX: usize = 48;
+const _: () = assert!(SHARDS_MAX + Tag::COUNT <= SECTIONS_MAX as usize);
 /// A shard is worth compacting if obsolete key versions occupy at least 1/16 of its memory.
 const DEAD_DIVISOR: u64 = 16;
 /// Freeing 1/4 of a shard justifies rewriting its arena, however large the arena is.

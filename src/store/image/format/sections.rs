@@ -118,6 +118,9 @@ impl Tag {
         VALUES = b"VALS",
     }
 
+    /// The number of section types.
+    pub(crate) const COUNT: usize = Tag::FOR_STATE.len() + Tag::FOR_KEYS.len();
+
     /// Whether the section describes the keys and values. These sections follow all others.
     pub(crate) fn is_for_keys(self) -> bool {
         Tag::FOR_KEYS.contains(&self)
