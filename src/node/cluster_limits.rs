@@ -24,7 +24,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLED};
+use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLE_TICKS, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::{CACHE_REPORTS, RESOURCES};
@@ -53,6 +53,8 @@ pub(super) struct ClusterLimits {
     disk: Option<(u64, NodeId)>,
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
     disk_after_lag: Option<u64>,
+    /// The ticks for which `disk_after_lag` has been zero.
+    no_headroom_ticks: u32,
     /// Whether writes wait for a running voter to reclaim disk space, so that it keeps its reserve.
     is_throttled: bool,
     peaks: StorePeaks,
@@ -143,7 +145,11 @@ impl Node {
         let is_throttled = |id: &NodeId| self.headroom(*id) == THROTTLED && self.is_running(*id);
         self.limits.is_throttled = self.raft.membership().voters.iter().any(is_throttled);
         let followers = self.raft.followers();
-        self.limits.disk_after_lag = self.headroom_after_lag(&followers);
+        let after_lag = self.headroom_after_lag(&followers);
+        let stays_zero = after_lag == Some(0) && self.limits.disk_after_lag == Some(0);
+        self.limits.no_headroom_ticks =
+            if stays_zero { self.limits.no_headroom_ticks.saturating_add(input.ticks) } else { 0 };
+        self.limits.disk_after_lag = after_lag;
         self.restrict(&followers, output);
     }
 
@@ -218,12 +224,12 @@ impl Node {
 
     /// A member whose full disk leaves no quorum with space for new data.
     pub(super) fn disks_limited_by(&self) -> Option<NodeId> {
-        let limiting = self.limits.disk.filter(|&(bytes, _)| bytes == 0).map(|(_, id)| id);
-        limiting.or_else(|| {
-            // The member that could replace the full one is hung, or has no space to catch up.
-            self.limits.disk_after_lag.filter(|&bytes| bytes == 0)?;
-            self.full_voter()
-        })
+        if let Some((0, id)) = self.limits.disk {
+            return Some(id);
+        }
+        // The member that could replace the full one is hung, or has no space to catch up. At first
+        // it may only be late, as after every election, so writes are throttled instead.
+        if self.limits.no_headroom_ticks >= THROTTLE_TICKS { self.full_voter() } else { None }
     }
 
     /// A running voter whose disk has no space for new data.
@@ -264,6 +270,13 @@ impl Node {
     /// Whether a member has reported that its disk has space for new data.
     pub(super) fn has_reported_space(&self, id: NodeId) -> bool {
         self.report_of(id).is_some_and(|report| report.disk_headroom_bytes > THROTTLED)
+    }
+
+    /// Whether the other running voters that report disk space, or are reclaiming it, are a quorum.
+    pub(super) fn has_quorum_reported_space(&self) -> bool {
+        let reporting = self.limits.reports.keys().copied();
+        let with_space = reporting.filter(|&id| self.is_running(id) && self.has_disk_space(id));
+        self.raft.membership().has_quorum(&with_space.collect())
     }
 
     /// Why a restricted member cannot be promoted or lead, and what to do about it.

@@ -21,7 +21,8 @@
 //! | leadership was transferred back | immediately | after [`PAUSE_MS`] |
 //!
 //! A new leader first waits for the next voter to respond. Meanwhile clients are told to retry,
-//! since the next leader may have space.
+//! since the next leader may have space. They are also told to retry between failed transfers, as
+//! long as a quorum reports space.
 //!
 //! Older versions do not report their disk space. If all their disks are full, each node transfers
 //! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
@@ -81,7 +82,7 @@ pub(super) struct LeaderTransfer {
     /// The last term in which this node was leader, and when that leadership started.
     leader_since: (Term, u64),
     /// Whether this node will transfer leadership as soon as the next voter responds.
-    pub(super) is_due: bool,
+    is_due: bool,
 }
 
 impl Node {
@@ -390,6 +391,11 @@ impl Node {
             }
             _ => self.leader_transfer.is_due = is_new && !self.voters_with_space().is_empty(),
         }
+    }
+
+    /// Whether a leader with a full disk can expect a successor that accepts new data.
+    pub(super) fn expects_successor(&self) -> bool {
+        self.leader_transfer.is_due || self.has_quorum_reported_space()
     }
 
     /// The delay after the transfer that this node started in `term`.

@@ -616,7 +616,7 @@ impl Node {
         let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
         let space = self.maintenance.disk.space();
         let is_full = space != DiskSpace::Available && stays_leader;
-        if is_full && self.leader_transfer.is_due && (adds || space == DiskSpace::Exhausted) {
+        if is_full && self.expects_successor() && (adds || space == DiskSpace::Exhausted) {
             return Err(Refusal::BUSY);
         }
         if is_full && space == DiskSpace::Exhausted {

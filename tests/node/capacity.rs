@@ -288,6 +288,36 @@ fn the_leader_reports_a_full_disk_that_a_hung_member_cannot_replace() {
 }
 
 #[test]
+fn a_new_leader_responds_busy_until_the_voter_with_space_has_responded() {
+    let mut members = Members::new();
+    let (full, [successor, late]) = (members.leader, members.followers);
+    members.connect();
+    members.cluster.isolate(late);
+    members.fill_disk(full);
+    assert_eq!(members.cluster.elect(), successor);
+    members.leader = successor;
+    members.pass(1);
+    let request = members.send(Op::Put { key: b"new", value: VALUE });
+    assert_eq!(members.cluster.wait(successor, request), Response::Refused(Refusal::BUSY));
+    members.cluster.heal();
+    assert!(!members.fill(256));
+}
+
+#[test]
+fn a_silent_voter_delays_writes_next_to_a_full_disk_before_they_are_rejected() {
+    let mut members = Members::new();
+    let [full, silent] = members.followers;
+    members.connect();
+    members.fill_disk(full);
+    members.cluster.isolate(silent);
+    for (ticks, expected) in [(50, Refusal::BUSY), (150, Refusal::NoSpace)] {
+        members.pass(ticks);
+        let request = members.send(Op::Put { key: b"new", value: VALUE });
+        assert_eq!(members.cluster.wait(members.leader, request), Response::Refused(expected));
+    }
+}
+
+#[test]
 fn members_that_report_nothing_impose_no_limit() {
     let mut members = Members::new();
     members.shrink_store(members.followers[0]);
@@ -332,6 +362,37 @@ fn a_full_disk_that_wins_an_election_transfers_leadership_again_without_a_delay(
     cluster.start(successor);
     members.connect();
     assert_ne!(members.cluster.elect(), full);
+}
+
+#[test]
+fn a_full_leader_whose_transfer_has_failed_responds_busy_while_a_quorum_has_space() {
+    for has_quorum_space in [true, false] {
+        let mut members = Members::new();
+        let (full, [transferee, third]) = (members.leader, members.followers);
+        members.connect();
+        members.pass(50);
+        if !has_quorum_space {
+            members.fill_disk(third);
+        }
+        // The transferee is partitioned just before it would be told to campaign.
+        members.cluster.isolate(transferee);
+        let cell = &mut members.cluster.cells[full];
+        cell.disk.set_capacity(Some(0));
+        cell.input.persisted.extend(cell.running.as_mut().unwrap().1.idle().unwrap());
+        members.pass(15);
+        members.cluster.heal();
+        members.pass(5);
+        assert!(members.stats(full).is_disk_full);
+        assert_eq!(members.cluster.elect(), full);
+
+        let expected = if has_quorum_space { Refusal::BUSY } else { Refusal::NoSpace };
+        let request = members.send(Op::Put { key: b"new", value: VALUE });
+        assert_eq!(members.cluster.wait(full, request), Response::Refused(expected));
+        members.pass(300);
+        members.leader = members.cluster.elect();
+        assert_ne!(members.leader, full);
+        assert_eq!(members.fill(32), !has_quorum_space);
+    }
 }
 
 #[test]

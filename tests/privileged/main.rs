@@ -222,9 +222,7 @@ async fn power_cuts(log_io: &str) {
 
 /// Fills the leader's disk, then all disks, and frees them again.
 async fn full_leader_disk(log_io: &str) {
-    // The election timeout must exceed a slow fsync, because it also limits the leadership
-    // transfer, which is retried only after a minute.
-    let settings = format!("segment = \"1MiB\"\nelection_timeout = \"2s\"\n{log_io}");
+    let settings = format!("segment = \"1MiB\"\n{log_io}");
     let mut cluster = Cluster::builder().size(3).settings(&settings).prepare();
     let mut disks = Vec::new();
     for i in 0..3 {

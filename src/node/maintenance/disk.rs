@@ -321,7 +321,7 @@ pub(crate) const THROTTLED: u64 = 1;
 /// The disk space that a byte of new data may take: one in the WAL, and one in the next snapshot.
 pub(crate) const DISK_BYTES_PER_BYTE: u64 = 2;
 /// How long writes are throttled before the disk is considered full: 4 seconds.
-const THROTTLE_TICKS: u32 = 400;
+pub(crate) const THROTTLE_TICKS: u32 = 400;
 /// Space is reclaimed once the headroom is below 1/8 of the store. Starting earlier would copy
 /// fuller files.
 const TIGHT_DIVISOR: u64 = 8;

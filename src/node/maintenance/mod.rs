@@ -14,7 +14,7 @@ mod tests;
 mod triggers;
 mod usage;
 
-pub(super) use self::disk::{DISK_BYTES_PER_BYTE, DiskUsage, THROTTLED};
+pub(super) use self::disk::{DISK_BYTES_PER_BYTE, DiskUsage, THROTTLE_TICKS, THROTTLED};
 use self::memory::Backpressure;
 pub(super) use self::memory::Growth;
 use self::readers::Pins;
