@@ -293,7 +293,13 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let (mut send, _unread) = leader.stream().await;
     let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
     let burst = invalid.repeat(1000);
-    let flood = async { while send.write_all(&burst).await.is_ok() {} };
+    // Filling the default window takes long on a busy machine, so the timeout applies to each burst.
+    let flood = async {
+        for _ in 0..BURSTS_MAX {
+            let written = timeout(TIMEOUT, send.write_all(&burst)).await;
+            written.expect("the leader reads requests").expect("the stream stays open");
+        }
+    };
     let account = leader.service.limits.accounts.of("forwarded by n2");
     let fills = async {
         while account.replies.bytes() < 1 << 20 {
@@ -303,8 +309,8 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
     tokio::select! {
-        () = flood => panic!("the stream was closed early"),
-        filled = timeout(TIMEOUT, fills) => filled.expect("the window fills"),
+        () = flood => panic!("the leader never stops reading requests"),
+        () = fills => {}
     }
     assert!(account.replies.bytes() < 4 << 20, "{}", account.replies.bytes());
     assert!(account.request_capacity() > 100_000, "completed requests are no longer pending");
@@ -318,4 +324,6 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
 
 /// Generous enough for a heavily loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Several times the requests and responses that the default stream windows can hold.
+const BURSTS_MAX: usize = 10_000;
 const CLUSTER: &str = "demo-0123abcd";
