@@ -226,7 +226,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks on a corrupt copy of a single node's disk that `log salvage` reuses no revision.
+    /// Checks on a corrupt copy of a single node's disk that `log salvage` reuses no revision, and
+    /// that watches can detect it.
     fn check_salvage(&mut self, node: usize) -> Result<(), Violation> {
         let host = &self.hosts[node];
         let Some(running) = host.idle_node() else { return Ok(()) };
@@ -253,6 +254,11 @@ impl World {
         }
         if oldest <= used {
             return Err(format!("after a salvage, a watch can resume at revision {used}"));
+        }
+        // A resynchronizing watch learns from this record that keys may have been reverted.
+        let recorded = opened.node.metadata().last_restore.as_ref().map(|it| it.revision);
+        if recorded <= Some(used) {
+            return Err(format!("a salvage after revision {used} is recorded as {recorded:?}"));
         }
         self.coverage.count("salvage: accepted");
         Ok(())
