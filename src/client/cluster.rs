@@ -412,6 +412,17 @@ impl Client {
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
     }
 
+    /// Disables backups, and returns the ID of the node that has archived the last writes.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn disable_backups(&self) -> Result<u64, Error> {
+        let request = AdminRequest::Backup(BackupRequest::Disable);
+        let response = self.send(FrameKind::Inspect, Target::Leader, &request).await?;
+        let done = json_file::<()>(response.first).map(|()| response.node_id);
+        done.ok_or_else(|| unexpected(response.node_id, "a backup request"))
+    }
+
     /// Has any node measure the load on all members.
     ///
     /// # Errors

@@ -46,10 +46,8 @@ impl Node {
     /// The index after which the archive needs the log.
     pub(super) fn archive_needs_after(&self) -> Option<Index> {
         let base = self.log.base().0;
-        let is_archived =
-            self.metadata().backup_schedule().is_some() || self.final_upload.strong_count() > 0;
         match self.archive_hold {
-            _ if !is_archived => None,
+            _ if self.metadata().backup_schedule().is_none() => None,
             ArchiveHold::Everything => Some(base),
             // Once the next entry is purged, the later ones cannot close the gap.
             ArchiveHold::After(archived) => Some(archived).filter(|_| archived >= base),

@@ -1,6 +1,6 @@
 //! The input and output of a turn (one event-loop iteration), as buffers that the driver swaps.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -71,8 +71,6 @@ pub struct Input {
     pub remainder: Option<Remainder>,
     /// A change to the part of the log that the backup archive still needs.
     pub archive_hold: Option<ArchiveHold>,
-    /// Keeps the hold in effect for a disabled schedule, as long as a strong reference exists.
-    pub final_upload: Option<Weak<()>>,
     /// Snapshots received from a leader.
     pub snapshots_received: Vec<ReceivedSnapshot>,
     /// Requests a leadership transfer because this node is shutting down.

@@ -47,7 +47,6 @@ mod value_repair;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Weak;
 
 pub use addresses::Peer;
 pub use admission::{Admission, PeerRejection};
@@ -144,8 +143,6 @@ pub struct Node {
     renewals: Vec<(Responder, LeaseId)>,
     limits: ClusterLimits,
     archive_hold: ArchiveHold,
-    /// See [`Input::final_upload`].
-    final_upload: Weak<()>,
     outcomes: Outcomes,
     leader_transfer: LeaderTransfer,
     commit_hints: CommitHints,
@@ -184,9 +181,6 @@ impl Node {
         }
         self.take_peer_events(input, output);
         self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
-        if let Some(upload) = input.final_upload.take() {
-            self.final_upload = upload;
-        }
         self.take_maintenance_input(input, output);
         let ticks = std::mem::take(&mut input.ticks);
         self.value_reads.advance(ticks);

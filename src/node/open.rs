@@ -15,7 +15,7 @@ pub(super) mod truncation;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use self::create::is_blank;
 use self::repair::Repair;
@@ -387,7 +387,6 @@ fn assemble(
         comparison: StateComparison::default(),
         limits: ClusterLimits::default(),
         archive_hold: super::ArchiveHold::default(),
-        final_upload: Weak::new(),
         outcomes: Outcomes::default(),
         leader_transfer: LeaderTransfer::default(),
     }

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::sync::Arc;
-
 use quicraft::node::{ArchiveHold, Node};
 use quicraft::proto::backup::Schedule;
 use quicraft::proto::client::Refusal;
@@ -137,18 +135,4 @@ fn nothing_is_retained_on_a_small_disk_or_without_an_active_schedule() {
         assert_eq!(test.have(archived), [false; 3], "case {number}");
         assert!(!test.cluster.status(test.leader).is_disk_full, "case {number}");
     }
-}
-
-#[test]
-fn a_disabled_schedule_retains_the_log_until_its_final_upload_ends() {
-    let mut test = Archived::start();
-    let archived = test.applied();
-    let upload = Arc::new(());
-    test.cluster.cells[0].input.final_upload = Some(Arc::downgrade(&upload));
-    assert_eq!(test.cluster.write(test.leader, &set_schedule(2, false)), Outcome::Done);
-    test.write(4);
-    assert_eq!(test.have(archived), [true, false, false]);
-    drop(upload);
-    test.write(4);
-    assert_eq!(test.have(archived), [false; 3]);
 }

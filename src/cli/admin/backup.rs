@@ -174,8 +174,9 @@ async fn disable(client: &Client, output: &Output) -> Result {
     let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
     // Do not wait for the target's timeout on a cluster that is unavailable.
     client.current_members().await?;
-    patient.manage_backups::<()>(None, BackupRequest::Disable).await?;
-    let identity = client.manage_backups::<BackupIdentity>(None, BackupRequest::Identity).await;
+    let node = Some(patient.disable_backups().await?);
+    // Only that node knows the result of its upload, and it may no longer be the leader.
+    let identity = client.manage_backups::<BackupIdentity>(node, BackupRequest::Identity).await;
     let text = "backups are disabled; the existing backups are kept";
     output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)?;
     match identity.map_or_else(|it| Some(it.to_string()), |it| it.disable_error) {

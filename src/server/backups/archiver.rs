@@ -76,13 +76,17 @@ pub(super) async fn flush<F: Future<Output = Option<CommittedEntries>>>(
     let flushed = async {
         job.check_key().await?;
         let range = if known.is_some() { known } else { resume(job).await? };
-        let mut after = range.ok_or("the target has no backup yet")?.last;
+        let mut after = range.ok_or(NO_BACKUP)?.last;
         let applied = read(u64::MAX).await.ok_or(OVERLOADED)?.applied;
         while after < applied.0 {
             match upload_next(job, after, read(after).await).await? {
                 Upload::Through(last) => after = last.0,
                 Upload::NoChanges => break,
-                Upload::Purged => return Err("they were purged from the WAL".to_owned()),
+                Upload::Purged => match job.update(|state| state.known.archive) {
+                    // The uploader has been faster.
+                    Some(archive) if archive.last > after => after = archive.last,
+                    _ => return Err("they were purged from the WAL".to_owned()),
+                },
                 Upload::Postponed => sleep(POLL).await,
             }
         }
@@ -243,11 +247,13 @@ pub(super) fn segment_bytes(job: &Job) -> usize {
     (job.service.limits.archive_bytes / SEGMENT_COPIES).min(SEGMENT_BYTES_MAX)
 }
 
-/// Whether any entry may change keys, leases or permissions.
+/// Whether any entry may change keys, leases, permissions or members.
 fn has_changes(batches: &[Batch]) -> bool {
-    let entries = batches.iter().flat_map(Batch::borrowed);
-    let mut commands = entries.filter(|(meta, _)| meta.kind == EntryKind::Command);
-    commands.any(|(_, body)| decode_entry(body).map_or(true, |(_, command)| is_change(&command)))
+    batches.iter().flat_map(Batch::borrowed).any(|(meta, body)| match meta.kind {
+        EntryKind::Noop => false,
+        EntryKind::Membership => true,
+        EntryKind::Command => decode_entry(body).map_or(true, |(_, command)| is_change(&command)),
+    })
 }
 
 fn is_change(command: &Command<'_>) -> bool {
@@ -275,6 +281,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const NO_BACKUP: &str = "the target has no backup yet";
 const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
 /// A segment is in memory as entries, encoded, and as it is read back. Maintenance handles a

@@ -118,29 +118,32 @@ pub(super) async fn prepare(
     Ok(Destination { target, lineage, nonce })
 }
 
-/// Disables the schedule, and archives the writes that precede the change. A target that no
-/// longer exists must not prevent the change, so a failed upload is only reported.
+/// Archives the writes that precede the request, and then disables the schedule. In this order, the
+/// WAL is retained for the upload, and a request that is interrupted can be repeated. A target that
+/// no longer exists must not prevent the change, so a failed upload is only reported.
 async fn disable_backups(
     service: &Arc<Service>,
     caller: &Caller,
     schedule: Option<Schedule>,
 ) -> Result<(), Refusal> {
     let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
-    // The change would otherwise let the node purge the entries that are not archived yet.
-    let final_upload = Arc::new(());
-    service.inbox.update(|input| input.final_upload = Some(Arc::downgrade(&final_upload)));
-    set_schedule(service, caller, Schedule { is_enabled: false, ..schedule.clone() }).await?;
-    let job = Job::new(Arc::clone(service), schedule);
-    let mut error = None;
-    if owns(service, &job.schedule) {
-        service.catch_up(caller, Instant::now() + TIMEOUT).await?;
-        let read = |after| archiver::read(&job, after);
-        error = archiver::flush(&job, None, FLUSH_TIMEOUT, read).await.err();
-    }
+    let job = Job::new(Arc::clone(service), schedule.clone());
+    let error = if owns(service, &schedule) { complete_archive(&job).await.err() } else { None };
     if let Some(error) = &error {
-        tracing::warn!("disabled backups without archiving the last writes: {error}");
+        tracing::warn!("disabling backups without archiving the last writes: {error}");
     }
     job.update(|state| state.disable_error = error);
+    set_schedule(service, caller, Schedule { is_enabled: false, ..schedule }).await
+}
+
+/// Archives the applied entries, and checks that a full backup precedes them.
+async fn complete_archive(job: &Job) -> Result<(), String> {
+    archiver::flush(job, None, FLUSH_TIMEOUT, |after| archiver::read(job, after)).await?;
+    let (archive, newest) = job.update(|state| (state.known.archive, state.known.newest));
+    let newest = newest.ok_or(archiver::NO_BACKUP)?;
+    if archive.is_some_and(|archive| newest.index < archive.after) {
+        return Err("the archive has a gap that no full backup has closed".to_owned());
+    }
     Ok(())
 }
 

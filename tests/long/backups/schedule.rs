@@ -22,6 +22,7 @@ test_native_and_etcd! {
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
+    disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
     a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
     a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
 }
@@ -369,6 +370,32 @@ async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
     let output = cluster.cli(&["backup", "disable"]);
     assert_eq!(output.status.code(), Some(7), "{output:?}");
     assert!(printed(&output).contains("may not be archived"), "{output:?}");
+}
+
+async fn disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash(mode: Bootstrap) {
+    let s3 = FakeS3::start();
+    let mut cluster = Cluster::builder().mode(mode).prepare();
+    cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
+    cluster.backup(&["enable", &s3.url("prod")]).await;
+    cluster.until_archived().await;
+    let client = cluster.client().await;
+    s3.set_fault(Fault::Stall);
+    client.put("key", "in the stalled upload").await.unwrap();
+    s3.wait_for_stalled_request();
+    let last = b"only in the WAL";
+    client.put("key", last).await.unwrap();
+
+    let connections = s3.connections();
+    let mut disable = cluster.command().args(["backup", "disable"]).spawn().unwrap();
+    until("the last upload", async || (s3.connections() > connections).then_some(())).await;
+    disable.kill().unwrap();
+    disable.wait().unwrap();
+    cluster.kill9(0);
+    s3.set_fault(Fault::None);
+    cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()));
+    cluster.backup(&["disable"]).await;
+    let has_last = |key: &String| s3.get(key).windows(last.len()).any(|bytes| bytes == last);
+    assert!(s3.keys().iter().any(has_last), "{:?}", s3.keys());
 }
 
 async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete(mode: Bootstrap) {
