@@ -178,8 +178,10 @@ fn write_change(line: &mut Vec<u8>, change: &Change, prev: bool, output: &Output
 pub(super) fn json_change(change: &Change, prev: bool) -> Json {
     let mut json = match &change.now {
         Some(row) => json_row(row),
-        None => json!({"key": json_bytes(&change.key), "revision": change.revision}),
+        None => json!({"key": json_bytes(&change.key)}),
     };
+    // A value that a restore has brought back was written before the change that reports it.
+    json["revision"] = change.revision.into();
     json["kind"] = kind(change).into();
     let stamp = change.stamp.as_deref();
     let author = stamp.map(|stamp| &stamp.author);
@@ -310,6 +312,12 @@ mod tests {
             before: before.map(row),
             stamp: None,
         }
+    }
+
+    #[test]
+    fn a_reverted_value_has_the_revision_of_its_change_in_json() {
+        let reverted = Change { revision: 90, ..change(Some(b"old"), None) };
+        assert_eq!(json_change(&reverted, false)["revision"], 90);
     }
 
     #[test]
