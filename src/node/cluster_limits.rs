@@ -227,8 +227,8 @@ impl Node {
         if let Some((0, id)) = self.limits.disk {
             return Some(id);
         }
-        // The member that could replace the full one is hung, or has no space to catch up. At first
-        // it may only be late, as after every election, so writes are throttled instead.
+        // The member that could replace the full one is hung, or has no space to catch up. Writes
+        // are throttled first, because after every election it takes a moment to respond.
         if self.limits.no_headroom_ticks >= THROTTLE_TICKS { self.full_voter() } else { None }
     }
 

@@ -104,6 +104,11 @@ impl Members {
         self.cluster.send_write(self.leader, &command)
     }
 
+    fn put(&mut self) -> Response {
+        let request = self.send(Op::Put { key: b"new", value: VALUE });
+        self.cluster.wait(self.leader, request)
+    }
+
     /// Puts bursts of 32 keys. Returns whether a put was rejected before `keys` were sent.
     fn fill(&mut self, keys: u64) -> bool {
         while self.keys < keys {
@@ -297,14 +302,14 @@ fn a_new_leader_responds_busy_until_the_voter_with_space_has_responded() {
     assert_eq!(members.cluster.elect(), successor);
     members.leader = successor;
     members.pass(1);
-    let request = members.send(Op::Put { key: b"new", value: VALUE });
-    assert_eq!(members.cluster.wait(successor, request), Response::Refused(Refusal::BUSY));
+    assert_eq!(members.put(), Response::Refused(Refusal::BUSY));
     members.cluster.heal();
-    assert!(!members.fill(256));
+    members.pass(20);
+    assert!(matches!(members.put(), Response::Outcome(_)));
 }
 
 #[test]
-fn a_silent_voter_delays_writes_next_to_a_full_disk_before_they_are_rejected() {
+fn writes_are_throttled_and_then_rejected_if_one_voter_is_full_and_one_is_unreachable() {
     let mut members = Members::new();
     let [full, silent] = members.followers;
     members.connect();
@@ -312,8 +317,7 @@ fn a_silent_voter_delays_writes_next_to_a_full_disk_before_they_are_rejected() {
     members.cluster.isolate(silent);
     for (ticks, expected) in [(50, Refusal::BUSY), (150, Refusal::NoSpace)] {
         members.pass(ticks);
-        let request = members.send(Op::Put { key: b"new", value: VALUE });
-        assert_eq!(members.cluster.wait(members.leader, request), Response::Refused(expected));
+        assert_eq!(members.put(), Response::Refused(expected));
     }
 }
 
@@ -386,12 +390,11 @@ fn a_full_leader_whose_transfer_has_failed_responds_busy_while_a_quorum_has_spac
         assert_eq!(members.cluster.elect(), full);
 
         let expected = if has_quorum_space { Refusal::BUSY } else { Refusal::NoSpace };
-        let request = members.send(Op::Put { key: b"new", value: VALUE });
-        assert_eq!(members.cluster.wait(full, request), Response::Refused(expected));
+        assert_eq!(members.put(), Response::Refused(expected));
         members.pass(300);
         members.leader = members.cluster.elect();
         assert_ne!(members.leader, full);
-        assert_eq!(members.fill(32), !has_quorum_space);
+        assert_eq!(matches!(members.put(), Response::Outcome(_)), has_quorum_space);
     }
 }
 
