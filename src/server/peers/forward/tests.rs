@@ -293,7 +293,7 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let (mut send, _unread) = leader.stream().await;
     let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
     let burst = invalid.repeat(1000);
-    // Filling the default window takes long on a busy machine, so the timeout applies to each burst.
+    // Filling the default window is slow on a busy machine, so the timeout applies to each burst.
     let flood = async {
         for _ in 0..BURSTS_MAX {
             let written = timeout(TIMEOUT, send.write_all(&burst)).await;
