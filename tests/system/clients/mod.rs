@@ -3,6 +3,7 @@
 //! A request may fail at any time, and returns its error. A wrong response is a violation, which
 //! ends the run.
 
+pub(crate) mod cache;
 pub(crate) mod compaction;
 mod confined;
 mod cursor;

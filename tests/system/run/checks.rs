@@ -158,6 +158,9 @@ impl Run {
             if self.native.is_none() {
                 self.native = Some(self.connect_natively().await?);
             }
+            if self.cache.is_none() {
+                self.start_cache().await?;
+            }
             self.clients.probe_natively(self.native.as_ref().unwrap()).await
         })
         .await

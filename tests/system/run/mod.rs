@@ -14,15 +14,17 @@ use std::rc::Rc;
 use std::time::SystemTime;
 
 use harness::rng::Rng;
-use quicraft::client::Client;
+use quicraft::client::{Client, prefix};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::clients::cache::Cache;
 use crate::clients::compaction::Compactions;
 use crate::clients::grpc::{Connection, REQUEST_TIMEOUT, Responses};
 use crate::clients::history::{RecoveryPoint, Revision};
 use crate::clients::leases::grant_lasting_lease;
 use crate::clients::watch::WatchStream;
+use crate::clients::workload::HOT;
 use crate::clients::{ADMIN, Clients};
 use crate::deployment::{Deployment, native_address};
 use crate::lab::Lab;
@@ -58,6 +60,8 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         clients: clients.clone(),
         connections: Default::default(),
         native: None,
+        cache: None,
+        cache_watch: JoinSet::new(),
         workload: JoinSet::new(),
         compactor: JoinSet::new(),
         idle_clients: JoinSet::new(),
@@ -87,6 +91,9 @@ struct Run {
     connections: [Cell<Option<Connection>>; MACHINES],
     /// A client of the native port, which only a cluster with join tokens has.
     native: Option<Client>,
+    /// The cache of a second native client, which outlives each cluster.
+    cache: Option<Rc<Cache>>,
+    cache_watch: JoinSet<()>,
     /// The writers, the lease client and the confined client.
     workload: JoinSet<()>,
     compactor: JoinSet<()>,
@@ -121,6 +128,7 @@ impl Run {
             result.and_then(|()| self.supervise())?;
             self.workload.try_join_next().transpose()?;
             self.compactor.try_join_next().transpose()?;
+            self.cache_watch.try_join_next().transpose()?;
         }
         Ok(())
     }
@@ -175,6 +183,14 @@ impl Run {
     async fn connect_natively(&self) -> Result<Client> {
         let builder = Client::builder().endpoints(MachineSet::ALL.iter().map(native_address));
         Ok(builder.certs(&self.deployment.pki, ADMIN).timeout(REQUEST_TIMEOUT).connect().await?)
+    }
+
+    async fn start_cache(&mut self) -> Result {
+        let watch = self.connect_natively().await?.watch(prefix(HOT));
+        let changes = watch.with_current().start().await?;
+        let cache = self.cache.insert(Rc::default()).clone();
+        self.cache_watch.spawn_local(async move { cache.follow(changes).await });
+        Ok(())
     }
 
     /// Repeats requests to one member until they succeed.

@@ -91,7 +91,19 @@ impl Run {
             };
             self.at(id, "serves the recovered data", read).await?;
         }
+        self.check_cache(members.iter().next().unwrap()).await?;
         self.start_compactor(self.clients.latest());
         Ok(())
+    }
+
+    /// Checks that the native watch reports the keys that the recovery has reverted.
+    async fn check_cache(&self, id: MachineId) -> Result {
+        let Some(cache) = &self.cache else { return Ok(()) };
+        if !self.state.resolves_names() {
+            return Ok(());
+        }
+        let rows =
+            self.at(id, "serves a read", async |it| self.clients.read(it, HOT).await).await?;
+        eventually("the cache has the recovered keys", async || cache.compare(&rows)).await
     }
 }
