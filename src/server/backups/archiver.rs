@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::job::Job;
-use crate::backup::{self, Segment};
+use crate::backup::{self, Scrub, Segment};
 use crate::node::{CommittedEntries, RequestBody, Response};
 use crate::proto::audit::AuditQuota;
-use crate::proto::backup::{ArchivedRange, VerifiedBackup};
+use crate::proto::backup::{ArchivedRange, BackupReport, VerifiedBackup};
 use crate::proto::command::{Command, Op, decode_entry};
 use crate::proto::users::MetadataOp;
 use crate::raft::{EntryKind, Index};
@@ -66,34 +66,58 @@ async fn check(job: &Job) -> Result<(), String> {
     Ok(())
 }
 
-/// Archives the applied entries after `known` for the last time under this schedule.
+/// Archives the applied entries after `known` for the last time under this schedule. Returns the
+/// index of the last entry that a restore needs.
 pub(super) async fn flush<F: Future<Output = Option<CommittedEntries>>>(
     job: &Job,
     known: Option<ArchivedRange>,
-    limit: Duration,
     read: impl Fn(u64) -> F,
-) -> Result<(), String> {
-    let flushed = async {
-        job.check_key().await?;
-        let range = if known.is_some() { known } else { resume(job).await? };
-        let mut after = range.ok_or(NO_BACKUP)?.last;
-        let applied = read(u64::MAX).await.ok_or(OVERLOADED)?.applied;
-        while after < applied.0 {
-            match upload_next(job, after, read(after).await).await? {
-                Upload::Through(last) => after = last.0,
-                Upload::NoChanges => break,
-                Upload::Purged => match job.update(|state| state.known.archive) {
-                    // The uploader has been faster.
-                    Some(archive) if archive.last > after => after = archive.last,
-                    _ => return Err("they were purged from the WAL".to_owned()),
-                },
-                Upload::Postponed => sleep(POLL).await,
-            }
+) -> Result<Index, String> {
+    job.check_key().await?;
+    let range = if known.is_some() { known } else { resume(job).await? };
+    let mut after = range.ok_or(NO_BACKUP)?.last;
+    let applied = read(u64::MAX).await.ok_or(OVERLOADED)?.applied;
+    while after < applied.0 {
+        match upload_next(job, after, read(after).await).await? {
+            Upload::Through(last) => after = last.0,
+            Upload::NoChanges => break,
+            // The uploader may have been faster, or a full backup may contain the entries.
+            Upload::Purged => match job.update(|state| last_uploaded(&state.known)) {
+                Some(last) if last > after => after = last,
+                _ => return Err("they were purged from the WAL".to_owned()),
+            },
+            Upload::Postponed => sleep(POLL).await,
         }
+    }
+    Ok(Index(after))
+}
+
+fn last_uploaded(known: &BackupReport) -> Option<u64> {
+    known.archive.map(|archive| archive.last).max(known.newest.map(|newest| newest.index))
+}
+
+/// Archives the applied entries, and checks that the target has all objects that restore them.
+pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
+    let last = flush(job, None, |after| read(job, after)).await?;
+    let span = job.with_target(|target, timeline| target.backup_span(timeline)).await?;
+    let (_, newest) = span.ok_or(NO_BACKUP)?;
+    let gaps = job.with_target(move |target, timeline| {
+        target.gaps(timeline, newest.index.next()..=last, &Scrub::default())
+    });
+    if gaps.await?.is_empty() {
         Ok(())
-    };
+    } else {
+        Err("the archive has a gap that no full backup has closed".to_owned())
+    }
+}
+
+/// Fails an upload that takes longer than `limit`.
+pub(super) async fn with_timeout<T>(
+    limit: Duration,
+    upload: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     let timed_out = |_| format!("the upload timed out after {} s", limit.as_secs());
-    timeout(limit, flushed).await.map_err(timed_out)?
+    timeout(limit, upload).await.map_err(timed_out)?
 }
 
 /// Archives the entries `after + 1..=last` again.
@@ -281,7 +305,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-pub(super) const NO_BACKUP: &str = "the target has no backup yet";
+const NO_BACKUP: &str = "the target has no backup yet";
 const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
 /// A segment is in memory as entries, encoded, and as it is read back. Maintenance handles a

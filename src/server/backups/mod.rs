@@ -76,7 +76,8 @@ pub(crate) async fn flush_at_shutdown(service: &Arc<Service>, node: &Node) {
     let known = job.update(|it| it.known.archive.filter(|_| it.known.schedule == job.schedule));
     let bytes_max = archiver::segment_bytes(&job);
     let read = |after| std::future::ready(Some(node.committed_after(Index(after), bytes_max)));
-    if let Err(error) = archiver::flush(&job, known, SHUTDOWN_TIMEOUT, read).await {
+    let flushed = archiver::flush(&job, known, read);
+    if let Err(error) = archiver::with_timeout(SHUTDOWN_TIMEOUT, flushed).await {
         tracing::warn!("stopping without archiving the last writes: {error}");
     }
 }

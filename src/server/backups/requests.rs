@@ -129,6 +129,10 @@ async fn disable_backups(
     let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
     let job = Job::new(Arc::clone(service), schedule.clone());
     let error = if owns(service, &schedule) { complete_archive(&job).await.err() } else { None };
+    if super::schedule_of(service).is_some_and(|it| it.is_enabled && it != schedule) {
+        // The client repeats the request, which then applies to the new schedule.
+        return Err(Refusal::BUSY);
+    }
     if let Some(error) = &error {
         tracing::warn!("disabling backups without archiving the last writes: {error}");
     }
@@ -136,15 +140,17 @@ async fn disable_backups(
     set_schedule(service, caller, Schedule { is_enabled: false, ..schedule }).await
 }
 
-/// Archives the applied entries, and checks that a full backup precedes them.
+/// Archives the applied entries. Retries for a while, because a full backup that they need may be
+/// in progress.
 async fn complete_archive(job: &Job) -> Result<(), String> {
-    archiver::flush(job, None, FLUSH_TIMEOUT, |after| archiver::read(job, after)).await?;
-    let (archive, newest) = job.update(|state| (state.known.archive, state.known.newest));
-    let newest = newest.ok_or(archiver::NO_BACKUP)?;
-    if archive.is_some_and(|archive| newest.index < archive.after) {
-        return Err("the archive has a gap that no full backup has closed".to_owned());
+    let deadline = Instant::now() + FLUSH_RETRY_PERIOD;
+    loop {
+        let result = archiver::with_timeout(FLUSH_TIMEOUT, archiver::flush_and_check(job)).await;
+        if result.is_ok() || Instant::now() >= deadline {
+            return result;
+        }
+        sleep(super::EXCHANGE_INTERVAL).await;
     }
-    Ok(())
 }
 
 async fn set_schedule(
@@ -193,3 +199,4 @@ fn options() -> Options {
 /// The timeout for each step that needs a quorum.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+const FLUSH_RETRY_PERIOD: Duration = Duration::from_secs(10);

@@ -55,7 +55,8 @@ impl BackupProgress {
     pub(crate) fn reset(&self, schedule: Schedule, is_suspended: bool) {
         let known = BackupReport { schedule, is_suspended, ..BackupReport::default() };
         let mut state = self.lock();
-        let disable_error = state.disable_error.take();
+        let disable_error =
+            if known.schedule.is_enabled { None } else { state.disable_error.take() };
         *state = BackupState { known, since_ms: clock_ms(), disable_error, ..Default::default() };
     }
 

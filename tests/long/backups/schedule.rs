@@ -22,6 +22,7 @@ test_native_and_etcd! {
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
+    disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
     a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
     a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
@@ -370,6 +371,27 @@ async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
     let output = cluster.cli(&["backup", "disable"]);
     assert_eq!(output.status.code(), Some(7), "{output:?}");
     assert!(printed(&output).contains("may not be archived"), "{output:?}");
+}
+
+async fn disabling_succeeds_only_if_the_last_write_can_be_restored(mode: Bootstrap) {
+    for lost in ["seg", "json"] {
+        let cluster = Cluster::builder().mode(mode).start().await;
+        let target = cluster.enable_backups(&[]).await;
+        let client = cluster.client().await;
+        client.put("key", "first").await.unwrap();
+        cluster.until_archived().await;
+        let earlier = with_suffix(&target, lost);
+        client.put("key", "last").await.unwrap();
+        cluster.until_archived().await;
+        earlier.iter().for_each(|path| fs::remove_file(path).unwrap());
+        // The uploader may replace the lost objects in time.
+        let output = cluster.cli(&["backup", "disable"]);
+        if output.status.code() != Some(7) {
+            assert!(output.status.success(), "{output:?}");
+            let restored = restore_in(mode, &target, &[]).await.unwrap();
+            assert_eq!(value(&restored, "key").await.unwrap(), b"last");
+        }
+    }
 }
 
 async fn disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash(mode: Bootstrap) {
