@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::connections::dial_error::{DialError, Target};
 use crate::client::connections::response::Response;
-use crate::client::connections::retry::{self, Attempts, Request};
+use crate::client::connections::retry::{self, Attempts, NodeResponse, Request};
 use crate::client::connections::routes::Routes;
 use crate::client::connections::send_once::send_once;
 use crate::client::{Client, Error, LogLevel, Status, unexpected};
@@ -116,22 +117,27 @@ impl Client {
     /// the certificate lacks the `admin` role. [`Error::Unknown`] or [`Error::Timeout`] if the
     /// change may or may not have been applied.
     pub async fn manage(&self, manage: &Manage) -> Result<u64, Error> {
-        self.send_change(manage).await
+        let (response, _) = self.send_change(FrameKind::Manage, manage).await?;
+        match response.first {
+            Response::Managed(id) => Ok(id),
+            _ => Err(unexpected(response.node_id, "a membership change")),
+        }
     }
 
-    fn send_change<'a>(&'a self, manage: &'a Manage) -> Boxed<'a, Result<u64, Error>> {
+    /// Retries an idempotent change at the leader until it gets a response.
+    fn send_change<'a>(
+        &'a self,
+        kind: FrameKind,
+        change: &'a (impl Serialize + Sync),
+    ) -> Boxed<'a, Result<(NodeResponse, Attempts), Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timeout;
-            let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
-            let request =
-                Request { kind: FrameKind::Manage, to: Target::Leader, bytes: 0, encode: &encode };
+            let encode = |body: &mut Vec<u8>| crate::proto::encode(change, body);
+            let request = Request { kind, to: Target::Leader, bytes: 0, encode: &encode };
             let mut attempts = Attempts::default();
             let pending = retry::send_with_retry(&self.inner.routes, &request, &mut attempts);
             match timeout_at(deadline, pending).await {
-                Ok(Ok(response)) => match response.first {
-                    Response::Managed(id) => Ok(id),
-                    _ => Err(unexpected(response.node_id, "a membership change")),
-                },
+                Ok(Ok(response)) => Ok((response, attempts)),
                 Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(attempts.timeout()),
@@ -412,15 +418,17 @@ impl Client {
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
     }
 
-    /// Disables backups, and returns the ID of the node that has archived the last writes.
+    /// Disables backups. Returns the ID of the node that has tried to archive the last writes, or
+    /// `None` if an attempt whose response was lost may have done so.
     ///
     /// # Errors
     /// As [`Client::manage`].
-    pub(crate) async fn disable_backups(&self) -> Result<u64, Error> {
+    pub(crate) async fn disable_backups(&self) -> Result<Option<u64>, Error> {
         let request = AdminRequest::Backup(BackupRequest::Disable);
-        let response = self.send(FrameKind::Inspect, Target::Leader, &request).await?;
-        let done = json_file::<()>(response.first).map(|()| response.node_id);
-        done.ok_or_else(|| unexpected(response.node_id, "a backup request"))
+        let (response, attempts) = self.send_change(FrameKind::Inspect, &request).await?;
+        let NodeResponse { first, node_id, .. } = response;
+        json_file::<()>(first).ok_or_else(|| unexpected(node_id, "a backup request"))?;
+        Ok(if attempts.unresolved { None } else { Some(node_id) })
     }
 
     /// Has any node measure the load on all members.

@@ -174,17 +174,26 @@ async fn disable(client: &Client, output: &Output) -> Result {
     let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
     // Do not wait for the target's timeout on a cluster that is unavailable.
     client.current_members().await?;
-    let node = Some(patient.disable_backups().await?);
-    // Only that node knows the result of its upload, and it may no longer be the leader.
-    let identity = client.manage_backups::<BackupIdentity>(node, BackupRequest::Identity).await;
+    let error = match patient.disable_backups().await? {
+        Some(node) => upload_error(client, node).await,
+        None => Some("a response from the cluster was lost".to_owned()),
+    };
     let text = "backups are disabled; the existing backups are kept";
     output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)?;
-    match identity.map_or_else(|it| Some(it.to_string()), |it| it.disable_error) {
+    match error {
         None => Ok(()),
         Some(error) => Err(Failure::Partial(format!(
             "backups are disabled, but the last writes may not be archived: {}",
             terminal_text(error.as_bytes())
         ))),
+    }
+}
+
+/// Why the node that has disabled backups could not archive the last writes. No other node knows.
+async fn upload_error(client: &Client, node: u64) -> Option<String> {
+    match client.manage_backups::<BackupIdentity>(Some(node), BackupRequest::Identity).await {
+        Ok(identity) => identity.disable_error,
+        Err(error) => Some(error.to_string()),
     }
 }
 
