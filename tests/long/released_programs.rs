@@ -3,6 +3,7 @@
 //! Modes: each program runs in the mode that it was written for.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use harness::drop_in::DropIn;
@@ -42,6 +43,12 @@ async fn programs_of_each_release_compile_and_run() {
                 assert!(!member.has("greeting").await);
                 let output = program.arg(member.client.to_string()).output().unwrap();
                 assert!(output.status.success() && member.has("greeting").await, "{output:?}");
+            } else if path.ends_with("test_node.rs") {
+                let bin = tempfile::tempdir().unwrap();
+                symlink(binary(), bin.path().join("quicraft")).unwrap();
+                program.env("PATH", format!("{}:/usr/bin:/bin", bin.path().display()));
+                let output = program.output().unwrap();
+                assert!(output.status.success(), "{name}: {output:?}");
             } else if !path.ends_with("consumer.rs") {
                 let output = program.arg(cluster.endpoint(0)).output().unwrap();
                 assert!(output.status.success(), "{name}: {output:?}");
