@@ -99,6 +99,12 @@ fn last_uploaded(known: &BackupReport) -> Option<u64> {
 /// Archives the applied entries, and checks that the target has all objects that restore them.
 pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
     let last = flush(job, None, |after| read(job, after)).await?;
+    // The archive can be ahead of this node, but not of the cluster.
+    let is_current = probe(job).await;
+    let applied = read(job, u64::MAX).await.ok_or(OVERLOADED)?.applied;
+    if last > applied {
+        return Err(if is_current { diverged(job, last, applied) } else { OVERLOADED.to_owned() });
+    }
     let span = job.with_target(|target, timeline| target.backup_span(timeline)).await?;
     let (_, newest) = span.ok_or(NO_BACKUP)?;
     let gaps = job.with_target(move |target, timeline| {
@@ -166,11 +172,7 @@ async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
     let empty = ArchivedRange { last: applied.0, after: applied.0 };
     let Some(mut range) = resumed.or(is_current.then_some(empty)) else { return Ok(()) };
     if is_current && range.last > applied.0 {
-        return Err(format!(
-            "{} has entries up to index {}, but this cluster's log ends at index {applied}: a copy \
-             of the cluster writes to the same target, or the data directories are old copies",
-            job.schedule.destination.target, range.last
-        ));
+        return Err(diverged(job, Index(range.last), applied));
     }
     let advance = |range| job.update(|state| state.record_archive(range));
     advance(range);
@@ -194,6 +196,15 @@ async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
         job.update(|state| state.complete_ms = state.complete_ms.max(Some(started_ms)));
     }
     Ok(())
+}
+
+/// The error for a target that has entries which this cluster has not written.
+fn diverged(job: &Job, archived: Index, applied: Index) -> String {
+    format!(
+        "{} has entries up to index {archived}, but this cluster's log ends at index {applied}: a \
+         copy of the cluster writes to the same target, or the data directories are old copies",
+        job.schedule.destination.target
+    )
 }
 
 /// Reads the progress from the target, because no member knows it. `None` if there is none.
@@ -305,7 +316,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const NO_BACKUP: &str = "the target has no backup yet";
+const NO_BACKUP: &str = "the target has no full backup";
 const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
 /// A segment is in memory as entries, encoded, and as it is read back. Maintenance handles a

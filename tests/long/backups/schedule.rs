@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use harness::backups::{printed, restore_in};
 use harness::s3::{FakeS3, Fault};
@@ -24,6 +25,7 @@ test_native_and_etcd! {
     stopping_and_disabling_archive_the_last_writes,
     disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
+    disabling_reports_a_target_that_is_ahead_of_the_cluster,
     a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
     a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
 }
@@ -418,6 +420,29 @@ async fn disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash(mo
     cluster.backup(&["disable"]).await;
     let has_last = |key: &String| s3.get(key).windows(last.len()).any(|bytes| bytes == last);
     assert!(s3.keys().iter().any(has_last), "{:?}", s3.keys());
+}
+
+async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    cluster.enable_backups(&[]).await;
+    cluster.term(0).await;
+    let [data, copy] = ["data/n1", "copy"].map(|name| cluster.path(name));
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    cluster.spawn(0);
+    let client = cluster.client().await;
+    for _ in 0..50 {
+        client.put("key", "only in the target").await.unwrap();
+    }
+    cluster.until_archived().await;
+    cluster.term(0).await;
+
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&copy, &data).unwrap();
+    cluster.spawn(0);
+    cluster.client().await.put("key", "only in the cluster").await.unwrap();
+    let output = cluster.cli(&["backup", "disable"]);
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert!(printed(&output).contains("old copies"), "{output:?}");
 }
 
 async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete(mode: Bootstrap) {
