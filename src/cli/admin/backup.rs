@@ -54,7 +54,7 @@ pub(crate) enum BackupCommand {
     },
     /// Read all backups and archived entries in a target, and verify their checksums
     Verify(TargetArgs),
-    /// Stop taking backups and archiving writes; existing backups are kept
+    /// Archive the last writes and stop taking backups; existing backups are kept
     Disable {
         #[command(flatten, next_help_heading = "Cluster")]
         flags: ClientFlags,
@@ -183,7 +183,8 @@ async fn disable(client: &Client, output: &Output) -> Result {
     match error {
         None => Ok(()),
         Some(error) => Err(Failure::Partial(format!(
-            "backups are disabled, but the last writes may not be archived: {}",
+            "backups are disabled, but the last writes may not be archived: {}; to archive them, \
+             enable backups again and run `quicraft backup now`",
             terminal_text(error.as_bytes())
         ))),
     }
