@@ -18,14 +18,14 @@ use super::records::{self, HEIGHT_MAX, Key, Link, Node, ROOT};
 
 /// The first node whose key is `>= key`, or `> key` if `after` is set.
 pub(crate) fn seek<'a>(arena: &'a Arena, key: &[u8], after: bool) -> Option<Node<'a>> {
-    let last = Target::new(key, after).descend(arena, |_, _| ());
-    Node::at(arena, Link::load(arena, last, 0).to)
+    let gap = Target::new(key, after).descend(arena, |_, _| ());
+    Node::at(arena, gap.next)
 }
 
 /// The last node whose key is `< key`, or `<= key` if `or_at` is set.
 pub(crate) fn seek_before<'a>(arena: &'a Arena, key: &[u8], or_at: bool) -> Option<Node<'a>> {
-    let last = Target::new(key, or_at).descend(arena, |_, _| ());
-    Node::at(arena, last).filter(|node| node.at != ROOT)
+    let gap = Target::new(key, or_at).descend(arena, |_, _| ());
+    Node::at(arena, gap.before).filter(|node| node.at != ROOT)
 }
 
 pub(crate) fn first(arena: &Arena) -> Option<Node<'_>> {
@@ -114,7 +114,7 @@ pub(crate) fn insert(
         Hint::Last => {}
         Hint::Position(position) if is_near(&position) => {
             for (level, &from) in position.before.iter().enumerate().take(height) {
-                before[level] = target.walk(writer.arena(), from, level);
+                before[level] = target.walk(writer.arena(), from, level).before;
             }
         }
         Hint::Position(_) | Hint::None => {
@@ -156,24 +156,35 @@ struct Target<'k> {
     or_at: bool,
 }
 
+/// The two nodes between which a search stopped, on one level.
+///
+/// A reader must not load the link of `before` again, because the writer may have pointed it to a
+/// new node that precedes the target.
+struct Gap {
+    /// The last node that does not pass the target, or the root.
+    before: Offset,
+    /// The node that was found to pass the target, or null at the end of the level.
+    next: Offset,
+}
+
 impl<'k> Target<'k> {
     fn new(key: &'k [u8], or_at: bool) -> Target<'k> {
         Target { key, prefix: records::prefix(key), or_at }
     }
 
     /// Searches down from the root, passing the predecessor on each level to `visit`. Returns the
-    /// predecessor on the bottom level, or the root if there is none.
-    fn descend(&self, arena: &Arena, mut visit: impl FnMut(usize, Offset)) -> Offset {
-        let mut at = ROOT;
+    /// gap on the bottom level.
+    fn descend(&self, arena: &Arena, mut visit: impl FnMut(usize, Offset)) -> Gap {
+        let mut gap = Gap { before: ROOT, next: Offset::NULL };
         for level in (0..HEIGHT_MAX).rev() {
-            at = self.walk(arena, at, level);
-            visit(level, at);
+            gap = self.walk(arena, gap.before, level);
+            visit(level, gap.before);
         }
-        at
+        gap
     }
 
     /// Advances from `at` along `level` to the last node that does not pass the target.
-    fn walk(&self, arena: &Arena, mut at: Offset, level: usize) -> Offset {
+    fn walk(&self, arena: &Arena, mut at: Offset, level: usize) -> Gap {
         loop {
             let link = Link::load(arena, at, level);
             let advances = !link.to.is_null()
@@ -182,7 +193,7 @@ impl<'k> Target<'k> {
                     order => order == Ordering::Less,
                 };
             if !advances {
-                return at;
+                return Gap { before: at, next: link.to };
             }
             at = link.to;
         }
