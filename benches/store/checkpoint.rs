@@ -228,7 +228,7 @@ fn read(shared: &Shared, keys: &[u64], value_bytes: usize, reads: &AtomicU64) {
             return;
         }
         let reader = shared.reader.lock().unwrap().clone();
-        let found = reader.get(&key(number), reader.latest()).expect("every key exists");
+        let found = reader.get(&key(number), reader.revision()).expect("every key exists");
         assert_eq!(found.value.len(), value_bytes);
         reads.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(Duration::from_micros(200));

@@ -15,7 +15,7 @@ impl Retirement {
     pub fn is_due(&mut self, reader: &Reader, used: DictionarySet) -> bool {
         let Some((number, content)) = reader.dictionaries().newest() else { return false };
         self.0.take_if(|(known, _)| *known != number);
-        let (_, since) = *self.0.get_or_insert((number, reader.latest()));
+        let (_, since) = *self.0.get_or_insert((number, reader.revision()));
         let is_unused = !content.is_empty() && !used.contains(number) && reader.oldest() > since;
         (is_unused || may_contain_secrets(content)) && usize::from(number) + 1 < DICTIONARIES_MAX
     }

@@ -48,7 +48,7 @@ impl Node {
         let reader = self.store.reader();
         self.compressor.use_newest(reader.dictionaries());
         let check = |(key, sent)| {
-            let stored = reader.get(key, reader.latest()).unwrap().value;
+            let stored = reader.get(key, reader.revision()).unwrap().value;
             assert!(NewValue::Set(&stored.to_vec()) == sent);
             stored.read_bytes() > 0
         };

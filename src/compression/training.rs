@@ -47,7 +47,7 @@ impl Samples {
     /// Samples the values that were written since the revision `first`, and are not compacted.
     pub fn collect(reader: &Reader, first: Revision) -> Samples {
         let first = first.max(reader.oldest());
-        let revisions = reader.latest().next().0.saturating_sub(first.0);
+        let revisions = reader.revision().next().0.saturating_sub(first.0);
         let probes = revisions.min(PROBES_MAX);
         // A prime stride scatters the revisions, so the samples are spread wherever the loop ends.
         let changes = (0..probes).flat_map(|probe| {

@@ -87,7 +87,7 @@ impl Snapshot {
         metadata: Arc<ClusterMetadata>,
         mut rows: Rows,
     ) -> Snapshot {
-        let newest = at.min(reader.latest());
+        let newest = at.min(reader.revision());
         leases.sort_unstable_by_key(|lease| lease.id);
         let is_missing =
             |&id: &LeaseId| leases.binary_search_by_key(&id, |lease| lease.id).is_err();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::value_reads::Backlog;
-use super::{Node, Output, Response};
+use super::{Node, Output, Response, Responses};
 use crate::proto;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_stamped_entry};
@@ -121,7 +121,7 @@ impl Node {
                         Outcome::Done
                     }
                 };
-                self.complete_proposal(index, outcome);
+                self.complete_proposal(index, outcome, &mut output.responses);
                 if self.store.bytes() > store_bytes_max {
                     break 'apply;
                 }
@@ -140,11 +140,11 @@ impl Node {
         }
     }
 
-    fn complete_proposal(&mut self, index: Index, outcome: Outcome) {
+    fn complete_proposal(&mut self, index: Index, outcome: Outcome, responses: &mut Responses) {
         if let Some(proposal) = self.proposals.pop_front_if(|proposal| proposal.index == index) {
             self.growth.remove(proposal.growth);
             self.outcomes.applied += 1;
-            proposal.responder.respond(Response::Applied(outcome));
+            responses.push(proposal.responder, Response::Applied(outcome));
         }
     }
 }

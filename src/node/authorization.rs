@@ -90,6 +90,12 @@ impl ClientIdentity {
         self.role == Some(Role::Admin)
     }
 
+    /// Whether the client's certificate has been revoked.
+    pub fn is_revoked(&self, metadata: &ClusterMetadata) -> bool {
+        let revocation = revocation_of(&metadata.enrollment.revocations, &self.owner);
+        revocation.is_some_and(|revocation| self.is_revoked_by(revocation.before_ms))
+    }
+
     fn is_revoked_by(&self, before_ms: u64) -> bool {
         self.issued_ms.is_some_and(|issued_ms| issued_ms < before_ms)
     }
@@ -339,8 +345,7 @@ impl Node {
         accesses: impl Fn() -> Vec<Access<'a>>,
     ) -> Result<(), Refusal> {
         let metadata = self.store.metadata();
-        let revocation = revocation_of(&metadata.enrollment.revocations, &client.owner);
-        if revocation.is_some_and(|revocation| client.is_revoked_by(revocation.before_ms)) {
+        if client.is_revoked(metadata) {
             return Err(Denial::Revoked.into());
         }
         if self.raft.role() != RoleKind::Leader {
@@ -357,7 +362,8 @@ impl Node {
             auth::authorize(&privileges, &accesses())?;
         }
         if let Origin::Legacy(follower) = client.origin
-            && (revocation.is_some() || metadata.has_auth)
+            && (metadata.has_auth
+                || revocation_of(&metadata.enrollment.revocations, &client.owner).is_some())
         {
             // Only the follower can decide, so it must at least have received all restrictions.
             let followers = self.raft.followers();

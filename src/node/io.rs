@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::archive::ArchiveHold;
 use super::divergence::Divergence;
-use super::{ClientIdentity, Responder, ValueReadJob, ValueReadResult};
+use super::{ClientIdentity, Responder, Responses, ValueReadJob, ValueReadResult};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
 use crate::proto::lease::{LeaseId, LeaseRequest};
@@ -220,6 +220,8 @@ pub struct Output {
     pub send_snapshots: Vec<NodeId>,
     /// Client requests to forward to the leader.
     pub forwards: Vec<Forward>,
+    /// To be sent once [`Node::read_view`](super::Node::read_view) has been published.
+    pub responses: Responses,
     /// Work for the checkpoint thread. At most one of `compaction` and `checkpoint` is set.
     pub compaction: Option<CompactionJob>,
     pub checkpoint: Option<CheckpointJob>,

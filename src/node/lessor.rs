@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_bytes::ByteBuf;
 
 use super::authorization::leases::LeaseAccess;
-use super::{Node, Responder, Response};
+use super::{Node, Responder, Response, Responses};
 use crate::auth::Verb;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
@@ -263,6 +263,7 @@ impl Node {
         responder: Responder,
         request: LeaseRequest,
         access: Option<&LeaseAccess>,
+        responses: &mut Responses,
     ) {
         if !self.lessor.is_leader || self.raft.role() != RoleKind::Leader {
             return responder.refuse(self.not_leader());
@@ -285,9 +286,12 @@ impl Node {
             LeaseRequest::KeepAlive { id } => {
                 return match self.lessor.renew(id, &self.store) {
                     Renewal::Done { ttl_s } => {
-                        responder.respond(Response::Applied(Outcome::LeaseGranted { ttl_s }));
+                        let granted = Outcome::LeaseGranted { ttl_s };
+                        responses.push(responder, Response::Applied(granted));
                     }
-                    Renewal::Unknown => responder.respond(Response::Applied(Outcome::LeaseUnknown)),
+                    Renewal::Unknown => {
+                        responses.push(responder, Response::Applied(Outcome::LeaseUnknown))
+                    }
                     Renewal::Logged => self.renewals.push((responder, id)),
                 };
             }
@@ -330,7 +334,7 @@ impl Node {
                 }
             }
         };
-        responder.respond(Response::Lease(reply));
+        responses.push(responder, Response::Lease(reply));
     }
 
     /// One page of the leases, each with the remaining time that was replicated last.

@@ -27,7 +27,7 @@
 //! Older versions do not report their disk space. If all their disks are full, each node transfers
 //! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
-use super::{Node, Output, Responder, Response};
+use super::{Node, Output, Responder, Response, Responses};
 use crate::proto::client::{ChangeCause, Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::{Command, Level};
 use crate::raft::{
@@ -181,8 +181,13 @@ impl Node {
     }
 
     /// Rejects the waiting promotion or removal of a member after its quorum check has failed.
-    pub(super) fn abort_change(&mut self, id: NodeId, refused: &ChangeRefused) {
-        self.complete_changes();
+    pub(super) fn abort_change(
+        &mut self,
+        id: NodeId,
+        refused: &ChangeRefused,
+        output: &mut Output,
+    ) {
+        self.complete_changes(&mut output.responses);
         let refusal = self.refusal_of(refused);
         for change in self.changes.extract_if(.., |change| change.id == id) {
             change.responder.refuse(refusal.clone());
@@ -275,14 +280,14 @@ impl Node {
         }
     }
 
-    pub(super) fn complete_changes(&mut self) {
+    pub(super) fn complete_changes(&mut self, responses: &mut Responses) {
         if self.changes.is_empty() {
             return;
         }
         let membership = self.committed_membership().clone();
         let is_done = |change: &mut WaitingChange| change.goal.is_reached(change.id, &membership);
         for WaitingChange { responder, id, .. } in self.changes.extract_if(.., is_done) {
-            responder.respond(Response::Managed(id));
+            responses.push(responder, Response::Managed(id));
         }
     }
 

@@ -10,6 +10,8 @@
 //!
 //! - A write is acknowledged only after it is committed and applied.
 //! - A read gets a [`ReadView`] only after the store has applied its read index.
+//! - A response that reflects new state is left in [`Output::responses`], so that the driver can
+//!   publish that state first.
 //! - Writes that are pending when leadership is lost get `Unknown`.
 //! - The driver limits the requests that it admits, which bounds every queue here.
 
@@ -73,7 +75,7 @@ pub use open::truncation::{Truncation, check_truncation, truncate_log};
 pub use open::{OpenOptions, Opened, Opening, data_id, open};
 pub use promise::Promise;
 pub use recorded::known_membership;
-pub use response::{Mailbox, ReadView, Responder, Response, Slot};
+pub use response::{Mailbox, ReadView, Responder, Response, Responses, Slot};
 pub use settings::{MemoryLimits, Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{DiscardPolicy, InstallError, Transfer};
@@ -232,15 +234,16 @@ impl Node {
         others.into_iter().flatten().fold(self.raft.ticks_until_due(), u32::min).clamp(1, limit)
     }
 
-    /// The second half of an event-loop iteration: applies committed entries and sends responses.
+    /// The second half of an event-loop iteration: applies committed entries, and produces the
+    /// responses that waited for them.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
         std::mem::take(&mut self.compacted)
             .into_iter()
             .for_each(|it| self.on_compacted(it, output));
         self.lessor.follow(self.leads_own_term(), &mut self.store);
-        self.complete_changes();
-        self.complete_reads();
+        self.complete_changes(&mut output.responses);
+        self.complete_reads(&mut output.responses);
         output.has_more_work |= !self.renewals.is_empty();
         self.maintain(output);
         if output.failure.is_none() {
@@ -285,7 +288,7 @@ impl Node {
             self.refuse_reads(id);
         }
         if let Some((id, refused)) = &effects.change_aborted {
-            self.abort_change(*id, refused);
+            self.abort_change(*id, refused, output);
         }
         self.on_roles(&effects);
         output.roles.append(&mut effects.roles);

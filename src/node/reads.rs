@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{ClientIdentity, Node, ReadView, Responder, Response};
+use super::{ClientIdentity, Node, ReadView, Responder, Response, Responses};
 use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, ReadId};
@@ -103,9 +103,7 @@ impl Node {
 
     /// A read view of the currently applied state.
     pub fn read_view(&self) -> ReadView {
-        let at = self.store.revision();
-        let metadata = Arc::clone(self.store.metadata());
-        ReadView { reader: self.store.reader(), at, metadata }
+        ReadView::of(&self.store)
     }
 
     /// The etcd users and roles.
@@ -114,7 +112,7 @@ impl Node {
     }
 
     /// Responds to the reads whose read index has been applied.
-    pub(super) fn complete_reads(&mut self) {
+    pub(super) fn complete_reads(&mut self, responses: &mut Responses) {
         let applied = self.store.applied_index();
         if self.reads.ready.is_empty() {
             return;
@@ -125,25 +123,30 @@ impl Node {
         let view = self.read_view();
         let awaits_promotion = self.awaits_promotion();
         for WaitingRead { responder, kind } in now.into_iter().flat_map(|(_, _, reads)| reads) {
-            match kind {
+            let response = match kind {
                 ReadKind::ReadView | ReadKind::Probe if awaits_promotion => {
-                    responder.refuse(self.not_leader());
+                    Response::Refused(self.not_leader())
                 }
                 ReadKind::ReadView => {
                     self.maintenance.on_activity(0);
-                    responder.respond(Response::ReadView(view.clone()));
+                    Response::ReadView(view.clone())
                 }
-                ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
-                ReadKind::Snapshot => self.waiters.snapshots.push((responder, applied)),
+                ReadKind::Probe => Response::ReadView(view.clone()),
+                ReadKind::Snapshot => {
+                    self.waiters.snapshots.push((responder, applied));
+                    continue;
+                }
                 ReadKind::Lease(request, client) => {
                     let access = client.and_then(|client| self.lease_access(&client));
-                    self.handle_lease_request(responder, request, access.as_ref());
+                    self.handle_lease_request(responder, request, access.as_ref(), responses);
+                    continue;
                 }
                 ReadKind::Authorize(client) => match self.confirm_access(&client) {
-                    Ok(()) => responder.respond(Response::Applied(Outcome::Done)),
-                    Err(refusal) => responder.refuse(refusal),
+                    Ok(()) => Response::Applied(Outcome::Done),
+                    Err(refusal) => Response::Refused(refusal),
                 },
-            }
+            };
+            responses.push(responder, response);
         }
     }
 }

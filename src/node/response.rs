@@ -16,7 +16,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseReply;
 use crate::raft::{Index, NodeId};
-use crate::store::{ClusterMetadata, Export, Reader};
+use crate::store::{ClusterMetadata, Export, Reader, Store};
 use crate::wal::Batch;
 
 #[derive(Debug)]
@@ -43,6 +43,8 @@ pub enum Response {
 }
 
 /// A view of the store at one revision, for any number of reads outside the node's event loop.
+///
+/// The event loop takes all its parts between two entries, and none of them changes afterwards.
 #[derive(Clone)]
 pub struct ReadView {
     pub reader: Reader,
@@ -53,6 +55,12 @@ pub struct ReadView {
 }
 
 impl ReadView {
+    /// A view of the store's current state.
+    pub fn of(store: &Store) -> ReadView {
+        let metadata = Arc::clone(store.metadata());
+        ReadView { reader: store.reader(), at: store.revision(), metadata }
+    }
+
     /// Resolves the revision that a read requested; `None` means the view's own revision.
     ///
     /// # Errors
@@ -100,6 +108,24 @@ impl Responder {
 
     pub fn refuse(self, refusal: Refusal) {
         self.respond(Response::Refused(refusal));
+    }
+}
+
+/// Responses that reveal the store's new state. A client that has one may read from any thread, so
+/// they are sent only after that state has been published.
+#[derive(Default)]
+pub struct Responses(Vec<(Responder, Response)>);
+
+impl Responses {
+    pub fn push(&mut self, responder: Responder, response: Response) {
+        self.0.push((responder, response));
+    }
+
+    /// Sends the responses, in order.
+    pub fn send(&mut self) {
+        for (responder, response) in self.0.drain(..) {
+            responder.respond(response);
+        }
     }
 }
 

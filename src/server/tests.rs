@@ -36,8 +36,8 @@ impl Service {
     }
 
     /// Sets the state that local reads see.
-    pub(crate) fn publish(&self, view: ReadView) {
-        self.published().view = Some(view.clone());
+    pub(crate) fn publish_view(&self, view: &ReadView) {
+        self.publish(view, |published| published.status.revision = view.at.0);
         self.watches.hub.advance(&view.reader, view.at);
     }
 

@@ -507,7 +507,7 @@ impl Store {
         self.space.value_bytes(key)
     }
 
-    /// Returns a handle for reading the store from any thread.
+    /// Returns a handle for reading the store's current state from any thread.
     pub fn reader(&self) -> Reader {
         self.space.reader()
     }

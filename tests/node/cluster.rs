@@ -345,6 +345,7 @@ impl Cluster {
             cell.input.persisted.push(writer.write_and_sync(work).unwrap());
         }
         node.step_out(&mut output);
+        output.responses.send();
         cell.has_more_work = output.has_more_work;
         self.store_bytes_peak = self.store_bytes_peak.max(node.status().store_bytes);
         cell.responses.collect();

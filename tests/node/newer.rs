@@ -142,7 +142,7 @@ fn a_write_in_the_first_turn_of_the_first_leader_has_an_author() {
     let written = cluster.write(0, &once(1));
     assert!(matches!(written, Outcome::Written { .. }), "{written:?}");
     let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
-    assert_eq!(reader.stamps([reader.latest()]).len(), 1);
+    assert_eq!(reader.stamps([reader.revision()]).len(), 1);
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn repair_nodes(cluster: &mut Cluster, active: &[usize]) -> Vec<String> {
 /// All rows of a node's store, with their revisions and leases.
 fn rows(cluster: &Cluster, node: usize) -> Vec<String> {
     let reader = cluster.cells[node].running.as_ref().unwrap().0.reader();
-    reader.scan(Range::ALL, reader.latest()).map(|row| format!("{row:?}")).collect()
+    reader.scan(Range::ALL, reader.revision()).map(|row| format!("{row:?}")).collect()
 }
 
 /// A key in the shard that a node loses.
@@ -466,7 +466,7 @@ fn salvage_recovers_the_intact_shards_and_later_writes() {
     let found = node::salvage_intact(&disk, dir).unwrap();
     assert!(found.loss.unwrap().contains("shards of the snapshot"));
     let reader = found.store.reader();
-    let keys: Vec<_> = reader.scan(Range::ALL, reader.latest()).map(|row| row.key).collect();
+    let keys: Vec<_> = reader.scan(Range::ALL, reader.revision()).map(|row| row.key).collect();
     assert!((KEYS / 2..KEYS).all(|number| keys.contains(&key(number).as_bytes())));
     assert!(keys.contains(&&b"last"[..]) && keys.len() <= KEYS as usize, "{}", keys.len());
 }

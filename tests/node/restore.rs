@@ -42,8 +42,8 @@ fn assert_restored(disk: &MemDisk) {
     let reader = opened.node.reader();
     // No client can resume from a skipped revision.
     let newest = Revision(2 + SKIPPED);
-    assert_eq!((reader.oldest(), reader.latest()), (newest, newest));
-    let found = reader.get(b"key", reader.latest()).expect("the key is in the snapshot");
+    assert_eq!((reader.oldest(), reader.revision()), (newest, newest));
+    let found = reader.get(b"key", reader.revision()).expect("the key is in the snapshot");
     assert_eq!((&*found.value.to_vec(), found.revision), (&b"value"[..], Revision(2)));
 }
 

@@ -89,7 +89,7 @@ fn assert_continues(cluster: &mut Cluster, before: &Status) {
     let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
     assert!(reader.oldest().0 > before.revision + 1, "a watch can resume: {status:?}");
     assert_eq!(status.keys, KEYS);
-    let last = reader.get(format!("k{KEYS}").as_bytes(), reader.latest()).unwrap();
+    let last = reader.get(format!("k{KEYS}").as_bytes(), reader.revision()).unwrap();
     assert!(last.value.read().unwrap().to_vec() == value(KEYS).as_bytes());
     cluster.elect();
     let session = cluster.open_session(0);

@@ -65,7 +65,8 @@ fn invert_files(cluster: &Cluster, node: usize) {
 fn an_export_of_corrupt_values_fails_and_the_corruption_is_counted() {
     let (cluster, leader, _) = evicted();
     let reader = cluster.cells[leader].running.as_ref().unwrap().0.reader();
-    let export = || Snapshot::new(reader.clone(), reader.latest(), Vec::new(), Default::default());
+    let export =
+        || Snapshot::new(reader.clone(), reader.revision(), Vec::new(), Default::default());
     let mut file = Vec::new();
     export().write(&mut file).unwrap();
     assert_eq!(export().bytes(), file.len() as u64);

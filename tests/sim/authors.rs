@@ -72,7 +72,7 @@ impl Oracle {
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         let first = *revisions.start().max(&reader.oldest().0).max(&2);
-        let revisions = first..=reader.latest().0.min(*revisions.end());
+        let revisions = first..=reader.revision().0.min(*revisions.end());
         let stamps = reader.stamps(revisions.clone().map(Revision));
         let mut stamps: BTreeMap<_, _> = stamps.into_iter().collect();
         for revision in revisions {

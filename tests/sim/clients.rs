@@ -373,7 +373,7 @@ fn name_of(outcome: Outcome) -> Result<&'static str, String> {
 fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<StepOutput>> {
     let Outcome::Transacted { revision, has_changed, .. } = outcome else { return None };
     let done = TxnOutcome { revision: Revision(revision), has_changed };
-    let results = (reader.latest() >= done.revision).then(|| reader.results(txn, done));
+    let results = (reader.revision() >= done.revision).then(|| reader.results(txn, done));
     Some(results??.iter().map(StepOutput::of).collect())
 }
 

@@ -87,6 +87,7 @@ impl RunningClone {
             self.input.persisted.push(persisted);
         }
         self.node.step_out(&mut output);
+        output.responses.send();
         let compacted = output.compaction.take().map(|it| it.compaction.run(&Pace::default()).ok());
         self.input.compacted.extend(compacted);
         self.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));

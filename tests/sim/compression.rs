@@ -59,7 +59,7 @@ impl World {
         let (original, _) = found.map_err(|it| it.to_string())?.loaded.ok_or("no snapshot")?;
         let (original, restored) = (original.reader(), restored.reader());
         let is_same = |it| original.scan(Range::ALL, it).eq(restored.scan(Range::ALL, it));
-        let is_intact = is_same(original.oldest()) && is_same(original.latest());
+        let is_intact = is_same(original.oldest()) && is_same(original.revision());
         is_intact.then_some(()).ok_or_else(|| format!("n{}: a backup has wrong values", at + 1))
     }
 
@@ -69,7 +69,7 @@ impl World {
         let reader = process.node.reader();
         let compressed = &self.oracle.model.state.compressed;
         let is_both = |row: Row<'_>| row.value.is_in_file() && compressed.contains(&row.revision.0);
-        reader.scan(Range::ALL, reader.latest()).any(is_both)
+        reader.scan(Range::ALL, reader.revision()).any(is_both)
     }
 
     /// Occasionally has a node propose a dictionary. A lagging node chooses a number that is taken.

@@ -248,7 +248,7 @@ impl World {
             Ok(Opening::Repair(_)) => return Err("the salvaged node needs a repair".to_owned()),
             Err(error) => return Err(format!("the salvaged node does not start: {error}")),
         };
-        let (oldest, used) = (opened.node.reader().oldest(), running.reader().latest());
+        let (oldest, used) = (opened.node.reader().oldest(), running.reader().revision());
         if kept.last >= running.core().last_index() {
             return Ok(());
         }

@@ -126,7 +126,7 @@ impl Oracle {
         }
         if applied.0 > seen.applied {
             seen.applied = applied.0;
-            let revision = node.reader().latest();
+            let revision = node.reader().revision();
             let expected = self.model.state.revision_at(applied.0);
             if revision.0 != expected {
                 let n = at + 1;
@@ -172,7 +172,7 @@ impl Oracle {
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         let reader = node.reader();
-        let newest = reader.latest().0;
+        let newest = reader.revision().0;
         if seen.stamped > 0 && newest < seen.stamped + 4 {
             return Ok(());
         }
@@ -282,7 +282,7 @@ impl Oracle {
     /// Checks that all keys in a node's store match the model.
     pub(crate) fn check_content(&self, at: usize, node: &Node) -> Result<(), Violation> {
         let reader = node.reader();
-        let revision = reader.latest();
+        let revision = reader.revision();
         let rows: Vec<_> =
             reader.scan(quicraft::store::Range::ALL, revision).map(|row| Row::of(&row)).collect();
         let expected = self.model.state.rows_at(&KeyRange::ALL, revision.0);

@@ -282,6 +282,7 @@ impl World {
         let messages = std::mem::take(&mut output.messages);
         let send_snapshots = std::mem::take(&mut output.send_snapshots);
         process.node.step_out(&mut output);
+        output.responses.send();
         let responses = process.take_responses();
         process.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
         process.input.value_reads.extend(output.value_reads.drain(..).map(|job| job.run()));

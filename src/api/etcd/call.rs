@@ -172,6 +172,13 @@ impl Call {
         Ok(view)
     }
 
+    /// Like a serializable [`Call::read_view`], but fails at once if the node has no readable state.
+    pub(super) fn read_now(&self, accesses: &[Access<'_>]) -> Result<ReadView> {
+        let view = self.service().read_now(&self.caller, accesses).map_err(errors::of_read)?;
+        self.check_auth(&view.metadata)?;
+        Ok(view)
+    }
+
     /// Returns the header for a response that has no revision of its own. Its revision covers every
     /// write acknowledged before the call; even the leader needs a linearizable read for that,
     /// because it may have been replaced without knowing.
@@ -237,12 +244,11 @@ impl Call {
         if outcome != Outcome::Done {
             return Err(errors::of_outcome(outcome));
         }
-        let visible = if term.is_some() && term == self.leader_term() {
-            self.service().wait_until_published(self.deadline).await
-        } else {
-            self.service().catch_up(&self.shared.frontend, self.deadline).await
-        };
-        visible.map_err(|_| errors::UNKNOWN_OUTCOME.into())
+        if term.is_some() && term == self.leader_term() {
+            return Ok(());
+        }
+        let caught_up = self.service().catch_up(&self.shared.frontend, self.deadline).await;
+        caught_up.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
 
     /// Applies a put, a delete or a lease revocation. Returns the response header, and whether the
@@ -386,19 +392,23 @@ impl Call {
     /// # Errors
     /// If the client must log in: its password has changed, or authentication has been enabled.
     pub(super) fn refresh_auth(&mut self) -> Result<()> {
-        let Some(metadata) = self.service().metadata() else { return Ok(()) };
+        self.service().metadata().map_or(Ok(()), |metadata| self.refresh_auth_at(&metadata))
+    }
+
+    /// Like [`Call::refresh_auth`], with the users and roles of a read view.
+    pub(super) fn refresh_auth_at(&mut self, metadata: &ClusterMetadata) -> Result<()> {
         let is_toggled = metadata.has_auth != self.caller.user().is_some();
         let user = match &self.user {
             Ok(Some(user)) if is_toggled || user.auth_revision != metadata.revision => {
-                (!metadata.has_auth || user.is_logged_in(&metadata)).then(|| user.clone())
+                (!metadata.has_auth || user.is_logged_in(metadata)).then(|| user.clone())
             }
             Ok(None) if is_toggled => {
                 let name = self.caller.certificate_user.as_deref();
-                name.map(|name| User::of(&metadata, name.to_owned(), Proof::Certificate))
+                name.map(|name| User::of(metadata, name.to_owned(), Proof::Certificate))
             }
             Ok(_) | Err(_) => return Ok(()),
         };
-        self.act_as(user.ok_or_else(|| self.auth_changed())?, &metadata);
+        self.act_as(user.ok_or_else(|| self.auth_changed())?, metadata);
         Ok(())
     }
 

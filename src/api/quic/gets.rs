@@ -91,7 +91,7 @@ impl Gets {
         {
             let key = &self.keys[start..request.key_end];
             let authorized =
-                is_restricted.then(|| caller.authorize(&[Access::key(Verb::Read, key)]));
+                is_restricted.then(|| caller.authorize_at(view, &[Access::key(Verb::Read, key)]));
             let found = match authorized {
                 Some(Err(refusal)) => Err(refusal),
                 _ => view.at(request.revision).map(|at| view.reader.get(key, at)),

@@ -123,7 +123,7 @@ impl Dispatcher {
         service.submit(&mut self.requests);
         if local.remaining() > 0 {
             local.charge(account);
-            let read = service.read_now();
+            let read = service.read_now(&stream.caller, &[]);
             let ended = read.as_ref().map_or_else(code_label, |_| RequestResult::Ok);
             service.metrics.requests.count(Op::Get, ended, local.remaining());
             match read {

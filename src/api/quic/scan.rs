@@ -13,7 +13,7 @@ use super::streams::Stream;
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
-use crate::proto::client::{Refusal, Reply, Scan, ScanMode};
+use crate::proto::client::{Reply, Scan, ScanMode};
 use crate::proto::command::Revision;
 use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX, SHORT_KEY_BYTES_MAX};
 use crate::proto::range::KeyRange;
@@ -73,7 +73,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         stream.wait_for_capacity(QUEUED_BYTES_MAX).await.ok()?;
         let ready = match reader.take() {
             Some(reader) => reader,
-            None => match reopen_reader(service, at) {
+            None => match service.reopen_reader(at) {
                 Ok(reader) => reader,
                 Err(refusal) => return Some(Reply::Refused(refusal)),
             },
@@ -141,7 +141,7 @@ async fn count(
     } else {
         drop(reader);
         let permit = acquire().await;
-        match reopen_reader(service, at) {
+        match service.reopen_reader(at) {
             Ok(reader) => (permit, reader),
             Err(refusal) => return Some(Reply::Refused(refusal)),
         }
@@ -150,13 +150,6 @@ async fn count(
     let count = move || reader.range(KeyRange::between(&from, to.as_deref()), at).count();
     let count = permit.spawn(count).await?;
     Some(Reply::ScanEnd { rows: count.min(scan.limit), revision: at.0, more: count > scan.limit })
-}
-
-/// Returns a new reader for revision `at`, unless that revision has been compacted.
-fn reopen_reader(service: &Service, at: Revision) -> Result<Reader, Refusal> {
-    let view = service.read_now()?;
-    view.at(Some(at.0))?;
-    Ok(view.reader)
 }
 
 fn keys<'a>(scan: &Scan<'a>) -> KeyRange<'a> {

@@ -327,7 +327,7 @@ impl Stream {
         for gets in deferred {
             let count = &self.service.limits.accounts.counts.deferred_reads;
             count.fetch_sub(gets.remaining() as u64, Ordering::Relaxed);
-            match self.service.read_now() {
+            match self.service.read_now(&self.caller, &[]) {
                 Ok(view) => self.read_with(gets, &view, loaded),
                 Err(refusal) => self.reject(gets, &refusal),
             }

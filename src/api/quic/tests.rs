@@ -48,7 +48,7 @@ impl Frontend {
         let keyring = Keyring::new(Credentials::load(dir.path(), "n1").unwrap());
         let store = store_with_rows();
         let service = Arc::new(Service::without_node(keyring));
-        service.publish(read_view(&store));
+        service.publish_view(&ReadView::of(&store));
         let streams = Arc::new(Streams::new(Arc::clone(&service)));
         let caller = Arc::new(service.caller(Identity::client("demo-1", "a", Role::Admin)));
         (Frontend { service, streams, store, caller }, dir)
@@ -76,7 +76,7 @@ impl Frontend {
         self.service.take_input(&mut input);
         let count = input.requests.len();
         for request in input.requests {
-            request.responder.respond(Response::ReadView(read_view(&self.store)));
+            request.responder.respond(Response::ReadView(ReadView::of(&self.store)));
         }
         count
     }
@@ -107,12 +107,6 @@ impl TestStream {
     fn fill(&self) {
         self.stream.writer.push(|buffer| buffer.resize(STREAM_REPLY_BYTES, 0)).unwrap();
     }
-}
-
-fn read_view(store: &Store) -> ReadView {
-    let at = store.revision();
-    let metadata = Arc::clone(store.metadata());
-    ReadView { reader: store.reader(), at, metadata }
 }
 
 fn get(request_id: u64, key: &[u8], consistency: Consistency) -> Frame {
@@ -201,7 +195,7 @@ async fn a_get_without_buffer_space_is_deferred_and_then_reads_the_latest_value(
     assert!(frontend.deferred().0 == 1 && frontend.deferred().1 > 0);
     assert_eq!(open.stream.writer.queued_bytes(), 0, "read without buffer space");
     put(&mut frontend.store, 10, b"k", &[2; 1000]);
-    frontend.service.publish(read_view(&frontend.store));
+    frontend.service.publish_view(&ReadView::of(&frontend.store));
     replies.remove(16 << 20);
     settle().await;
     assert_eq!(
@@ -376,7 +370,7 @@ async fn a_stalled_scan_releases_its_reader() {
     assert!(open.stream.writer.queued_bytes() >= 256 << 10);
     // Replace the store's memory while the scan still holds a reader.
     frontend.store.replace(store_with_rows());
-    frontend.service.publish(read_view(&frontend.store));
+    frontend.service.publish_view(&ReadView::of(&frontend.store));
     assert!(frontend.store.take_unused().is_empty(), "the scan pins the old memory");
     let started = Instant::now();
     while frontend.store.take_unused().is_empty() {

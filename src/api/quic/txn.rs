@@ -200,7 +200,7 @@ impl Applied {
 /// branch reads is available. Returns whether its top-level comparisons succeeded.
 fn check_at(txn: &Txn<'_>, view: &ReadView, caller: &Caller) -> Result<bool, Refusal> {
     if caller.is_restricted_at(view) {
-        caller.authorize(&accesses::of_txn(txn))?;
+        caller.authorize_at(view, &accesses::of_txn(txn))?;
     }
     let chosen = view.reader.txn_path(txn, view.at)?;
     for &at in &chosen.steps {

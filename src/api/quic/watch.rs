@@ -52,7 +52,6 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let mut permit = Some(service.watch_permit().await);
         let mut sent_bytes = 0;
-        let metadata = if has_stamps { service.metadata() } else { None };
         {
             let view = service.read_changes()?;
             let batch = subscription.next_batch(&stream.caller, &view)?;
@@ -74,10 +73,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
                 reported = batch.until;
                 let mut changes =
                     changes_reply(&batch, previous, &loaded, has_stamps.then_some(&view.reader))?;
-                if let Some(metadata) = &metadata
-                    && let Reply::StampedChanges { stamps, .. } = &mut changes
-                {
-                    metadata.certificates.resolve_common_names(stamps);
+                if let Reply::StampedChanges { stamps, .. } = &mut changes {
+                    view.metadata.certificates.resolve_common_names(stamps);
                 }
                 let pushed = stream.push(|buffer| {
                     let before = buffer.len();
@@ -87,7 +84,6 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
                 is_open = pushed.is_ok();
             }
         }
-        drop(metadata);
         if sent_bytes > 0 {
             let key = subscription.watching.watcher.first_key();
             service.monitoring.prefixes.record(key, Load::response(sent_bytes));

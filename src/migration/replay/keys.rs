@@ -59,7 +59,7 @@ impl Replay {
                 let needs_key = put.ignore_value || put.ignore_lease;
                 let lease = LeaseId(put.lease.cast_unsigned());
                 (put.lease == 0 || self.builder.import.lease_keys(lease).is_some())
-                    && (!needs_key || before.get(&put.key, before.latest()).is_some())
+                    && (!needs_key || before.get(&put.key, before.revision()).is_some())
             }
             Operation::RequestDeleteRange(_) | Operation::RequestTxn(_) => true,
         }
@@ -83,7 +83,7 @@ fn select<'a>(
 
 fn holds(reader: &Reader, compare: &Compare) -> Result<bool, Unreadable> {
     let range = Range::of(&KeyRange::from_etcd(&compare.key, &compare.range_end));
-    let mut rows = reader.scan(range, reader.latest()).peekable();
+    let mut rows = reader.scan(range, reader.revision()).peekable();
     let is_value = compare.target == CompareTarget::Value as i32;
     if rows.peek().is_none() {
         return Ok(!is_value && holds_for(&KeyValue::default(), compare));
@@ -127,10 +127,10 @@ fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
 
 impl Writes {
     fn put(&mut self, put: &PutRequest) -> Result<(), Unreadable> {
-        let revision = self.before.latest().next().0.cast_signed();
+        let revision = self.before.revision().next().0.cast_signed();
         let old = match self.latest.get(&put.key[..]) {
             Some(&position) => self.changes[position].record.clone(),
-            None => match self.before.row(&put.key, self.before.latest()) {
+            None => match self.before.row(&put.key, self.before.revision()) {
                 Some(row) => record(row, put.ignore_value)?,
                 None => KeyValue::default(),
             },
@@ -150,7 +150,7 @@ impl Writes {
     fn delete(&mut self, delete: &DeleteRangeRequest) {
         let (range, before) =
             (KeyRange::from_etcd(&delete.key, &delete.range_end), self.before.clone());
-        let stored = before.scan(Range::of(&range), before.latest()).map(|row| row.key);
+        let stored = before.scan(Range::of(&range), before.revision()).map(|row| row.key);
         let written = self.latest.keys().map(|key| &key[..]).filter(|key| range.contains(key));
         let exists =
             |key: &&[u8]| self.latest.get(*key).is_none_or(|at| !self.changes[*at].is_tombstone);

@@ -183,8 +183,9 @@ pub(crate) fn token_holder(service: &Service, token: &str) -> Option<(Caller, In
         // Revoking a client's certificates also invalidates its earlier UI tokens.
         return None;
     }
-    // The token has just been checked against the revocations.
-    let how = Authentication { issued_ms: Some(u64::MAX), ..Authentication::NONE };
+    // Any revocation after the one that was known when the token was issued applies to it.
+    let issued_ms = Some(revoked.map_or(0, unix_ms));
+    let how = Authentication { issued_ms, ..Authentication::NONE };
     Some((service.new_caller(identity, how), until))
 }
 

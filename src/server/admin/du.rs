@@ -45,9 +45,11 @@ pub(crate) async fn measure_data(
         }
     };
     let shared = Arc::clone(service);
+    let caller = caller.clone();
     // Dropping the receiver cancels the measurement.
     let (sender, _receiver) = oneshot::channel::<()>();
-    let measured = permit.spawn(move || measure(&shared, grouping, at, || sender.is_closed()));
+    let measured =
+        permit.spawn(move || measure(&shared, &caller, grouping, at, || sender.is_closed()));
     let prefixes = measured.await.unwrap_or(Err(Refusal::BUSY))?;
     let node = service.published().status.name.clone();
     Ok(Du { node, revision: at.0, may_be_stale, prefixes })
@@ -55,18 +57,21 @@ pub(crate) async fn measure_data(
 
 fn measure(
     service: &Service,
+    caller: &Caller,
     grouping: Grouping,
     at: Revision,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Ranking<Vec<u8>, Size>, Refusal> {
     let prefix = grouping.prefix.clone();
+    let end = prefix_end(&prefix);
+    let accesses = [Access::range(Verb::Read, KeyRange::between(&prefix, end.as_deref()))];
     let mut table = SizeTable::new(grouping);
     let mut cursor = Some(SizeCursor::at(&prefix));
     while let Some(from) = cursor {
         if is_cancelled() {
             return Err(Refusal::BUSY);
         }
-        let reader = service.read_now()?.reader;
+        let reader = service.read_now(caller, &accesses)?.reader;
         cursor = reader.measure(&prefix, &from, at, STEPS, |key, size| table.add(key, size));
         drop(reader);
         // On a machine without an idle CPU, let the event loop and the WAL writer go first.

@@ -1,9 +1,10 @@
 //! Runs the node's event loop on the runtime's thread.
 //!
 //! Each iteration (a "turn") drains the inbox, steps Raft, appends to the WAL, wakes the fsync
-//! thread, queues peer messages, then applies entries and responds. A turn takes all pending input,
-//! so batches grow with load. A busy node also yields to the other tasks, so that input accumulates
-//! and messages are sent before entries are applied. The only timer is the next tick that is due.
+//! thread, queues peer messages, then applies entries, publishes the new state and responds. A
+//! turn takes all pending input, so batches grow with load. A busy node also yields to the other
+//! tasks, so that input accumulates and messages are sent before entries are applied. The only
+//! timer is the next tick that is due.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use super::former_cluster::ElectionDelay;
 use super::notices::Notices;
 use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
-use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output};
+use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output, Responses};
 use crate::proto::client::Status;
 use crate::proto::level::Levels;
 use crate::raft::{Index, NodeId, RoleKind};
@@ -236,8 +237,10 @@ impl Driver {
         self.timing.applying(&self.node);
         self.node.step_out(output);
         self.timing.applied(&self.node, started_ns);
-        responses.into_iter().for_each(|(responder, response)| responder.respond(response));
-        self.publish();
+        for (responder, response) in responses {
+            output.responses.push(responder, response);
+        }
+        self.publish(&mut output.responses);
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.value_repair.maybe_start(&self.node, &self.service, &self.links, started_ns);
@@ -318,8 +321,9 @@ impl Driver {
         }
     }
 
-    /// Publishes the node's status and read view for other tasks, and then wakes the watches.
-    fn publish(&mut self) {
+    /// Publishes the node's status and read view for other tasks, then sends the turn's responses,
+    /// and then wakes the watches.
+    fn publish(&mut self, responses: &mut Responses) {
         self.node.refresh(&mut self.status);
         let applied_index = self.status.applied_index;
         let view = self.node.read_view();
@@ -327,28 +331,17 @@ impl Driver {
         let store_bytes = self.status.store_bytes + numbers.transient_bytes;
         self.service.limits.accounts.etcd.set_store_bytes(store_bytes);
         self.service.compressor.use_newest(view.reader.dictionaries());
-        let mut newest = Some(view.clone());
-        let mut metadata = Some(Arc::clone(self.node.metadata()));
-        self.service.membership.set_revocations(&self.node.metadata().enrollment.revocations);
-        self.service.access_rules.update(self.node.metadata());
         self.service.access_rules.set_leader(self.status.leader == Some(self.status.node_id));
-        {
-            // Frontends and probes contend for this lock, so new values are built before taking it
-            // and old values are dropped after releasing it.
-            let mut published = self.service.published();
+
+        self.service.publish(&view, |published| {
             std::mem::swap(&mut published.status, &mut self.status);
-            std::mem::swap(&mut published.view, &mut newest);
-            std::mem::swap(&mut published.metadata, &mut metadata);
             published.stats = numbers;
             published.lost_followers.clear();
             published.lost_followers.extend(self.node.core().lost_followers());
-        }
-        if metadata.as_ref().is_some_and(|old| old.version() != view.metadata.version()) {
-            // An idle watch must also notice that it has lost its permission.
-            self.service.watches.hub.wake_all();
-        }
-        drop((newest, metadata));
+        });
+        responses.send();
         self.service.watches.hub.advance(&view.reader, view.at);
+
         if let Some(last) = self.replay_until {
             let (applied, _) = self.node.applied();
             self.service.activity.replayed(applied);
@@ -357,7 +350,6 @@ impl Driver {
                 self.service.activity.enter(Phase::Running);
             }
         }
-        self.service.turn_published.notify_waiters();
         // After the swap, `self.status` belongs to the previous turn.
         if self.status.applied_index != applied_index {
             self.service.entries_published.notify_waiters();

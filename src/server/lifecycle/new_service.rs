@@ -82,7 +82,6 @@ impl Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),
             pulse: Default::default(),
             published: Mutex::new(state.published),
-            turn_published: Default::default(),
             entries_published: Default::default(),
             membership,
             mode: settings.mode(),

@@ -102,7 +102,7 @@ impl KeysResponse {
 /// revision sends that response.
 async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(keys) = decode_request::<FetchKeys>(frame, from, service) else { return };
-    let latest = service.published().view.as_ref().map(|view| view.reader.latest().0);
+    let latest = service.published_view().map(|view| view.at.0);
     let has_passed = latest.is_some_and(|latest| latest >= keys.newest);
     let want = FetchRange { keys, index: Index(0), term: Term(0) };
     if let Some(export) = former_value(&want, service) {

@@ -86,7 +86,7 @@ impl PassDriver {
     async fn run_steps(&self, mut pass: ValueRepairPass) -> Option<ValueRepairPass> {
         let mut has_responded = true;
         loop {
-            let reader = self.service.published().view.as_ref()?.reader.clone();
+            let reader = self.service.published_view()?.reader;
             let step;
             (step, pass) =
                 task::spawn_blocking(move || (pass.next_step(&reader), pass)).await.ok()?;

@@ -239,15 +239,22 @@ impl Caller {
     /// have changed since the request arrived.
     pub fn is_restricted_at(&self, view: &ReadView) -> bool {
         self.confinement.rules.update(&view.metadata);
-        self.is_confined() || self.login.is_some()
+        self.is_confined() || self.login.is_some() || self.client.is_revoked(&view.metadata)
     }
 
     /// Authorizes accesses again, before they are served from `view`.
     ///
     /// # Errors
-    /// As [`Caller::authorize`].
+    /// As [`Caller::authorize`]. A revoked certificate gets a temporary error, because its
+    /// connection is about to be closed, and the client may have a new certificate for the next.
     pub fn authorize_at(&self, view: &ReadView, accesses: &[Access<'_>]) -> Result<(), Refusal> {
-        if self.is_restricted_at(view) { self.authorize(accesses) } else { Ok(()) }
+        if !self.is_restricted_at(view) {
+            return Ok(());
+        }
+        if self.client.is_revoked(&view.metadata) {
+            return Err(Refusal::NotLeader { leader: None });
+        }
+        self.authorize(accesses)
     }
 
     /// Returns this caller as an etcd client. With `user`, it is restricted to the permissions that

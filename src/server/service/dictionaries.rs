@@ -18,7 +18,7 @@ pub(crate) async fn run(service: Arc<Service>, trains: bool) {
     let mut sampled_until = Revision::default();
     loop {
         service.pulse.sleep(INTERVAL).await;
-        let Some(reader) = service.published().view.as_ref().map(|it| it.reader.clone()) else {
+        let Some(reader) = service.published_view().map(|view| view.reader) else {
             continue;
         };
         let (stats, number) = (service.stats(), reader.dictionaries().next_number());
@@ -34,7 +34,7 @@ pub(crate) async fn run(service: Arc<Service>, trains: bool) {
             && service.leads_at(level::COMPRESSION)
             && schedule.take_due(stats.operations.put_bytes, number)
         {
-            let first = std::mem::replace(&mut sampled_until, reader.latest());
+            let first = std::mem::replace(&mut sampled_until, reader.revision());
             maybe_add_dictionary(&service, reader, first).await;
         }
     }

@@ -48,7 +48,7 @@ impl Service {
     }
 
     fn corrupt_reader(&self) -> Option<Reader> {
-        let reader = self.published().view.as_ref().map(|view| view.reader.clone());
+        let reader = self.published_view().map(|view| view.reader);
         reader.filter(Reader::has_corrupt_files)
     }
 }

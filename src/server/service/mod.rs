@@ -4,7 +4,7 @@
 //! [`Service::certified_caller`] turns a certificate into a [`Caller`]. Requests are submitted in
 //! batches ([`RequestBatch`]), and each response goes to the request's [`Responder`]. The read
 //! view, members and status are published after each turn, so reading them does not involve the
-//! event loop.
+//! event loop. `views` hands out the read views.
 //!
 //! A request reaches the node only if its caller is authorized.
 //!
@@ -39,6 +39,7 @@ pub(super) mod session_pool;
 pub(super) mod snapshot_source;
 mod store_size;
 pub(super) mod urls;
+mod views;
 pub(super) mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,7 +56,7 @@ use self::confinement::AccessRules;
 use self::former_data::FormerData;
 use self::inbox::Inbox;
 use self::pulse::Pulse;
-use self::retry::{Backoff, is_transient, retry_until};
+use self::retry::{Backoff, is_transient};
 use self::seen::SeenCertificates;
 use self::session_pool::{SequenceGuard, SessionPool};
 use self::snapshot_source::SnapshotSource;
@@ -97,9 +98,7 @@ pub struct Service {
     pub(crate) inbox: Inbox,
     pub(crate) pulse: Pulse,
     pub(crate) published: Mutex<Published>,
-    /// Notified after each turn, once its state is published.
-    pub(crate) turn_published: Notify,
-    /// Like `turn_published`, but only for turns that have applied entries.
+    /// Notified after each turn that has applied entries, once its state is published.
     pub(crate) entries_published: Notify,
     /// The current members, leader and revoked certificates.
     pub membership: AdmissionState,
@@ -269,124 +268,11 @@ impl Service {
         .await
     }
 
-    /// Returns a read view with the given consistency, if the caller may read these ranges.
-    ///
-    /// # Errors
-    /// The refusal, if the read is denied or cannot be served.
-    pub async fn read(
-        &self,
-        caller: &Caller,
-        accesses: &[Access<'_>],
-        consistency: Consistency,
-    ) -> Result<ReadView, Refusal> {
-        if consistency == Consistency::Local {
-            caller.authorize(accesses)?;
-            return self.read_now();
-        }
-        match self.request(caller, accesses, RequestBody::Read).await {
-            Response::ReadView(view) => caller.authorize_at(&view, accesses).map(|()| view),
-            Response::Refused(refusal) => Err(refusal),
-            _ => Err(Refusal::Unknown),
-        }
-    }
-
-    /// Returns a read view that includes `revision`, which must have been acknowledged. The caller
-    /// must already be authorized.
-    ///
-    /// # Errors
-    /// The refusal, if the read cannot be served.
-    pub async fn read_from(
-        &self,
-        caller: &Caller,
-        revision: Revision,
-    ) -> Result<ReadView, Refusal> {
-        match self.read_now() {
-            Ok(view) if view.at >= revision => Ok(view),
-            // This node has not applied `revision` yet, so wait for a linearizable read.
-            Ok(_) | Err(_) => self.read(caller, &[], Consistency::Linearizable).await,
-        }
-    }
-
-    /// Waits until this node has applied `revision`, without a request to the leader. The caller
-    /// must already be authorized, and needs a timeout.
-    pub async fn wait_for_revision(&self, revision: Revision) -> ReadView {
-        loop {
-            let published = self.entries_published.notified();
-            if let Some(view) = self.read_now().ok().filter(|view| view.at >= revision) {
-                return view;
-            }
-            published.await;
-        }
-    }
-
-    /// Waits until local reads reflect this node's responses so far. The event loop responds before
-    /// it publishes its state.
-    ///
-    /// # Errors
-    /// If the deadline passes.
-    pub async fn wait_until_published(&self, until: Instant) -> Result<(), Refusal> {
-        let published = self.turn_published.notified();
-        self.inbox.notifier.notify_one();
-        timeout_at(until, published).await.map_err(|_| Refusal::NotLeader { leader: None })
-    }
-
-    /// Waits until local reads on this node see all writes acknowledged before the call.
-    ///
-    /// # Errors
-    /// The last refusal, if the deadline passes.
-    pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
-        retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
-        self.wait_until_published(until).await?;
-        self.has_caught_up.store(true, Ordering::Release);
-        self.activity.finish_takeover();
-        Ok(())
-    }
-
     /// Whether a quorum confirms the leader now. A leader stays known for a while without one.
     pub(in crate::server) async fn has_quorum(&self) -> bool {
         let caller = self.caller(Identity::client(&self.status().cluster, "probe", Role::Admin));
         let until = Instant::now() + QUORUM_TIMEOUT;
         self.membership.leader().is_some() && self.catch_up(&caller, until).await.is_ok()
-    }
-
-    /// Whether this node has caught up at least once since it started. Until then, its store may be
-    /// older than what clients read from it before the restart.
-    pub fn has_caught_up(&self) -> bool {
-        self.has_caught_up.load(Ordering::Acquire)
-    }
-
-    /// Returns a read view of the locally applied state. The caller must already be authorized with
-    /// [`Caller::authorize`].
-    ///
-    /// # Errors
-    /// [`Refusal::NotLeader`] while the node has no readable state.
-    pub fn read_now(&self) -> Result<ReadView, Refusal> {
-        self.was_read.store(true, Ordering::Relaxed);
-        let view = self.published().view.clone();
-        let ReadView { reader, metadata, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
-        // Use the store's latest revision: the published one may lack an acknowledged write.
-        let at = reader.latest();
-        // Before the bootstrap, the store may be empty because the node has lost its data.
-        if at <= Revision(1) && self.membership.admission.borrow().starts_empty() {
-            return Err(Refusal::NotLeader { leader: None });
-        }
-        if !self.has_caught_up() && self.may_lower_revision(at) {
-            return Err(Refusal::NotLeader { leader: None });
-        }
-        Ok(ReadView { at, reader, metadata })
-    }
-
-    /// Whether this restored member may abandon the revision `at` for a lower one. That requires
-    /// etcd's flags, with which a majority bootstraps without the other members.
-    fn may_lower_revision(&self, at: Revision) -> bool {
-        self.mode == Mode::EtcdFlags && self.membership.admission.borrow().is_proposal(at)
-    }
-
-    /// Whether a long read must drop its store reader, because the node needs the memory of shards
-    /// that a compaction has replaced. A read that would fail without it gets more time, unless its
-    /// client has stopped reading.
-    pub fn must_release_reader(&self, is_dispensable: bool) -> bool {
-        self.stats().reader_eviction.applies(is_dispensable)
     }
 
     /// Waits for a snapshot that includes all writes acknowledged so far, and returns its index.
@@ -644,20 +530,6 @@ impl Service {
         self.watches.pacer.acquire().await
     }
 
-    /// Returns a read view from which watches read their events.
-    ///
-    /// # Errors
-    /// [`Refusal::NotLeader`] if this node receives no changes.
-    pub fn read_changes(&self) -> Result<ReadView, Refusal> {
-        let view = self.published_view().filter(|it| self.watches.outage(|| it.at).is_none());
-        view.ok_or(Refusal::NotLeader { leader: None })
-    }
-
-    /// The read view of the last event-loop iteration; `None` while the store is not loaded.
-    pub fn published_view(&self) -> Option<ReadView> {
-        self.published().view.clone()
-    }
-
     /// Why this node receives no changes for its watches.
     pub(crate) fn watch_outage(&self) -> Option<watches::WatchOutage> {
         self.watches.outage(|| Revision(self.position().revision))
@@ -665,10 +537,8 @@ impl Service {
 
     pub fn position(&self) -> Position {
         let published = self.published();
-        let term = published.status.term;
-        let leader = published.status.leader;
-        let newest = published.view.as_ref().map(|view| view.reader.latest().0);
-        Position { term, leader, revision: newest.unwrap_or(published.status.revision) }
+        let Status { term, leader, revision, .. } = published.status;
+        Position { term, leader, revision }
     }
 
     /// Size and free space of the data disk, if the OS reports them.
@@ -676,11 +546,6 @@ impl Service {
         // The snapshot directory may not exist until the first snapshot is taken.
         let found = self.snapshots.dir.path().ancestors().find_map(|path| OsDisk.space(path).ok());
         found.filter(|space| space.size_bytes < u64::MAX)
-    }
-
-    /// Drops the published reader. It pins the store, whose memory is needed to load it again.
-    pub(crate) fn release_store(&self) {
-        self.published().view = None;
     }
 
     /// Connection counters of the QUIC ports, and the memory used by buffered requests.
@@ -745,7 +610,7 @@ pub(crate) struct Published {
     pub(crate) status: Status,
     pub(crate) members: Vec<MemberInfo>,
     /// The read view for local reads; `None` during a WAL repair.
-    pub(crate) view: Option<ReadView>,
+    pub(in crate::server) view: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
     pub(crate) metadata: Option<Arc<ClusterMetadata>>,
     pub(crate) stats: Stats,

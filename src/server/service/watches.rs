@@ -53,11 +53,12 @@ impl ActiveWatch {
     /// Checks that the caller may still read the watched keys. This precedes every read.
     ///
     /// # Errors
-    /// As [`Caller::authorize`].
+    /// As [`Caller::authorize_at`].
     pub fn authorize(&self, caller: &Caller, view: &ReadView) -> Result<(), Refusal> {
         let accesses = [Access::range(Verb::Read, self.watcher.keys())];
-        let may_change = caller.is_restricted_at(view) || caller.user().is_some();
-        if may_change { caller.authorize(&accesses) } else { Ok(()) }
+        caller.authorize_at(view, &accesses)?;
+        // A frontend replaces its caller when the permissions of the etcd user change.
+        if caller.user().is_some() { caller.authorize(&accesses) } else { Ok(()) }
     }
 }
 

@@ -155,10 +155,10 @@ impl<'a> Change<'a> {
 }
 
 impl Reader {
-    /// The changes from revision `first` to the current revision, or `None` if `first` is
+    /// The changes from revision `first` to the reader's revision, or `None` if `first` is
     /// compacted.
     pub fn changes(&self, first: Revision) -> Option<Changes<'_>> {
-        self.changes_until(first, self.latest())
+        self.changes_until(first, self.revision())
     }
 
     /// The changes in the revisions `first..=last`, or `None` if `first` is compacted. `last` must
@@ -179,8 +179,7 @@ impl Reader {
         (first >= oldest).then(|| Changes::between(self.shards().all(), first.0, last.0, oldest.0))
     }
 
-    /// The changes in the given revisions. Revisions that were readable when this reader was
-    /// created remain available to it, even if they have been compacted since.
+    /// The changes in the given revisions, which must be in memory. They may have been compacted.
     pub fn changes_within(&self, revisions: RangeInclusive<Revision>) -> Changes<'_> {
         let first = revisions.start().0;
         let last = revisions.end().0;

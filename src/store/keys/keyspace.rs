@@ -1,8 +1,8 @@
 //! The writer's view of the whole key space, with one [`ShardWriter`] per shard.
 //!
 //! [`Keyspace::put`] and [`Keyspace::delete`] change a key at a revision, and [`Keyspace::publish`]
-//! makes the revision visible to readers. [`Keyspace::replace`] replaces adjacent shards with their
-//! compacted copies; `image` decides which shards to compact.
+//! makes the revision visible to new readers. [`Keyspace::replace`] replaces adjacent shards with
+//! their compacted copies; `image` decides which shards to compact.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +29,10 @@ pub(crate) struct Keyspace {
     /// The write handle of each shard, in the same order as `shards`.
     writers: Vec<ShardWriter>,
     shards: Arc<Shards>,
+    /// The newest revision whose changes are complete, at which new readers read.
+    published: Revision,
+    /// The oldest revision that new readers may request.
+    oldest: Revision,
     /// The author and time of each revision, which must be recorded before it is published.
     pub(crate) stamps: StampWriter,
     /// The ID of the last change.
@@ -68,6 +72,8 @@ impl Keyspace {
         let mut all = Keyspace {
             writers,
             shards,
+            published: Revision(0),
+            oldest: retained_from,
             stamps,
             last: ChangeId::default(),
             bytes: 0,
@@ -96,7 +102,12 @@ impl Keyspace {
     }
 
     pub(crate) fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.shards))
+        Reader::new(Arc::clone(&self.shards), self.oldest..=self.published)
+    }
+
+    /// The oldest revision that new readers may request.
+    pub(crate) fn oldest(&self) -> Revision {
+        self.oldest
     }
 
     /// The size of all shards, including dead versions.
@@ -153,14 +164,14 @@ impl Keyspace {
         self.writers.iter().map(number).sum()
     }
 
-    /// Makes all changes up to `revision` visible to readers.
+    /// Makes all changes up to `revision` visible to new readers.
     pub(crate) fn publish(&mut self, revision: Revision) {
-        self.shards.publish(revision);
+        self.published = revision;
     }
 
-    /// Sets the oldest revision that readers may request.
+    /// Sets the oldest revision that new readers may request.
     pub(crate) fn set_oldest(&mut self, revision: Revision) {
-        self.shards.set_oldest(revision);
+        self.oldest = revision.max(Revision(self.shards.retained_from()));
         self.stamps.compact(revision);
     }
 
@@ -259,8 +270,7 @@ impl Keyspace {
         let retained_from = retained_from.max(Revision(old.retained_from()));
         let shards = Shards::new(shards.into(), retained_from);
         self.shards = Arc::new(shards.with_stamps(self.stamps.log()));
-        self.shards.set_oldest(Revision(old.oldest()));
-        self.shards.publish(Revision(old.published()));
+        self.oldest = self.oldest.max(retained_from);
         self.measure();
         old.all()[range].iter().map(|shard| Arc::clone(&shard.arena)).collect()
     }

@@ -3,14 +3,17 @@
 //! A [`Reader`] is cheap to clone. [`Reader::get`] and [`Reader::scan`] borrow keys and values
 //! directly from the arena.
 //!
-//! A read sees the state at revision `at`, regardless of concurrent writes. An `at` beyond
-//! [`Reader::latest`] means the latest revision. Reads before [`Reader::oldest`] see only the
-//! versions that are still in memory.
+//! Only the writer creates readers, and a reader never changes: it sees no write or history
+//! compaction that follows its creation. Whatever the writer hands over together with a reader,
+//! such as the permissions, therefore belongs to the same state.
+//!
+//! A read sees the state at revision `at`. An `at` beyond [`Reader::revision`] means that revision.
+//! Reads before [`Reader::oldest`] see only the versions that are still in memory.
 //!
 //! A scan has no shortcut past deleted keys: it visits each of them. Only the count of a long range
 //! takes a lock, which it shares with other such counts (`count_index`).
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use super::count;
@@ -25,10 +28,12 @@ use crate::proto::author::Stamp;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 
-/// A handle for reading the store. It keeps the arenas that it reads alive.
+/// A handle for reading the store as it was at one moment. It keeps the arenas that it reads alive.
 #[derive(Clone)]
 pub struct Reader {
     shards: Arc<Shards>,
+    oldest: Revision,
+    revision: Revision,
 }
 
 /// A key's value and its metadata at some revision.
@@ -74,43 +79,45 @@ pub struct Range<'a> {
 pub struct Scan<'a, 'k> {
     shards: &'a Shards,
     at: u64,
+    /// Whether `at` has been compacted, in which case the count index cannot be used.
+    is_compacted: bool,
     range: Range<'k>,
     next: Option<Node<'a>>,
     ahead: Prefetch,
 }
 
 impl Reader {
-    pub(crate) fn new(shards: Arc<Shards>) -> Reader {
-        Reader { shards }
+    /// Creates a reader for these revisions, whose changes must be complete.
+    pub(crate) fn new(shards: Arc<Shards>, readable: RangeInclusive<Revision>) -> Reader {
+        let (oldest, revision) = readable.into_inner();
+        Reader { shards, oldest, revision }
     }
 
     pub(crate) fn shards(&self) -> &Shards {
         &self.shards
     }
 
-    /// Narrows the reader to the shards that overlap `first..end`, pinned at the current revision,
-    /// and releases the memory of the other shards.
+    /// Narrows the reader to the shards that overlap `first..end`, and releases the memory of the
+    /// other shards.
     pub(crate) fn narrow(self, first: &[u8], end: Option<&[u8]>) -> Reader {
         let all = &self.shards.all()[self.shards.shard_index(first)..];
         let more = all[1..].partition_point(|shard| end.is_none_or(|end| *shard.from < *end));
         let shards = Shards::new(all[..=more].into(), self.retained_from());
-        shards.set_oldest(self.oldest());
-        shards.publish(self.latest());
-        Reader::new(Arc::new(shards))
+        Reader { shards: Arc::new(shards), ..self }
     }
 
     pub fn dictionaries(&self) -> &Dictionaries {
         self.shards.all()[0].arena.dictionaries()
     }
 
-    /// The newest revision that can be read.
-    pub fn latest(&self) -> Revision {
-        Revision(self.shards.published())
+    /// The store's revision when the reader was created, which is the newest that it can read.
+    pub fn revision(&self) -> Revision {
+        self.revision
     }
 
     /// The oldest revision that can be read.
     pub fn oldest(&self) -> Revision {
-        Revision(self.shards.oldest())
+        self.oldest
     }
 
     /// The oldest revision for which this reader still has every key version in memory. Transaction
@@ -122,7 +129,7 @@ impl Reader {
     /// The author and time of these revisions, by ascending revision. Omits the revisions that are
     /// compacted, in the future, or without a recorded author.
     pub fn stamps(&self, revisions: impl IntoIterator<Item = Revision>) -> Vec<(u64, Stamp)> {
-        let readable = self.shards.oldest()..=self.shards.published();
+        let readable = self.oldest.0..=self.revision.0;
         let revisions = revisions.into_iter().map(|revision| revision.0);
         let mut revisions: Vec<u64> = revisions.filter(|it| readable.contains(it)).collect();
         revisions.sort_unstable();
@@ -131,14 +138,12 @@ impl Reader {
     }
 
     pub fn get(&self, key: &[u8], at: Revision) -> Option<Versioned<'_>> {
-        let at = at.0.min(self.shards.published());
-        self.node(key)?.live_at(at).map(Versioned::of)
+        self.node(key)?.live_at(at.min(self.revision).0).map(Versioned::of)
     }
 
     pub fn row(&self, key: &[u8], at: Revision) -> Option<Row<'_>> {
         let node = self.node(key)?;
-        let at = at.0.min(self.shards.published());
-        node.live_at(at).map(|version| Row::of(node, version))
+        node.live_at(at.min(self.revision).0).map(|version| Row::of(node, version))
     }
 
     #[inline]
@@ -172,8 +177,14 @@ impl Reader {
     /// Scans `range` at revision `at`. The first row costs a skiplist search, and each further row
     /// one step.
     pub fn scan<'k>(&self, range: Range<'k>, at: Revision) -> Scan<'_, 'k> {
-        let at = at.0.min(self.shards.published());
-        let mut scan = Scan { shards: &self.shards, at, range, next: None, ahead: Prefetch::new() };
+        let mut scan = Scan {
+            shards: &self.shards,
+            at: at.min(self.revision).0,
+            is_compacted: at < self.oldest,
+            range,
+            next: None,
+            ahead: Prefetch::new(),
+        };
         scan.next = scan.start(if range.reverse { range.to } else { range.from });
         scan
     }
@@ -327,7 +338,7 @@ impl<'a> Iterator for Scan<'a, '_> {
     type Item = Row<'a>;
 
     fn count(self) -> usize {
-        let Scan { shards, at, range, next, .. } = self;
+        let Scan { shards, at, is_compacted, range, next, .. } = self;
         let Some(next) = next else { return 0 };
         let (first, end) = if range.reverse {
             let is_inside = range.is_above_from(next.key());
@@ -336,7 +347,7 @@ impl<'a> Iterator for Scan<'a, '_> {
             (Some(next).filter(|next| range.is_below_to(next.key())), range.end(shards))
         };
         let inside = |key: &[u8]| end.is_none_or(|end| key < end.key());
-        let is_indexed = at >= shards.oldest()
+        let is_indexed = !is_compacted
             && estimate(shards, first, inside, INDEXED_NODES_MIN) == INDEXED_NODES_MIN;
         let mut count = 0;
         let mut first = first;

@@ -6,15 +6,10 @@
 //! [`Shards::arena`] finds the arena for a key. [`Shards::seek`] and [`Shards::after`] traverse the
 //! skiplists of all shards as one list.
 //!
-//! The writer (`keyspace`) publishes revisions, and creates a new `Shards` whenever it replaces an
-//! arena. Existing readers keep the old `Shards`, in which no further revision is published.
+//! The writer (`keyspace`) creates a new `Shards` whenever it replaces an arena. Existing readers
+//! keep the old `Shards`, and with it the old arena.
 
 use std::sync::Arc;
-#[cfg(not(model_check))]
-use std::sync::atomic::{AtomicU64, Ordering};
-
-#[cfg(model_check)]
-use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::arena::Arena;
 use super::count_index::CountIndex;
@@ -38,14 +33,10 @@ impl Shard {
     }
 }
 
-/// All shards, and the range of revisions that is readable in them.
+/// An immutable list of shards.
 pub(crate) struct Shards {
     /// The shards in key order. The first one has no lower bound.
     shards: Box<[Shard]>,
-    /// The newest revision that readers may see.
-    published: AtomicU64,
-    /// The oldest revision that readers may request.
-    oldest: AtomicU64,
     /// The oldest revision whose data is still completely in memory.
     retained_from: u64,
     /// The stamps of the revisions; `None` in a view of only some shards.
@@ -55,39 +46,15 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn new(shards: Box<[Shard]>, retained_from: Revision) -> Shards {
         assert!(!shards.is_empty(), "a store has at least one shard");
-        let published = AtomicU64::new(0);
-        let oldest = AtomicU64::new(retained_from.0);
-        Shards { shards, published, oldest, retained_from: retained_from.0, stamps: None }
+        Shards { shards, retained_from: retained_from.0, stamps: None }
     }
 
     pub(crate) fn with_stamps(self, stamps: Arc<StampLog>) -> Shards {
         Shards { stamps: Some(stamps), ..self }
     }
 
-    /// The newest revision that readers may see. The acquire load makes all changes up to that
-    /// revision visible to the caller.
-    #[inline]
-    pub(crate) fn published(&self) -> u64 {
-        self.published.load(Ordering::Acquire)
-    }
-
-    /// The oldest revision that readers may request.
-    pub(crate) fn oldest(&self) -> u64 {
-        self.oldest.load(Ordering::Acquire)
-    }
-
     pub(crate) fn retained_from(&self) -> u64 {
         self.retained_from
-    }
-
-    /// Makes all changes up to `revision` visible to readers. Only the writer may call this.
-    pub(crate) fn publish(&self, revision: Revision) {
-        self.published.store(revision.0, Ordering::Release);
-    }
-
-    /// Sets the oldest readable revision, at least `retained_from`. Only the writer may call this.
-    pub(crate) fn set_oldest(&self, revision: Revision) {
-        self.oldest.store(revision.0.max(self.retained_from), Ordering::Release);
     }
 
     /// All shards in key order.

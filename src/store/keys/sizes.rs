@@ -36,7 +36,7 @@ impl Reader {
         mut visit: impl FnMut(&[u8], Size),
     ) -> Option<SizeCursor> {
         let oldest = self.oldest().0;
-        let at = at.0.max(oldest).min(self.latest().0);
+        let at = at.0.max(oldest).min(self.revision().0);
         let mut ahead = Prefetch::new();
         let mut node = self.shards().seek(&from.key, false)?;
         let mut resumed = from.revision.filter(|_| node.key() == from.key);

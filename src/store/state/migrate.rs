@@ -117,8 +117,7 @@ impl WriteContext<'_> {
 
     fn apply_batch(&mut self, batch: &[u8], records: u32) -> Result {
         self.validate(batch, records).ok_or(MigrationRefusal::Invalid)?;
-        let reader = self.space.reader();
-        let mut previous = *self.revision;
+        let mut previous = self.space.reader();
         for record in Record::all(batch).flatten() {
             let revision = self.revision.0;
             let (key, value, header) = match record {
@@ -140,12 +139,12 @@ impl WriteContext<'_> {
                 Record::Delete { key } => (key, &[][..], VersionHeader::of_deletion(revision)),
                 other => {
                     self.publish_revision();
-                    previous = *self.revision;
+                    previous = self.space.reader();
                     self.apply_other(&other);
                     continue;
                 }
             };
-            let old = reader.get(key, previous).map_or(0, |found| found.lease);
+            let old = previous.get(key, previous.revision()).map_or(0, |found| found.lease);
             self.space.add(key, header, value);
             self.leases.move_key(key, LeaseId(old), LeaseId(header.lease));
         }

@@ -180,7 +180,7 @@ fn the_history_lists_every_change_once_newest_revision_first() {
         let all = reader.changes(reader.oldest()).unwrap().filter(|it| keys.contains(it.key()));
         let mut expected: Vec<_> = all.map(|it| (it.revision(), it.key())).collect();
         expected.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
-        let mut cursor = HistoryCursor::new(reader.latest());
+        let mut cursor = HistoryCursor::new(reader.revision());
         let mut found = Vec::new();
         while !cursor.is_finished(&reader) {
             let limit = 1 + random.below(2000);

@@ -81,7 +81,7 @@ fn a_backup_has_exactly_the_readable_values_in_every_layout() {
         let bytes = backup(&fixture.dir, index).unwrap();
         let (reader, restored) = (fixture.client.store.reader(), load(&bytes).reader());
         let mut readable = BTreeSet::new();
-        for at in (reader.oldest().0..=reader.latest().0).map(Revision) {
+        for at in (reader.oldest().0..=reader.revision().0).map(Revision) {
             assert!(rows(&restored, at) == rows(&reader, at), "{level:?}");
             readable.extend(reader.scan(Range::ALL, at).map(|it| it.value.to_vec()[..8].to_vec()));
         }
@@ -122,7 +122,7 @@ fn a_partial_backup_has_no_dead_values_and_still_marks_the_lost_ones() {
     ]
     .map(|store| {
         let reader = store.reader();
-        let rows = reader.scan(Range::ALL, reader.latest());
+        let rows = reader.scan(Range::ALL, reader.revision());
         Vec::from_iter(rows.map(|row| row.value.read().map(|it| it.to_vec()).ok()))
     });
     assert!(restored == original && restored.contains(&None));

@@ -28,7 +28,7 @@ fn step(client: &mut Client, random: &mut Random, log: &mut Vec<ExpectedChange>)
     let len = random.below(60);
     let value = random.bytes(len);
     let reader = client.store.reader();
-    let before = reader.get(&key, reader.latest()).map(|found| found.value.to_vec());
+    let before = reader.get(&key, reader.revision()).map(|found| found.value.to_vec());
     let now = match random.below(4) {
         0 => {
             client.write(Op::Delete { key: &key });
@@ -50,7 +50,7 @@ fn step(client: &mut Client, random: &mut Random, log: &mut Vec<ExpectedChange>)
 
 fn check(reader: &Reader, log: &[ExpectedChange], random: &mut Random) {
     let oldest = reader.oldest();
-    let newest = reader.latest();
+    let newest = reader.revision();
     assert_eq!(newest.0, log.len() as u64 + 1);
     if oldest > Revision(1) {
         assert!(reader.changes(Revision(oldest.0 - 1)).is_none());
@@ -164,7 +164,7 @@ fn changes_of_one_revision_stay_in_their_order_and_versions_keep_their_lease() {
     for reader in [store.reader(), loaded.reader()] {
         let change = collect_changes(reader.changes(Revision(3)).unwrap());
         assert!(change.iter().map(|change| &change.1[..]).eq(keys.into_iter().chain(keys)));
-        let rows = reader.scan(Range::ALL, reader.latest());
+        let rows = reader.scan(Range::ALL, reader.revision());
         let rows: Vec<_> =
             rows.map(|row| (&*row.value.to_vec().leak(), row.version, row.lease)).collect();
         assert_eq!(

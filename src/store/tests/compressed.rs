@@ -201,7 +201,7 @@ fn a_replaced_dictionary_is_dropped_with_its_last_value() {
         assert_eq!(restarted.used_dictionaries(), fixture.client.store.used_dictionaries());
         for reader in [restarted.reader(), load(&bytes).reader()] {
             assert!(
-                reader.get(&[0], reader.latest()).unwrap().value == Sample::new(0, b"own").plain
+                reader.get(&[0], reader.revision()).unwrap().value == Sample::new(0, b"own").plain
             );
             assert_eq!(reader.dictionaries().next_number(), 3);
         }

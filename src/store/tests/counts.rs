@@ -99,11 +99,11 @@ fn counts_match_a_scan_across_writes_compactions_and_restarts() {
                 _ => {}
             }
             let reader = store.reader();
-            compare(&reader, reader.latest(), &mut random, KEYS);
+            compare(&reader, reader.revision(), &mut random, KEYS);
             for reader in [&reader, &reader, &old_reader] {
                 // Sometimes the revision is compacted, and only partly in memory.
                 let oldest = if random.below(8) == 0 { 1 } else { reader.oldest().0 };
-                let at = Revision(oldest + random.below(reader.latest().0 - oldest + 1));
+                let at = Revision(oldest + random.below(reader.revision().0 - oldest + 1));
                 compare(reader, at, &mut random, KEYS);
             }
             most_tables = most_tables.max(tables(store));
@@ -125,7 +125,7 @@ fn counts_match_a_scan_during_concurrent_writes() {
         std::thread::spawn(move || {
             let mut random = Random(seed);
             for _ in 0..test_size(20, 100) {
-                let at = Revision(reader.latest().0 - random.below(2) * random.below(40));
+                let at = Revision(reader.revision().0 - random.below(2) * random.below(40));
                 compare(&reader, at, &mut random, KEYS);
             }
         })

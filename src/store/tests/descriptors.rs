@@ -84,7 +84,7 @@ fn restarted() -> (Fixture, Arc<LimitedDisk>) {
 }
 
 fn unreadable(reader: &Reader) -> usize {
-    reader.scan(Range::ALL, reader.latest()).filter(|row| row.value.read().is_err()).count()
+    reader.scan(Range::ALL, reader.revision()).filter(|row| row.value.read().is_err()).count()
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn concurrent_readers_share_the_descriptors() {
     std::thread::scope(|scope| {
         for _ in 0..2 * VALUE_DESCRIPTORS_MAX {
             scope.spawn(|| {
-                assert!(rows(&reader, reader.latest()) == *model);
+                assert!(rows(&reader, reader.revision()) == *model);
                 assert!(disk.open_files() <= VALUE_DESCRIPTORS_MAX);
             });
         }
@@ -106,7 +106,7 @@ fn concurrent_readers_share_the_descriptors() {
 fn a_removed_file_lasts_exactly_as_long_as_its_readers() {
     let (mut fixture, disk) = restarted();
     let (reader, model) = (fixture.client.store.reader(), fixture.model.clone());
-    let revision = reader.latest();
+    let revision = reader.revision();
     overwrite(&mut fixture, 1);
     let removed = |dir: &Dir| dir.names().unwrap().iter().filter(|it| it.ends_with(".tmp")).count();
     assert!(removed(&fixture.dir) > VALUE_DESCRIPTORS_MAX);
@@ -139,6 +139,6 @@ fn a_closed_file_that_was_deleted_is_restored_from_its_second_copy() {
         fixture.disk.remove(&fixture.dir.path().join(name)).unwrap();
     }
     let (reader, left) = (fixture.client.store.reader(), fixture.names().len());
-    assert!(rows(&reader, reader.latest()) == fixture.model);
+    assert!(rows(&reader, reader.revision()) == fixture.model);
     assert!(fixture.names().len() > left + VALUE_DESCRIPTORS_MAX);
 }

@@ -173,8 +173,8 @@ fn a_patch_is_read() {
     let (loaded, _) = Store::load(&dir(&golden(CHUNKS)), &path, OPTIONS).unwrap();
     let ours = made.reader();
     let theirs = loaded.reader();
-    assert!(ours.scan(Range::ALL, ours.latest()).eq(theirs.scan(Range::ALL, theirs.latest())));
-    assert_eq!(theirs.get(b"b", theirs.latest()).unwrap().value, b"patched");
+    assert!(ours.scan(Range::ALL, ours.revision()).eq(theirs.scan(Range::ALL, theirs.revision())));
+    assert_eq!(theirs.get(b"b", theirs.revision()).unwrap().value, b"patched");
 }
 
 #[test]

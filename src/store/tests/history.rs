@@ -145,7 +145,7 @@ fn readable_revisions_survive_compactions_and_restarts() {
             assert_eq!(rows(&reader, *at), *model, "at {at}");
             assert_eq!(rows(&loaded.reader(), *at), *model, "loaded, at {at}");
         }
-        assert_eq!(rows(&old_reader, old_reader.latest()), rows(&reader, old_reader.latest()));
+        assert_eq!(rows(&old_reader, old_reader.revision()), rows(&reader, old_reader.revision()));
         compact_round(&mut client.store);
     }
     assert!(4 * adopted >= 3 * rounds, "{adopted} swaps");
@@ -251,7 +251,7 @@ fn an_arena_is_released_when_its_last_reader_is_dropped() {
     let image = compacted(merge_all(&client.store));
     assert!(matches!(client.store.adopt(image), Adoption::Adopted));
     assert_eq!(client.store.take_unused().len(), 0);
-    assert_eq!(rows(&reader, reader.latest()), model);
+    assert_eq!(rows(&reader, reader.revision()), model);
     drop(reader);
     assert_eq!(client.store.take_unused().len(), 1);
     assert_eq!(client.store.take_unused().len(), 0);
@@ -332,7 +332,7 @@ fn a_key_with_many_versions_is_read_at_each_of_them_in_few_steps() {
         let rows = reader.scan(Range::ALL, Revision(first + 1 + count)).count();
         assert_eq!(rows, 2);
     }
-    assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 3);
+    assert_eq!(reader.scan(Range::ALL, reader.revision()).count(), 3);
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn readers_and_checkpoints_can_be_sent_to_other_threads() {
 fn only_a_command_that_changes_a_key_creates_a_revision() {
     let mut store = Store::new(OPTIONS).unwrap();
     let first = Revision(1);
-    let newest = |store: &Store| (store.revision(), store.reader().latest());
+    let newest = |store: &Store| (store.revision(), store.reader().revision());
     assert_eq!(newest(&store), (first, first));
     assert_eq!((store.oldest(), store.reader().oldest()), (first, first));
     let session = open(&mut store);

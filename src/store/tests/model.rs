@@ -130,16 +130,16 @@ fn prefetching_a_batch_does_not_affect_its_writes() {
         }
         if lot % 100 == 0 {
             let reader = client.store.reader();
-            let rows = reader.scan(Range::ALL, reader.latest());
+            let rows = reader.scan(Range::ALL, reader.revision());
             let rows = rows.map(|row| (row.key.to_vec(), row.revision.0));
             assert!(rows.eq(model.iter().map(|(key, revision)| (key.clone(), *revision))));
-            let found = |key| reader.get(key, reader.latest()).map(|found| found.revision.0);
+            let found = |key| reader.get(key, reader.revision()).map(|found| found.revision.0);
             assert!(model.iter().all(|(key, revision)| found(key) == Some(*revision)));
         }
     }
     let reverse = Range { reverse: true, ..Range::ALL };
     let reader = client.store.reader();
-    let rows = reader.scan(reverse, reader.latest()).map(|row| row.revision.0);
+    let rows = reader.scan(reverse, reader.revision()).map(|row| row.revision.0);
     assert!(rows.eq(model.values().rev().copied()));
 }
 
@@ -174,10 +174,10 @@ fn every_one_of_many_keys_is_found() {
     }
     let reader = client.store.reader();
     for i in 0..30_000_u64 {
-        assert_eq!(reader.get(&key(i), reader.latest()).unwrap().value, i.to_le_bytes());
-        assert_eq!(reader.get(&key(i + 30_000), reader.latest()), None);
+        assert_eq!(reader.get(&key(i), reader.revision()).unwrap().value, i.to_le_bytes());
+        assert_eq!(reader.get(&key(i + 30_000), reader.revision()), None);
     }
-    assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 30_000);
+    assert_eq!(reader.scan(Range::ALL, reader.revision()).count(), 30_000);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn readers_see_frozen_states_while_keys_and_index_grow() {
             scope.spawn(move || {
                 let mut rounds = 0_u64;
                 while !done.load(Ordering::Relaxed) || rounds == 0 {
-                    let pairs = (reader.latest().0 - base) / 2;
+                    let pairs = (reader.revision().0 - base) / 2;
                     let at = Revision(base + 2 * pairs);
                     let rows: Vec<_> = reader.scan(Range::ALL, at).collect();
                     assert_eq!(rows.len() as u64, 2 * pairs, "at {at}");
@@ -278,7 +278,7 @@ fn a_recreated_key_restarts_at_version_one() {
     ));
     client.write(Op::Append { key: b"k", value: b"new" });
     let reader = client.store.reader();
-    let seen = reader.get(b"k", reader.latest()).unwrap();
+    let seen = reader.get(b"k", reader.revision()).unwrap();
     assert_eq!(
         (&*seen.value.to_vec(), seen.version, seen.create_revision),
         (&b"new"[..], 1, seen.revision)

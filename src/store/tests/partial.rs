@@ -44,7 +44,7 @@ impl Client {
     /// Some existing keys from all shards.
     fn sample(&self) -> Vec<Vec<u8>> {
         let reader = self.store.reader();
-        let rows = reader.scan(Range::ALL, reader.latest());
+        let rows = reader.scan(Range::ALL, reader.revision());
         rows.step_by(self.store.keys() as usize / 10).map(|row| row.key.to_vec()).collect()
     }
 

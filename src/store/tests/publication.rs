@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use loom::sync::Mutex;
+
 use crate::proto::command::Revision;
 use crate::proto::txn::{NewLease, NewValue};
 use crate::store::keys::keyspace::Keyspace;
@@ -10,33 +12,55 @@ use crate::store::{Range, Reader};
 
 const SEED: u64 = 7;
 
-/// Runs `prepare`, then explores the interleavings of a writer (`write`) and a reader (`read`).
-fn explore(
-    prepare: impl Fn(&mut Keyspace) + Send + Sync + 'static,
-    write: impl Fn(&mut Keyspace) + Send + Sync + 'static,
-    read: impl Fn(&Reader) + Send + Sync + 'static,
-) {
-    let prepare = Arc::new(prepare);
-    let write = Arc::new(write);
-    let read = Arc::new(read);
+/// A key space, and the lock through which its writer hands readers to another thread.
+struct Writer {
+    space: Keyspace,
+    latest: Arc<Mutex<Reader>>,
+}
+
+impl Writer {
+    fn new() -> Writer {
+        let space = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
+        Writer { latest: Arc::new(Mutex::new(space.reader())), space }
+    }
+}
+
+/// Explores every execution of `scenario` that has at most two preemptions.
+fn check(scenario: impl Fn() + Send + Sync + 'static) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(2);
     model.max_branches = 100_000;
-    model.max_duration = Some(std::time::Duration::from_secs(60));
-    model.check(move || {
-        let mut writer = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
+    // Loom would report success on reaching either limit.
+    model.max_duration = None;
+    model.max_permutations = None;
+    model.check(scenario);
+}
+
+/// Runs `prepare`, then explores the interleavings of a writer (`write`) and a reader (`read`).
+fn explore(
+    prepare: impl Fn(&mut Writer) + Send + Sync + 'static,
+    write: impl Fn(&mut Writer) + Send + Sync + 'static,
+    read: impl Fn(&Reader) + Send + Sync + 'static,
+) {
+    let read = Arc::new(read);
+    check(move || {
+        let mut writer = Writer::new();
         prepare(&mut writer);
-        let reader = writer.reader();
+        let latest = Arc::clone(&writer.latest);
         let read = Arc::clone(&read);
-        let other = loom::thread::spawn(move || read(&reader));
+        let other = loom::thread::spawn(move || {
+            let reader = latest.lock().unwrap().clone();
+            read(&reader);
+        });
         write(&mut writer);
         other.join().unwrap();
     });
 }
 
-fn put(writer: &mut Keyspace, revision: u64, key: &[u8]) {
-    writer.put(revision, key, NewValue::Set(&revision.to_le_bytes()), NewLease::None);
-    writer.publish(Revision(revision));
+fn put(writer: &mut Writer, revision: u64, key: &[u8]) {
+    writer.space.put(revision, key, NewValue::Set(&revision.to_le_bytes()), NewLease::None);
+    writer.space.publish(Revision(revision));
+    *writer.latest.lock().unwrap() = writer.space.reader();
 }
 
 fn value(reader: &Reader, key: &[u8], at: Revision) -> Option<u64> {
@@ -54,7 +78,7 @@ fn an_overwritten_key_has_the_value_of_the_revision_that_is_read() {
             put(writer, 3, b"key");
         },
         |reader| {
-            let at = reader.latest();
+            let at = reader.revision();
             assert_eq!(value(reader, b"key", at), Some(at.0));
             assert_eq!(value(reader, b"key", Revision(1)), Some(1));
         },
@@ -70,7 +94,7 @@ fn a_published_key_is_visible_in_both_scan_directions() {
         },
         |writer| put(writer, 3, b"b"),
         |reader| {
-            let at = reader.latest();
+            let at = reader.revision();
             let expected: &[&[u8]] = if at.0 == 3 { &[b"a", b"b", b"c"] } else { &[b"a", b"c"] };
             let rows: Vec<_> = reader.scan(Range::ALL, at).map(|row| row.key).collect();
             assert_eq!(rows, expected);
@@ -93,7 +117,7 @@ fn a_key_is_found_in_a_bucket_that_fills() {
             move |writer| put_all(writer, &numbers[..before]),
             move |writer| put(writer, new, &new.to_be_bytes()),
             move |reader| {
-                let at = reader.latest();
+                let at = reader.revision();
                 assert_eq!(value(reader, &first.to_be_bytes(), at), Some(first));
                 let found = value(reader, &new.to_be_bytes(), at);
                 assert_eq!(found, (at.0 == new).then_some(new));
@@ -119,7 +143,7 @@ fn no_key_is_missed_while_its_bucket_is_split() {
         move |writer| put_all(writer, &numbers),
         |writer| put(writer, u64::MAX, b"one more"),
         move |reader| {
-            let at = reader.latest();
+            let at = reader.revision();
             for number in probes {
                 assert_eq!(value(reader, &number.to_be_bytes(), at), Some(number));
             }
@@ -129,9 +153,9 @@ fn no_key_is_missed_while_its_bucket_is_split() {
 
 #[test]
 fn an_image_is_read_as_it_was_while_it_is_written_to() {
-    let frozen = |writer: &mut Keyspace| {
+    let frozen = |writer: &mut Writer| {
         let mut bytes = Vec::new();
-        let read: Result<(), ()> = writer.freeze().shards[0].read(4096, |block| {
+        let read: Result<(), ()> = writer.space.freeze().shards[0].read(4096, |block| {
             bytes.extend_from_slice(block);
             Ok(())
         });
@@ -139,19 +163,15 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
         bytes
     };
     let prepared = || {
-        let mut writer = Keyspace::new(1 << 20, SEED, Revision(1)).unwrap();
+        let mut writer = Writer::new();
         put(&mut writer, 1, b"a");
         put(&mut writer, 2, b"c");
         writer
     };
-    let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(2);
-    model.max_branches = 100_000;
-    model.max_duration = Some(std::time::Duration::from_secs(60));
-    model.check(move || {
+    check(move || {
         let expected = frozen(&mut prepared());
         let mut writer = prepared();
-        let image = writer.freeze();
+        let image = writer.space.freeze();
         let reader = loom::thread::spawn(move || {
             let mut bytes = Vec::new();
             let read: Result<(), ()> = image.shards[0].read(4096, |block| {
@@ -170,7 +190,7 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
 /// The number of inline entries in a hash bucket.
 const ENTRIES: usize = 11;
 
-fn put_all(writer: &mut Keyspace, numbers: &[u64]) {
+fn put_all(writer: &mut Writer, numbers: &[u64]) {
     numbers.iter().for_each(|&number| put(writer, number, &number.to_be_bytes()));
 }
 

@@ -87,7 +87,7 @@ fn a_limit_keeps_few_rows_however_many_there_are() {
         let first = Select { limit: 3, ..all };
         let rows = |select, budget| {
             let txn = Txn { steps: vec![Step::Select(select)] };
-            let done = TxnOutcome { revision: reader.latest(), has_changed: false };
+            let done = TxnOutcome { revision: reader.revision(), has_changed: false };
             let mut results = reader.results_within(&txn, done, budget)?;
             let Some(StepResult::Rows(rows)) = results.pop() else { panic!("{results:?}") };
             Some(rows)

@@ -38,8 +38,8 @@ impl StorePair {
     pub(super) fn compare(&self, random: &mut Random) {
         let readers = [&self.sharded, &self.unsharded].map(|it| it.store.reader());
         let oldest = readers[0].oldest();
-        let latest = readers[0].latest();
-        assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
+        let latest = readers[0].revision();
+        assert_eq!((readers[1].oldest(), readers[1].revision()), (oldest, latest));
         for _ in 0..test_size(1, 2) {
             let at = oldest.plus(random.below(latest.0 - oldest.0 + 1));
             let from = key(random);
@@ -183,7 +183,7 @@ fn an_unsplittable_shard_is_not_copied_repeatedly() {
     assert!(client.store.shards() >= 5, "{} shards", client.store.shards());
     for key in 0..5_u8 {
         let reader = client.store.reader();
-        assert!(reader.get(&[key], reader.latest()).unwrap().value == vec![key; 1 << 20]);
+        assert!(reader.get(&[key], reader.revision()).unwrap().value == vec![key; 1 << 20]);
     }
 }
 
@@ -221,7 +221,7 @@ fn small_adjacent_shards_are_merged() {
     assert_eq!(client.store.shards(), 1);
     let dir = dir();
     let reader = client.store.reader();
-    assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 1);
+    assert_eq!(reader.scan(Range::ALL, reader.revision()).count(), 1);
     let info = save(&mut client.store, &dir);
     assert_eq!(Store::load(&dir, &info.path, OPTIONS).unwrap().0.shards(), 1);
 }
@@ -239,6 +239,6 @@ fn long_transactions_insert_their_keys_in_order() {
         expected.extend(keys.iter().map(|key| key.to_vec()));
     }
     let (reader, all) = (client.store.reader(), KeyRange::ALL);
-    let rows = reader.scan(Range::of(&all), reader.latest());
+    let rows = reader.scan(Range::of(&all), reader.revision());
     assert_eq!(rows.map(|row| row.key.to_vec()).collect::<Vec<_>>(), Vec::from_iter(expected));
 }

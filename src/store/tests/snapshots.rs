@@ -118,7 +118,7 @@ fn a_checkpoint_is_unaffected_by_later_writes() {
     let (loaded, _) = load(&info.path, OPTIONS).unwrap();
     let reader = loaded.reader();
     let rows: Vec<_> = reader
-        .scan(Range::ALL, reader.latest())
+        .scan(Range::ALL, reader.revision())
         .map(|row| (row.key, &*row.value.to_vec().leak()))
         .collect();
     assert_eq!(rows, [(&b"deleted later"[..], &b"old"[..]), (b"kept", b"old")]);

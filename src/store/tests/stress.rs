@@ -45,7 +45,7 @@ fn step(client: &mut Client, model: &mut Model, random: &mut Random) {
 /// Panics if a reader sees a value from another key or revision, rows out of order, or a read that
 /// is not repeatable.
 fn check_reads(reader: &Reader, random: &mut Random) {
-    let at = reader.latest();
+    let at = reader.revision();
     let fits = |key: &[u8], value: &[u8], revision: Revision| {
         assert_eq!(value, [key, b" at ", &revision.0.to_le_bytes()].concat());
         assert!(revision <= at);
@@ -154,7 +154,7 @@ fn random_operations_match_a_sorted_map_with_concurrent_readers() {
                 shards = shards.max(client.store.shards());
                 *current.lock().unwrap() = client.store.reader();
                 let reader = client.store.reader();
-                let rows = reader.scan(Range::ALL, reader.latest());
+                let rows = reader.scan(Range::ALL, reader.revision());
                 let rows = rows.map(|row| (row.key, (row.value, row.revision.0)));
                 assert!(
                     rows.eq(model

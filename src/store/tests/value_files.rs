@@ -56,7 +56,7 @@ fn file_name(fixture: &Fixture, number: usize, set: &str) -> String {
 fn splits_share_files_and_compactions_free_them() {
     let mut fixture = saved();
     let (old_reader, old_model) = (fixture.client.store.reader(), fixture.model.clone());
-    let (revision, bytes) = (old_reader.latest(), save(&mut fixture));
+    let (revision, bytes) = (old_reader.revision(), save(&mut fixture));
     compact_round(&mut fixture.client.store);
     assert!(fixture.client.store.shards() > 2);
     assert_eq!(fixture.client.store.unevicted_bytes(), 0, "the split has copied values");
@@ -104,7 +104,7 @@ fn a_read_repairs_a_file_from_its_parity_or_its_second_copy() {
 fn loaded_values_are_not_read_again() {
     let fixture = saved();
     let reader = fixture.client.store.reader();
-    let all = ReadAhead::rows(|| reader.scan(Range::ALL, reader.latest()));
+    let all = ReadAhead::rows(|| reader.scan(Range::ALL, reader.revision()));
     let all: Vec<_> = all.map(Result::unwrap).collect();
     assert_eq!(all.len(), fixture.model.len());
     let loaded = ReadAhead::of(all.iter().map(|(row, _)| row.value)).unwrap().run();
@@ -133,7 +133,7 @@ fn lost_values_are_errors_until_a_peer_supplies_them() {
     }
     let store = &mut fixture.client.store;
     let reader = store.reader();
-    let mut all: Vec<_> = reader.scan(Range::ALL, reader.latest()).collect();
+    let mut all: Vec<_> = reader.scan(Range::ALL, reader.revision()).collect();
     assert_eq!(all.iter().filter(|row| row.value.read().is_err()).count(), 18);
     assert_eq!(Row::sort(&mut all, Sort::Value, false), Err(Unreadable));
     let append = Op::Append { key: &[0; 8], value: b"" };

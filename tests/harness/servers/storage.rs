@@ -106,7 +106,7 @@ pub fn compressed_keys(store: &Store) -> BTreeSet<Vec<u8>> {
 
 fn keys(store: &Store, filter: impl Fn(Value<'_>) -> bool) -> BTreeSet<Vec<u8>> {
     let reader = store.reader();
-    let rows = reader.scan(Range::ALL, reader.latest());
+    let rows = reader.scan(Range::ALL, reader.revision());
     rows.filter(|row| filter(row.value)).map(|row| row.key.to_vec()).collect()
 }
 

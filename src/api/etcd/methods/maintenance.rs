@@ -226,8 +226,7 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
 
 async fn read_view(call: &Call) -> Result<ReadView> {
     call.try_catch_up().await;
-    call.authorize(Verb::Snapshot)?;
-    call.service().read_now().map_err(errors::of_read)
+    call.read_now(&[Access::all(Verb::Snapshot)])
 }
 
 /// Computes the hash by a full scan of the store on a blocking thread.

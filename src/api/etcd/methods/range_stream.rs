@@ -13,11 +13,10 @@ use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::wire::rows::{RANGE_ROWS, RowList, RowMessage};
 use crate::auth::{Access, Verb};
-use crate::node::ReadView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::Sort;
-use crate::store::{Range, ReadAhead, Row, Value};
+use crate::store::{Range, ReadAhead, Reader, Row, Value};
 use crate::task;
 
 /// Streams the keys. Only the last chunk carries the header, `count` and `more`.
@@ -32,11 +31,12 @@ pub(crate) async fn range_stream(
     request.sort_target = SortTarget::Key as i32;
     let query = kv::store_query(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
-    let mut view = call.read_view(&accesses, request.serializable).await?;
+    let view = call.read_view(&accesses, request.serializable).await?;
     let at = revision(&view, request.revision)?;
     let latest = view.at;
+    let mut reader = view.reader;
     if !responses.has_capacity() {
-        view = wait_for_client(&call, responses.wait_for_capacity(), view, at).await?;
+        reader = wait_for_client(&call, responses.wait_for_capacity(), reader, at).await?;
     }
     let mut last = Vec::new();
     let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
@@ -49,7 +49,7 @@ pub(crate) async fn range_stream(
             if !last.is_empty() {
                 range.from = Bound::Excluded(&last);
             }
-            let mut rows = view.reader.scan(range, at);
+            let mut rows = reader.scan(range, at);
             while bytes < CHUNK_BYTES
                 && left > 0
                 && let Some(mut row) = rows.next()
@@ -65,8 +65,8 @@ pub(crate) async fn range_stream(
         };
         call.count_response(&request.key, bytes);
         if is_finished {
-            let count = || view.reader.range(query.keys, at).count();
-            let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
+            let count = || reader.range(query.keys, at).count();
+            let is_long = reader.has_many([query.keys], long_reads::SHORT_KEYS);
             let count = long_reads::run_limited(call.service(), is_long, false, count).await;
             let summary = pb::RangeResponse {
                 header: Some(call.shared.header(latest)),
@@ -84,34 +84,32 @@ pub(crate) async fn range_stream(
             responses.send_encoded(Ok(chunk)).await;
             responses.wait_for_capacity().await;
         };
-        view = wait_for_client(&call, sending, view, at).await?;
+        reader = wait_for_client(&call, sending, reader, at).await?;
     }
 }
 
-/// Awaits `waiting`, and returns a read view for the next chunk. If the client stalls, the view is
+/// Awaits `waiting`, and returns a reader for the next chunk. If the client stalls, the reader is
 /// dropped and reacquired later, so that it does not keep obsolete store memory allocated.
 async fn wait_for_client(
     call: &Call,
     waiting: impl Future<Output = ()>,
-    view: ReadView,
+    reader: Reader,
     at: Revision,
-) -> Result<ReadView> {
+) -> Result<Reader> {
     let (sending, sent) = oneshot::channel::<()>();
     // The timeout needs a separate task: this one is not polled while the client is stalled.
     let holder = task::spawn(async move {
         let is_soon = timeout(READER_TIMEOUT, sent).await.is_ok();
-        is_soon.then_some(view)
+        is_soon.then_some(reader)
     });
     waiting.await;
     drop(sending);
-    if let Ok(Some(view)) = holder.await
+    if let Ok(Some(reader)) = holder.await
         && !call.service().must_release_reader(true)
     {
-        return Ok(view);
+        return Ok(reader);
     }
-    let view = call.service().read_now().map_err(errors::of_read)?;
-    revision(&view, at.0 as i64)?;
-    Ok(view)
+    call.service().reopen_reader(at).map_err(errors::of_read)
 }
 
 /// Rejects unsupported options, and returns the field by which each chunk is sorted.

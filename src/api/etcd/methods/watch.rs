@@ -40,7 +40,7 @@ use crate::api::etcd::wire::open_requests::CHUNK_BYTES;
 use crate::api::etcd::wire::responses::frame_of;
 use crate::api::etcd::wire::rows::RowEvent;
 use crate::node::ReadView;
-use crate::proto::client::{ChangeKinds, Watch};
+use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
@@ -180,7 +180,7 @@ impl Stream {
             }
             id => id,
         };
-        let (oldest, latest) = self.view().map(|it| (it.reader.oldest(), it.reader.latest()))?;
+        let (oldest, latest) = self.view().map(|it| (it.reader.oldest(), it.at))?;
         let mut watch =
             match SingleWatch::start(&self.call, &request, id, &self.notifier, latest).await {
                 Ok(watch) => watch,
@@ -262,7 +262,7 @@ impl Stream {
             && let Some(watch) = self.watches.get(&id)
         {
             let reader = self.view()?.reader;
-            let at = last.unwrap_or_else(|| reader.latest());
+            let at = last.unwrap_or(reader.revision());
             last = watch.watching.watcher.last_within(&reader, at, UnreadResponses::SMALL_BYTES);
             if last.is_none() {
                 self.deferred.push_back(id);
@@ -281,8 +281,8 @@ impl Stream {
     /// Reads one batch. Returns true if it ends mid-revision, so the rest must be sent next.
     async fn read_batch(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
         let view = self.view()?;
-        // Recheck permissions after taking the view, so that no event after a revocation is sent.
-        if let Err(reason) = self.call.refresh_auth() {
+        // Use the view's permissions, so that no event after a revocation is sent.
+        if let Err(reason) = self.call.refresh_auth_at(&view.metadata) {
             drop(view);
             return self.close(reason).await.map(|()| false);
         }
@@ -290,6 +290,10 @@ impl Stream {
         if let Err(refusal) = watch.watching.authorize(&self.call.caller, &view) {
             let latest = view.at;
             drop(view);
+            if matches!(refusal, Refusal::NotLeader { .. }) {
+                // The client may have access on a new connection, where it resumes its watches.
+                return self.close(errors::PERMISSIONS_CHANGED).await.map(|()| false);
+            }
             self.watches.remove(&id);
             let cancel_reason = errors::as_text(&errors::of_read(refusal));
             let response = self.response(latest, id);
@@ -297,7 +301,7 @@ impl Stream {
             self.responses.send(canceled).await;
             return Ok(false);
         }
-        let last = last.unwrap_or_else(|| view.reader.latest());
+        let last = last.unwrap_or(view.at);
         let result = watch.read(&self.call, id, &view.reader, last);
         match result.unwrap_or_else(ReadResult::Failed) {
             ReadResult::Failed(reason) => {
@@ -424,7 +428,7 @@ impl Stream {
 
     /// The latest revision that any read on this node may have returned.
     fn latest(&self) -> Result<Revision> {
-        Ok(self.view()?.reader.latest())
+        Ok(self.view()?.at)
     }
 
     fn view(&self) -> Result<ReadView> {

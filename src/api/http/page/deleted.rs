@@ -51,15 +51,13 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
     let (from, to) = bounds(*query)?;
     let keys = KeyRange::between(&from, to.as_deref());
     let accesses = [Access::range(Verb::Read, keys)];
-    caller.authorize(&accesses)?;
+    let newest = service.read_now(caller, &accesses)?.at(number(*query, "revision")?)?;
     let _permit = query_permit()?;
-    let newest = service.read_now()?.at(number(*query, "revision")?)?;
     let mut cursor = HistoryCursor::new(newest);
     let (mut deletions, mut pages) = (Vec::new(), 0);
     let next = loop {
         let permit = service.watch_permit().await;
-        let view = service.read_now()?;
-        caller.authorize_at(&view, &accesses)?;
+        let view = service.read_now(caller, &accesses)?;
         for change in cursor.page(&view.reader, &keys, u64::MAX) {
             add(&mut deletions, &change, &view);
         }

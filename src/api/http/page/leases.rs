@@ -55,9 +55,11 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
     }
     let mut locks = Vec::new();
     for name in names {
-        if request.caller.allows(&[Access::range(Verb::Read, Queue::of(&name).keys())]) {
+        let queue = Queue::of(&name);
+        let accesses = [Access::range(Verb::Read, queue.keys())];
+        if request.caller.allows(&accesses) {
             let permit = request.service.watch_permit().await;
-            let view = request.service.read_now()?;
+            let view = request.service.read_now(&request.caller, &accesses)?;
             let entries = queue_entries(&view, &name);
             // Watches must not wait while the holder's value is read from a file.
             permit.end().await;

@@ -165,8 +165,7 @@ fn list(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     let limit = number(request.query, "limit")?.unwrap_or(keys::ROWS_MAX as u64);
     let limit = limit.clamp(1, keys::ROWS_MAX as u64) as usize;
     let range = KeyRange::between(&from, to.as_deref());
-    request.caller.authorize(&[Access::range(Verb::Read, range)])?;
-    let view = request.service.read_now()?;
+    let view = request.service.read_now(&request.caller, &[Access::range(Verb::Read, range)])?;
     let delimiter = delimiter(request.query)?;
     let wanted = keys::ListOptions {
         prefix: &prefix,
@@ -180,8 +179,7 @@ fn list(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
 
 fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     let key = bytes(request.query, "key")?.ok_or_else(|| invalid("missing parameter: key"))?;
-    request.caller.authorize(&[Access::key(Verb::Read, &key)])?;
-    let view = request.service.read_now()?;
+    let view = request.service.read_now(&request.caller, &[Access::key(Verb::Read, &key)])?;
     let at = view.at(number(request.query, "revision")?)?;
     Ok(as_json(&keys::show(&view.reader, &view.metadata.certificates, view.at, at, &key)?))
 }

@@ -50,7 +50,7 @@ pub(super) async fn respond(
         None => number(query, "from_revision")?,
     };
     let permit = cache.acquire()?;
-    let oldest = service.read_now()?.reader.oldest().0;
+    let oldest = service.read_now(&caller, &[])?.reader.oldest().0;
     if from.is_some_and(|from| from < oldest) {
         return Err(Refusal::Compacted { oldest });
     }

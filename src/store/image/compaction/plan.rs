@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::copy::{CopyOptions, Sizing};
 use super::sharing::{Budget, CopyReport, Effort};
 use super::{Compaction, DEAD_BYTES_MIN, Source, counts};
-use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::Store;
 use crate::store::image::format::header::SECTIONS_MAX;
@@ -148,7 +147,7 @@ impl Store {
             source: Source {
                 shards: Arc::clone(self.space.shards()),
                 range,
-                oldest: Revision(self.space.shards().oldest()),
+                oldest: self.space.oldest(),
                 newest: self.position(writers),
                 bytes,
                 keys: counts(writers).keys,
@@ -211,7 +210,7 @@ impl Store {
         let known_garbage = values.known_garbage_bytes().saturating_sub(values.fragmented_bytes());
         let obsolete = writer.compactable_bytes().saturating_sub(known_garbage);
         let since = |revision: u64| u128::from(revision.saturating_sub(writer.compacted_below));
-        let expired = u128::from(obsolete) * since(self.space.shards().oldest());
+        let expired = u128::from(obsolete) * since(self.space.oldest().0);
         (expired / since(self.revision.0).max(1)) as u64
     }
 
@@ -230,7 +229,7 @@ impl Store {
 
     /// An upper bound on the memory needed to copy a shard's readable history.
     fn history_copy_bytes(&self, writer: &ShardWriter) -> u64 {
-        let revisions = self.revision.0.saturating_sub(self.space.shards().oldest());
+        let revisions = self.revision.0.saturating_sub(self.space.oldest().0);
         revisions.saturating_mul(REVISION_BYTES).min(arena_copy_bytes_max(writer))
     }
 

@@ -30,7 +30,7 @@ impl Reader {
     /// The response to `want`, or `None` if this store does not have the requested revision.
     pub fn export(self, want: &FetchKeys) -> Option<Export> {
         if want.is_for_value() {
-            let latest = self.latest();
+            let latest = self.revision();
             return self.export_value(want, latest);
         }
         Export::new(self, want, want.before.as_deref(), Revision(want.newest))
@@ -53,7 +53,7 @@ impl Export {
         until: Revision,
     ) -> Option<Export> {
         let reader = reader.narrow(&want.from, before);
-        if !(reader.retained_from()..=reader.latest()).contains(&until) {
+        if !(reader.retained_from()..=reader.revision()).contains(&until) {
             return None;
         }
         let sent = FetchKeys {

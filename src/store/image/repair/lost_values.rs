@@ -103,7 +103,7 @@ impl Reader {
 
     fn lost_versions(&self, node: Node<'_>) -> Vec<LostValue> {
         let mut lost = Vec::new();
-        let mut at = self.latest().0;
+        let mut at = self.revision().0;
         let mut next = node.version_at(at);
         while let Some(version) = next.filter(|_| at >= self.oldest().0) {
             let (value, revision) = (version.plain(), version.revision());

@@ -283,8 +283,8 @@ impl SnapshotRepair {
             .iter()
             .map(|range| Shard::new(range.want.from[..].into(), Arc::clone(range.writer.arena())));
         let shards = Shards::new(shards.collect(), Revision(oldest));
-        shards.publish(self.revision);
-        let export = Reader::new(Arc::new(shards)).export(&self.wanted()?.keys)?;
+        let reader = Reader::new(Arc::new(shards), Revision(oldest)..=self.revision);
+        let export = reader.export(&self.wanted()?.keys)?;
         let mut is_taken = true;
         export.send(|fetched| {
             is_taken = self.supply(fetched).is_ok();
