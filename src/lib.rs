@@ -48,6 +48,9 @@ compile_error!(
      default features"
 );
 
+#[cfg(all(feature = "storage", target_endian = "big"))]
+compile_error!("the Quicraft server needs a little-endian CPU: snapshots are copies of its memory");
+
 pub mod client;
 pub mod pki;
 pub mod quic;
@@ -88,6 +91,8 @@ pub mod enrollment;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod health;
+#[cfg(all(test, feature = "storage"))]
+mod interleave;
 mod lock;
 #[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]

@@ -1,5 +1,7 @@
 //! A [`Service`] without a running node, for frontend tests.
 
+mod interleavings;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

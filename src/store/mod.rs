@@ -25,7 +25,7 @@ mod keys;
 mod meta;
 mod state;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! Watchers compared with a list of all changes, through compactions, restarts and snapshots.
 
+mod interleavings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -119,6 +119,8 @@ impl Arena {
 
     #[inline]
     fn half_ref(&self, at: Offset, index: usize) -> &AtomicU32 {
+        #[cfg(test)]
+        crate::interleave::scheduling_point();
         let pointer = self.pointer(at, index * 4, 4).cast::<AtomicU32>();
         // SAFETY: the pointer is in bounds (checked by `pointer`) and aligned (the map is
         // page-aligned, and offsets are multiples of 8). The memory is initialized, since anonymous
@@ -129,6 +131,8 @@ impl Arena {
 
     #[inline]
     fn word_ref(&self, at: Offset, index: usize) -> &AtomicU64 {
+        #[cfg(test)]
+        crate::interleave::scheduling_point();
         let pointer = self.pointer(at, index * 8, 8).cast::<AtomicU64>();
         // SAFETY: as in `half_ref`, with a size and alignment of 8.
         unsafe { &*pointer }

@@ -3,18 +3,20 @@
 //! `frozen` uses them to reconstruct the image.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
+#[cfg(not(model_check))]
+use std::sync::{
+    MutexGuard,
+    atomic::{AtomicU32, Ordering},
+};
 
 #[cfg(model_check)]
 use loom::sync::{
     Mutex, MutexGuard,
     atomic::{AtomicU32, Ordering},
 };
+
 #[cfg(not(model_check))]
-use std::sync::{
-    Mutex, MutexGuard,
-    atomic::{AtomicU32, Ordering},
-};
+use crate::lock::Mutex;
 
 /// The state shared by an arena's writer and the thread that copies the arena to a snapshot.
 pub(crate) struct OldWords {
@@ -46,8 +48,11 @@ impl OldWords {
         }
     }
 
-    /// Locks the saved words. Poisoning is ignored, because a panic cannot leave them inconsistent.
+    /// Locks the saved words.
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
-        self.words.lock().unwrap_or_else(PoisonError::into_inner)
+        let words = self.words.lock();
+        #[cfg(model_check)]
+        let words = words.expect("the lock is not poisoned");
+        words
     }
 }

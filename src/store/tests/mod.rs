@@ -11,6 +11,7 @@ mod descriptors;
 mod frozen;
 mod golden;
 mod history;
+pub(crate) mod interleavings;
 mod long_values;
 mod lost_files;
 mod migration;

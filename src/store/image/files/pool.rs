@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, RwLockWriteGuard, Weak};
 
 use super::TEMPORARY;
 use crate::disk::{Disk, Error, File, Result};
-use crate::lock::Mutex;
+use crate::lock::{Mutex, RwLock};
 
 /// A file that is opened on demand.
 pub(crate) struct PooledFile {
@@ -76,7 +76,7 @@ impl Pool {
 
     /// Closes a file that no thread is reading. Returns false if there is none.
     fn close_idle(&self) -> bool {
-        self.slots.iter().any(|slot| slot.try_write().is_ok_and(|mut it| it.take().is_some()))
+        self.slots.iter().any(|slot| slot.try_write().is_some_and(|mut it| it.take().is_some()))
     }
 }
 
@@ -106,19 +106,19 @@ impl PooledFile {
     /// Opens the file that has this name now. If it has replaced a file, that one is closed.
     pub(crate) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Arc<PooledFile>> {
         let file = Pool::of(disk).file(path);
-        file.reopen(&mut file.lock_slot())?;
+        file.reopen(&mut file.slot().write())?;
         Ok(file)
     }
 
     /// Calls `access` with the open file. This may wait for the reads of another file.
     pub(crate) fn with<T>(&self, access: impl FnOnce(&dyn File) -> Result<T>) -> Result<T> {
-        let mut slot = self.slot().read().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.slot().read();
         loop {
             if let Some(file) = self.descriptor(&slot) {
                 return access(file);
             }
             drop(slot);
-            let mut exclusive = self.lock_slot();
+            let mut exclusive = self.slot().write();
             if self.descriptor(&exclusive).is_none() {
                 self.reopen(&mut exclusive)?;
             }
@@ -128,10 +128,10 @@ impl PooledFile {
 
     /// Like [`PooledFile::with`], but returns `None` instead of waiting or failing.
     pub(crate) fn try_with<T>(&self, access: impl FnOnce(&dyn File) -> T) -> Option<T> {
-        if let Some(file) = self.descriptor(&*self.slot().try_read().ok()?) {
+        if let Some(file) = self.descriptor(&*self.slot().try_read()?) {
             return Some(access(file));
         }
-        let mut slot = self.slot().try_write().ok()?;
+        let mut slot = self.slot().try_write()?;
         self.reopen(&mut slot).ok()?;
         self.descriptor(&slot).map(access)
     }
@@ -150,10 +150,6 @@ impl PooledFile {
 
     fn slot(&self) -> &RwLock<Slot> {
         &self.pool.slots[self.slot]
-    }
-
-    fn lock_slot(&self) -> RwLockWriteGuard<'_, Slot> {
-        self.slot().write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn descriptor<'a>(&self, slot: &'a Slot) -> Option<&'a dyn File> {
@@ -181,8 +177,8 @@ impl PooledFile {
 impl Drop for PooledFile {
     fn drop(&mut self) {
         // Do not wait for the readers of another file in this slot.
-        if !self.slot().try_read().is_ok_and(|slot| self.descriptor(&slot).is_none()) {
-            self.lock_slot().take_if(|(id, _)| *id == self.id);
+        if !self.slot().try_read().is_some_and(|slot| self.descriptor(&slot).is_none()) {
+            self.slot().write().take_if(|(id, _)| *id == self.id);
         }
         let name = self.name.lock();
         if name.is_removed {
