@@ -133,7 +133,13 @@ impl Client {
         Box::pin(async move {
             let deadline = Instant::now() + self.timeout;
             let encode = |body: &mut Vec<u8>| crate::proto::encode(change, body);
-            let request = Request { kind, to: Target::Leader, bytes: 0, encode: &encode };
+            let request = Request {
+                kind,
+                to: Target::Leader,
+                bytes: 0,
+                encode: &encode,
+                bindings: [None; 2],
+            };
             let mut attempts = Attempts::default();
             let pending = retry::send_with_retry(&self.inner.routes, &request, &mut attempts);
             match timeout_at(deadline, pending).await {

@@ -63,6 +63,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
 use self::connections::dial_error::Target;
+use self::connections::history::Binding;
 use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
@@ -142,6 +143,8 @@ pub struct Client {
     inner: Arc<Inner>,
     timeout: Duration,
     lock_ttl: Duration,
+    /// Set for an operation whose requests depend on each other.
+    binding: Option<Arc<Binding>>,
 }
 
 #[derive(Debug)]
@@ -198,7 +201,8 @@ impl Client {
                 has_written: AtomicBool::new(false),
                 cleanup_tasks: Mutex::default(),
             };
-            let client = Client { inner: Arc::new(inner), timeout, lock_ttl: LOCK_TTL };
+            let client =
+                Client { inner: Arc::new(inner), timeout, lock_ttl: LOCK_TTL, binding: None };
             client.connect_any(deadline).await?;
             if let Some(dir) = endpoints_dir {
                 client_file::refresh(&dir, &client.members(), &client.connected_addresses());
@@ -216,6 +220,17 @@ impl Client {
     /// The timeout of each operation, including its retries.
     pub fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// Returns a client that stays in the history of its first response, unless this client is
+    /// bound already. Its requests fail with [`Error::ClusterReplaced`] once that history has ended.
+    fn bound(&self) -> Client {
+        Client { binding: Some(self.binding.clone().unwrap_or_default()), ..self.clone() }
+    }
+
+    /// Returns a client that follows the cluster into another history.
+    fn unbound(&self) -> Client {
+        Client { binding: None, ..self.clone() }
     }
 
     /// Reads a key. The read is linearizable: it sees every write acknowledged before the call.
@@ -262,7 +277,9 @@ impl Client {
         let consistency =
             if to == Target::Leader { Consistency::Linearizable } else { Consistency::Local };
         let encode = |body: &mut Vec<u8>| encode(&Get { key, consistency, revision }, body);
-        let request = Request { kind: FrameKind::Get, to, bytes: key.len(), encode: &encode };
+        let bindings = [self.binding.as_deref(), None];
+        let request =
+            Request { kind: FrameKind::Get, to, bytes: key.len(), encode: &encode, bindings };
         let response = self.send_read(&request).await?;
         match response.first {
             Response::Value(value) => Ok(Some(value)),
@@ -359,7 +376,8 @@ impl Client {
         let mut body = Vec::new();
         encode(request, &mut body);
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&body);
-        self.send_read(&Request { kind, to, bytes: body.len(), encode: &encode }).await
+        let bindings = [self.binding.as_deref(), None];
+        self.send_read(&Request { kind, to, bytes: body.len(), encode: &encode, bindings }).await
     }
 
     /// Sends a read-only request and retries it until the client's timeout.

@@ -388,6 +388,7 @@ fn client_code(error: &Error) -> Exit {
         | Error::Denied { .. }
         | Error::Invalid { .. }
         | Error::Compacted { .. }
+        | Error::WatchBroken { .. }
         | Error::FutureRevision { .. }
         | Error::BeforeHistory { .. }
         | Error::KeyMissing
@@ -399,6 +400,7 @@ fn client_code(error: &Error) -> Exit {
         | Error::Timeout { may_have_happened: false, .. }
         | Error::Local(_)
         | Error::ScanBroken { .. }
+        | Error::ClusterReplaced { .. }
         | Error::Closed => Exit::UNAVAILABLE,
     }
 }
@@ -440,6 +442,10 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
             )
         }
         Error::Compacted { .. } => format!("{error}; {FROM_BACKUP}"),
+        Error::WatchBroken { reason } => format!(
+            "the watch cannot continue: {reason}; run it again with --present to start from the \
+             current values"
+        ),
         Error::TooManyLeases => format!(
             "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
              and have had no keep-alive for an hour"

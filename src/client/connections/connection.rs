@@ -15,7 +15,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
@@ -23,6 +23,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::dial_error::DialError;
+use super::history::History;
 use crate::lock::Mutex;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::proto::frame::{Frame, FrameKind, encode_frame, encode_header};
@@ -55,6 +56,8 @@ pub(in crate::client) struct Link {
     pub(in crate::client) node_name: String,
     /// The node's reply to our `Hello`.
     pub(in crate::client) hello: HelloReply,
+    /// The node's history, once the node has identified its cluster.
+    pub(super) history: OnceLock<History>,
     connection: quinn::Connection,
     writer: FrameWriter,
     is_open: AtomicBool,
@@ -122,6 +125,7 @@ impl Link {
             address,
             node_name,
             hello,
+            history: OnceLock::new(),
             connection,
             writer,
             is_open: AtomicBool::new(true),

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - A retried write keeps its session and sequence number, so the cluster applies it once.
+//! - A request with a [`Binding`] is sent only to nodes with that history.
 //! - [`Attempts`] always reflects whether any attempt has an unknown outcome.
 //! - While there is no leader, only one request at a time searches for it and the rest wait, so
 //!   that thousands of waiting tasks do not disturb the election.
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 
 use super::connection::{ConnectionLost, Link, Purpose};
 use super::dial_error::Target;
+use super::history::{Binding, History};
 use super::relay;
 use super::response::{Failure, Replies, Response};
 use super::routes::Routes;
@@ -70,6 +72,41 @@ pub(in crate::client) struct Request<'a> {
     pub(in crate::client) bytes: usize,
     /// Encodes the request body. Called per attempt, as the lowest pending sequence number changes.
     pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
+    /// The histories of the earlier responses that the request depends on: those to its client, and
+    /// the one that opened its session.
+    pub(in crate::client) bindings: [Option<&'a Binding>; 2],
+}
+
+impl Request<'_> {
+    /// Whether the request may be sent on this connection, and if so, the history to bind to.
+    ///
+    /// # Errors
+    /// As [`Binding::admits`].
+    async fn admission(&self, routes: &Routes, link: &Link) -> Result<Admission, Error> {
+        if self.bindings.iter().all(Option::is_none) {
+            return Ok(Admission::Granted(None));
+        }
+        let Some(history) = routes.history_of(link).await else { return Ok(Admission::Elsewhere) };
+        for binding in self.bindings.iter().flatten() {
+            if !binding.admits(history)? {
+                return Ok(Admission::Elsewhere);
+            }
+        }
+        Ok(Admission::Granted(Some(history)))
+    }
+
+    fn bind(&self, history: Option<History>) {
+        let Some(history) = history else { return };
+        for binding in self.bindings.iter().flatten() {
+            binding.bind(history);
+        }
+    }
+}
+
+enum Admission {
+    Granted(Option<History>),
+    /// Another connection may have the right history.
+    Elsewhere,
 }
 
 /// A node's response to a request.
@@ -107,20 +144,21 @@ pub(in crate::client) async fn send_with_retry(
                 continue;
             }
         };
-        let kind = match request.kind {
-            FrameKind::Write if attempts.use_forwarding || routes.is_pinned => {
-                FrameKind::WriteAnywhere
-            }
-            FrameKind::Transact if attempts.use_forwarding || routes.is_pinned => {
-                FrameKind::TransactAnywhere
-            }
-            kind => kind,
+
+        let Admission::Granted(history) = request.admission(routes, &link).await? else {
+            attempts.last = Some(format!("{}: it has not joined the cluster", link.address));
+            routes.forget_leader(link.node_id());
+            routes.rotate();
+            pause(routes, request.to, attempts).await;
+            continue;
         };
-        let result = send(&link, kind, request, attempts).await;
-        match result {
+
+        let kind = frame_kind(request.kind, attempts.use_forwarding || routes.is_pinned);
+        match send(&link, kind, request, attempts).await {
             Ok(response) => {
                 let Response::Refused(refusal) = &response.first else {
                     attempts.in_flight = false;
+                    request.bind(history);
                     // Any node serves these requests, so a response does not identify the leader.
                     let needs_leader = request.to == Target::Leader
                         && !matches!(request.kind, FrameKind::Watch | FrameKind::Manage)
@@ -130,19 +168,11 @@ pub(in crate::client) async fn send_with_retry(
                     }
                     return Ok(response);
                 };
-                on_refusal(routes, request.to, &link, refusal, attempts).await?;
+                let retry = on_refusal(routes, request.to, &link, refusal, attempts).await;
+                retry.inspect_err(|_| request.bind(history))?;
             }
             Err(Failure::Lost(lost)) => {
-                attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
-                attempts.last = Some(format!("{}: {}", link.address, lost.reason));
-                if !link.is_open() {
-                    routes.forget_leader(link.node_id());
-                }
-                routes.rotate();
-                let is_leader = *routes.leader.borrow() == Some(link.node_id());
-                if is_leader || !link.is_open() || matches!(request.to, Target::Node(_)) {
-                    pause(routes, request.to, attempts).await;
-                }
+                on_lost(routes, request.to, &link, &lost, attempts).await;
             }
             Err(Failure::Malformed(what)) => {
                 attempts.in_flight = false;
@@ -150,6 +180,15 @@ pub(in crate::client) async fn send_with_retry(
                 return Err(Error::Protocol { node_id: link.node_id(), what: what.to_string() });
             }
         }
+    }
+}
+
+/// The kind of frame for a request, if a follower is to forward writes.
+fn frame_kind(kind: FrameKind, forwards: bool) -> FrameKind {
+    match kind {
+        FrameKind::Write if forwards => FrameKind::WriteAnywhere,
+        FrameKind::Transact if forwards => FrameKind::TransactAnywhere,
+        kind => kind,
     }
 }
 
@@ -245,6 +284,26 @@ fn as_local(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
         _ => return Ok(body),
     }
     Ok(local)
+}
+
+/// Chooses another node after a request has got no response.
+async fn on_lost(
+    routes: &Routes,
+    to: Target,
+    link: &Link,
+    lost: &ConnectionLost,
+    attempts: &mut Attempts,
+) {
+    attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
+    attempts.last = Some(format!("{}: {}", link.address, lost.reason));
+    if !link.is_open() {
+        routes.forget_leader(link.node_id());
+    }
+    routes.rotate();
+    let is_leader = *routes.leader.borrow() == Some(link.node_id());
+    if is_leader || !link.is_open() || matches!(to, Target::Node(_)) {
+        pause(routes, to, attempts).await;
+    }
 }
 
 /// Backs off or redirects after a temporary rejection. Returns the error for a permanent one.

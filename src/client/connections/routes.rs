@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::{Link, TaskGuard};
 use super::dial_error::{Cause, DialError, ForeignCluster, Target};
+use super::history::History;
 use super::transport::Transport;
 use crate::lock::Mutex;
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
@@ -229,6 +230,7 @@ impl Routes {
         let result = result.and_then(|link| {
             let learnt = state.learn(&address, &link.hello);
             foreign_links = learnt.inspect_err(|_| link.close(FOREIGN_CLUSTER))?;
+            state.identify(&link, &link.hello);
             Ok(link)
         });
         match &result {
@@ -480,6 +482,8 @@ struct State {
     has_leader: bool,
     /// The fingerprint of the cluster, as reported by its nodes.
     fingerprint: ClusterFingerprint,
+    /// Changes together with the cluster.
+    history: History,
     next: usize,
     closed: bool,
 }
@@ -529,6 +533,7 @@ impl State {
             (self.fingerprint, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
             self.slots.clear();
+            self.history = self.history.next(hello.applied_index >= SUCCESSOR_INDEX_MIN);
         }
         if fingerprint.bootstrap != 0 {
             self.fingerprint.bootstrap = fingerprint.bootstrap;
@@ -542,6 +547,19 @@ impl State {
         self.value_bytes_max = Some(hello.value_bytes_max);
         self.applied_index = self.applied_index.max(hello.applied_index);
         Ok(foreign_links)
+    }
+
+    /// Returns the history of a node whose `hello` has just been learned, if that is known.
+    ///
+    /// A node without a fingerprint may be about to bootstrap another cluster, so it is asked again
+    /// for the next request.
+    fn identify(&self, link: &Link, hello: &HelloReply) -> Option<History> {
+        if hello.tail.0.bootstrap != 0 {
+            return Some(*link.history.get_or_init(|| self.history));
+        }
+        // The earliest versions have no fingerprint, but a new node has not applied this much.
+        let is_current = (self.applied_index..SUCCESSOR_INDEX_MIN).contains(&hello.applied_index);
+        (self.fingerprint.bootstrap == 0 || is_current).then_some(self.history)
     }
 
     /// Whether to switch to the other cluster whose node at `address` sent `hello`.

@@ -65,12 +65,14 @@ impl Client {
     /// As [`Leases::grant`](crate::client::Leases::grant).
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let started = Instant::now();
-        let (id, ttl) = self.leases().grant(ttl).await?;
+        let bound = self.bound();
+        let (id, ttl) = bound.leases().grant(ttl).await?;
         let state =
             Arc::new(watch::Sender::new(LeaseState { until: started + ttl, phase: Phase::Held }));
-        let keep_alive_task = task::spawn(keep_alive(self.clone(), id, ttl, Arc::clone(&state)));
+        let keep_alive_task = task::spawn(keep_alive(bound, id, ttl, Arc::clone(&state)));
         let inner = LeaseInner {
-            client: self.clone(),
+            // A restored cluster may still have the lease, which must then be revoked there.
+            client: self.unbound(),
             id,
             ttl,
             state,
@@ -102,7 +104,8 @@ impl Lease {
         self.inner.state.borrow().until.into_std()
     }
 
-    /// Completes when the lease can no longer be relied on, because it was revoked or expired.
+    /// Completes when the lease can no longer be relied on, because it was revoked or expired, or
+    /// the cluster was restored or replaced.
     pub async fn lost(&self) {
         let mut state = self.inner.state.subscribe();
         loop {
@@ -209,6 +212,8 @@ async fn keep_alive(
                 }
                 Ok(_) => state.advance_to(Phase::Lost),
                 Err(Error::LeaseUnknown) => state.advance_to(Phase::Ended),
+                // Even if the lease was restored, the keys that were attached later are gone.
+                Err(Error::ClusterReplaced { .. }) => state.advance_to(Phase::Lost),
                 // The cluster may be temporarily without a leader.
                 Err(_) => false,
             }

@@ -24,7 +24,7 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use super::queue::{self, QueueEntry, all_keys};
+use super::queue::{Head, QueueEntry, as_lost};
 use crate::client::data::rows::Row;
 use crate::client::{Client, Condition, Error, LeaseId, Revision, key};
 use crate::proto::queue::Queue;
@@ -102,12 +102,12 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn leader_of(&self, name: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
-        Ok(queue::holder(self, name.as_ref()).await?.0)
+        Ok(Head::read(self, &Queue::of(name.as_ref())).await?.holder)
     }
 
     /// Observes an election: see [`Observer::next`].
     pub fn observe(&self, name: impl Into<Vec<u8>>) -> Observer {
-        Observer { client: self.clone(), name: name.into(), last: None, seen: None }
+        Observer { client: self.clone(), queue: Queue::of(&name.into()), last: None }
     }
 }
 
@@ -140,7 +140,7 @@ impl Lock {
     }
 
     /// Completes when the lock can no longer be relied on, because its lease expired or was
-    /// revoked, or its key was deleted.
+    /// revoked, its key was deleted, or the cluster was restored or replaced.
     pub async fn lost(&self) {
         self.entry.lost().await;
     }
@@ -173,11 +173,9 @@ pub struct Leadership {
 #[derive(Debug)]
 pub struct Observer {
     client: Client,
-    name: Vec<u8>,
+    queue: Queue,
     /// The election's leader when the observer last read it.
-    last: Option<Row>,
-    /// The revision at which the observer last read the election's leader.
-    seen: Option<Revision>,
+    last: Option<Head>,
 }
 
 impl Leadership {
@@ -188,7 +186,7 @@ impl Leadership {
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<Revision, Error> {
         let QueueEntry { client, key: own, .. } = &self.lock.entry;
         let put = key(&**own).put(value).lease(self.lease());
-        let done = client.txn().when(self.is_mine()).then(put).commit().await?;
+        let done = client.txn().when(self.is_mine()).then(put).commit().await.map_err(as_lost)?;
         if done.succeeded { Ok(done.revision) } else { Err(Error::Lost) }
     }
 
@@ -217,16 +215,16 @@ impl Observer {
     /// As [`Client::get`]. The observer remains usable after an error.
     pub async fn next(&mut self) -> Result<Row, Error> {
         loop {
-            if let Some(seen) = self.seen {
-                queue::wait_for_change(&self.client, &all_keys(&Queue::of(&self.name)), seen).await;
+            if let Some(last) = &self.last {
+                last.changed(&self.queue).await;
             }
-            let (leader, revision) = queue::holder(&self.client, &self.name).await?;
-            self.seen = Some(revision);
-            if leader != self.last {
-                self.last.clone_from(&leader);
-                if let Some(leader) = leader {
-                    return Ok(leader);
-                }
+            let head = Head::read(&self.client, &self.queue).await?;
+            let leader = head.holder.clone();
+            let before = self.last.replace(head).and_then(|last| last.holder);
+            if let Some(leader) = leader
+                && before.as_ref() != Some(&leader)
+            {
+                return Ok(leader);
             }
         }
     }

@@ -27,6 +27,7 @@ use crate::task::Boxed;
 /// One client's entry in a wait queue.
 #[derive(Debug)]
 pub(in crate::client) struct QueueEntry {
+    /// It is bound to the history in which the entry was created.
     pub(in crate::client) client: Client,
     /// A dedicated lease, so that dropping the entry removes it from the queue.
     pub(in crate::client) lease: Lease,
@@ -89,19 +90,16 @@ impl QueueEntry {
     /// Appends an entry to a queue.
     async fn enqueue(client: &Client, name: &[u8], value: &[u8]) -> Result<QueueEntry, Error> {
         check_key(name)?;
+        let client = client.bound();
         let lease = client.lease(client.lock_ttl).await?;
         let queue = Queue::of(name);
         let own = queue.waiter_key(lease.id());
         // The key contains a fresh lease ID, so it cannot exist yet.
         let put = key(&*own).put(value).lease(lease.id());
-        let done = client.txn().then(put).then(first(&queue)).commit().await;
-        let done = done.map_err(|error| match error {
-            Error::LeaseUnknown => Error::Lost,
-            other => other,
-        })?;
+        let done = client.txn().then(put).then(first(&queue)).commit().await.map_err(as_lost)?;
         let revision = done.revision;
         let is_first = done.rows(1).first().is_some_and(|row| row.create_revision == revision);
-        Ok(QueueEntry { client: client.clone(), lease, queue, key: own, revision, is_first })
+        Ok(QueueEntry { client, lease, queue, key: own, revision, is_first })
     }
 
     /// Waits until this entry is at the head of the queue.
@@ -129,7 +127,7 @@ impl QueueEntry {
         if self.is_first {
             return Ok((None, self.revision));
         }
-        let (mut entries, at) = entries(&self.client, &self.queue).await?;
+        let (mut entries, at) = entries(&self.client, &self.queue).await.map_err(as_lost)?;
         let is_own = |row: &Row| row.key == self.key && row.create_revision == self.revision;
         let own = entries.iter().position(is_own).ok_or(Error::Lost)?;
         entries.truncate(own);
@@ -166,23 +164,58 @@ impl QueueEntry {
     }
 }
 
+/// Converts the errors which show that an entry has gone to [`Error::Lost`].
+pub(in crate::client) fn as_lost(error: Error) -> Error {
+    match error {
+        Error::LeaseUnknown | Error::ClusterReplaced { .. } => Error::Lost,
+        other => other,
+    }
+}
+
+/// The head of a queue at one revision.
+#[derive(Debug)]
+pub(in crate::client) struct Head {
+    pub(in crate::client) holder: Option<Row>,
+    revision: Revision,
+    /// It is bound to the history of `revision`.
+    client: Client,
+}
+
+impl Head {
+    pub(in crate::client) fn read<'a>(
+        client: &'a Client,
+        queue: &'a Queue,
+    ) -> Boxed<'a, Result<Head, Error>> {
+        Box::pin(async move {
+            loop {
+                let client = client.unbound().bound();
+                match holder(&client, queue).await {
+                    Err(Error::ClusterReplaced { .. }) => {}
+                    read => {
+                        return read.map(|(holder, revision)| Head { holder, revision, client });
+                    }
+                }
+            }
+        })
+    }
+
+    /// Waits until the queue may have changed.
+    pub(in crate::client) async fn changed(&self, queue: &Queue) {
+        wait_for_change(&self.client, &all_keys(queue), self.revision).await;
+    }
+}
+
 /// Returns the entry at the head of a queue, and the revision at which the queue was read.
-pub(in crate::client) fn holder<'a>(
-    client: &'a Client,
-    name: &'a [u8],
-) -> Boxed<'a, Result<(Option<Row>, Revision), Error>> {
-    Box::pin(async move {
-        let queue = Queue::of(name);
-        let done = client.txn().then(first(&queue)).commit().await?;
-        match done.rows(0).first() {
-            Some(row) if !is_entry(&queue, row) => {}
-            first => return Ok((first.cloned(), done.revision)),
-        }
-        let (entries, at) = entries(client, &queue).await?;
-        let Some(first) = entries.first() else { return Ok((None, at)) };
-        let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
-        Ok((done.rows(0).first().cloned(), at))
-    })
+async fn holder(client: &Client, queue: &Queue) -> Result<(Option<Row>, Revision), Error> {
+    let done = client.txn().then(first(queue)).commit().await?;
+    match done.rows(0).first() {
+        Some(row) if !is_entry(queue, row) => {}
+        first => return Ok((first.cloned(), done.revision)),
+    }
+    let (entries, at) = entries(client, queue).await?;
+    let Some(first) = entries.first() else { return Ok((None, at)) };
+    let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
+    Ok((done.rows(0).first().cloned(), at))
 }
 
 /// Returns all entries in queue order, without values, and the revision at which they were read.
@@ -209,17 +242,13 @@ fn first(queue: &Queue) -> Read {
 }
 
 /// The key range of a queue.
-pub(in crate::client) fn all_keys(queue: &Queue) -> Keys {
+fn all_keys(queue: &Queue) -> Keys {
     range(&*queue.from, &*queue.to)
 }
 
 /// Waits for a change to `keys` after a revision. May return spuriously, so the caller must
 /// recheck.
-pub(in crate::client) fn wait_for_change<'a>(
-    client: &'a Client,
-    keys: &'a Keys,
-    after: Revision,
-) -> Boxed<'a, ()> {
+fn wait_for_change<'a>(client: &'a Client, keys: &'a Keys, after: Revision) -> Boxed<'a, ()> {
     Box::pin(async move {
         let short_timeout = client.with_timeout(client.timeout().min(WATCH_START_TIMEOUT));
         match short_timeout.watch(keys.clone()).since(after + 1).start().await {

@@ -203,6 +203,19 @@ pub enum Error {
         /// Why the scan was interrupted.
         reason: String,
     },
+    /// A watch cannot report the changes that it has missed, and will report no others.
+    #[error("the watch cannot continue: {reason}; read the keys again, and start a new watch")]
+    WatchBroken {
+        /// Why the changes cannot be reported.
+        reason: String,
+    },
+    /// The cluster was replaced while an operation of several steps was in progress. The step that
+    /// failed was not sent to the new cluster.
+    #[error("the cluster was restored or replaced during the operation")]
+    ClusterReplaced {
+        /// Whether the new cluster comes from a restore or a forced recovery.
+        was_restored: bool,
+    },
     /// The client was closed.
     #[error("the client was closed")]
     Closed,

@@ -127,7 +127,7 @@ impl Client {
     /// Starts a scan in key order.
     fn start_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
         Box::pin(async move {
-            let mut source = Source::start(self.clone(), request).await?;
+            let mut source = Source::start(self.bound(), request).await?;
             let rows = std::mem::take(&mut source.rows);
             let end = source.end;
             Ok(ScanStream {
@@ -160,7 +160,8 @@ impl ScanStream {
     ///
     /// # Errors
     /// [`Error::Compacted`] if the scan has to resume at a revision that has been compacted.
-    /// [`Error::ScanBroken`] if no node sends the remaining rows.
+    /// [`Error::ScanBroken`] if no node sends the remaining rows, or the cluster was restored or
+    /// replaced.
     pub async fn next(&mut self) -> Result<Option<Row>, Error> {
         let was_canceled = std::mem::take(&mut self.was_canceled);
         match poll_fn(|context| self.poll_row(context)).await {
@@ -234,6 +235,7 @@ pub(in crate::client) fn broken(reason: &str) -> Error {
 /// The state of a resumable scan.
 #[derive(Debug)]
 struct Source {
+    /// It is bound to the history of `revision`.
     client: Client,
     /// The most recent request, whose range is narrowed each time the scan resumes.
     request: ScanRequest,
@@ -382,6 +384,9 @@ impl Source {
                     return Err(broken(&format!("the node has not caught up: {reason}")));
                 }
                 Err(Error::Invalid { .. }) => self.client.inner.routes.rotate(),
+                Err(error @ Error::ClusterReplaced { .. }) => {
+                    return Err(broken(&error.to_string()));
+                }
                 sent => return sent,
             }
             sleep(backoff.next()).await;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
+use crate::client::connections::history::Binding;
 use crate::lock::Mutex;
 use crate::proto::command::SessionId;
 use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
@@ -21,13 +22,15 @@ use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
 pub(in crate::client) struct Session {
     /// The session ID, assigned by the cluster.
     pub(in crate::client) id: SessionId,
+    /// The history in which the ID is this session's. In another, it may be any client's.
+    pub(in crate::client) binding: Binding,
     window: Mutex<Window>,
     advanced: Notify,
 }
 
 impl Session {
-    pub(in crate::client) fn new(id: SessionId) -> Session {
-        Session { id, window: Mutex::new(Window::default()), advanced: Notify::new() }
+    pub(in crate::client) fn new(id: SessionId, binding: Binding) -> Session {
+        Session { id, binding, window: Mutex::new(Window::default()), advanced: Notify::new() }
     }
 
     /// Allocates the next sequence number, waiting while the window is full. The number is pending
@@ -116,7 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_reported_bound_is_the_lowest_pending_number() {
-        let session = Arc::new(Session::new(SessionId(9)));
+        let session = Arc::new(Session::new(SessionId(9), Binding::default()));
         let one = session.take().await;
         let two = session.take().await;
         let three = session.take().await;
@@ -129,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stuck_write_blocks_the_window_even_if_later_ones_complete() {
-        let session = Arc::new(Session::new(SessionId(9)));
+        let session = Arc::new(Session::new(SessionId(9), Binding::default()));
         let stuck = session.take().await;
         for _ in 1..SESSION_IN_FLIGHT_MAX {
             drop(session.take().await);

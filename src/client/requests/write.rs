@@ -1,9 +1,9 @@
 //! Writes to keys, and the sessions and sequence numbers that apply every write exactly once.
 //!
 //! Each sequence number identifies one operation. A write is retried under a new session only if it
-//! was definitely not applied under the old one: the cluster rejected the session as unknown, and
-//! no earlier attempt has an unknown outcome. Otherwise the caller gets [`Error::Unknown`] (Raft
-//! thesis 6.3).
+//! was definitely not applied under the old one: the cluster rejected the session as unknown or
+//! was replaced, and no earlier attempt has an unknown outcome. Otherwise the caller gets
+//! [`Error::Unknown`] (Raft thesis 6.3).
 //!
 //! A client's first write uses a random ID instead of a session, so a client that writes only once
 //! costs one log entry and one round trip.
@@ -18,6 +18,7 @@ use tracing::{Instrument, debug_span};
 
 use super::session::{Seq, Session};
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::history::Binding;
 use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request, random_u64};
 use crate::client::data::rows::{Row, Value};
@@ -160,7 +161,7 @@ impl Client {
         let encode = |body: &mut Vec<u8>| {
             crate::proto::encode(&Command::WriteOnce { id, since_index, op: op.clone() }, body);
         };
-        let done = self.send_command(write.kind, write.bytes, &encode, attempts).await?;
+        let done = self.send_command(write.kind, write.bytes, &encode, None, attempts).await?;
         let needs_session =
             matches!(done, Response::Outcome(Outcome::SessionUnknown | Outcome::SessionFull));
         Ok((!needs_session || attempts.unresolved).then_some(done))
@@ -182,10 +183,14 @@ impl Client {
             };
             crate::proto::encode(&command, body);
         };
+        let session = Some(&seq.session.binding);
         loop {
-            match self.send_command(write.kind, write.bytes, &encode, attempts).await? {
-                Response::Outcome(Outcome::SessionFull) => sleep(SESSION_FULL_WAIT).await,
-                done => return Ok(done),
+            match self.send_command(write.kind, write.bytes, &encode, session, attempts).await {
+                Ok(Response::Outcome(Outcome::SessionFull)) => sleep(SESSION_FULL_WAIT).await,
+                Err(Error::ClusterReplaced { .. }) => {
+                    return Ok(Response::Outcome(Outcome::SessionUnknown));
+                }
+                done => return done,
             }
         }
     }
@@ -196,9 +201,11 @@ impl Client {
         kind: FrameKind,
         bytes: usize,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
+        session: Option<&Binding>,
         attempts: &mut Attempts,
     ) -> Result<Response, Error> {
-        let request = Request { kind, to: Target::Leader, bytes, encode };
+        let bindings = [self.binding.as_deref(), session];
+        let request = Request { kind, to: Target::Leader, bytes, encode, bindings };
         let response = retry::send_with_retry(&self.inner.routes, &request, attempts).await?;
         match response.first {
             done @ (Response::Outcome(_) | Response::Transacted(_)) => Ok(done),
@@ -223,8 +230,14 @@ impl Client {
             // An unknown outcome of opening the session does not make the write's outcome unknown.
             let mut opening = Attempts::default();
             let encode = |body: &mut Vec<u8>| crate::proto::encode(&Command::OpenSession, body);
-            match self.send_command(FrameKind::Write, 0, &encode, &mut opening).await? {
-                Response::Outcome(Outcome::SessionOpened(id)) => Ok(Arc::new(Session::new(id))),
+            let binding = Binding::default();
+            match self
+                .send_command(FrameKind::Write, 0, &encode, Some(&binding), &mut opening)
+                .await?
+            {
+                Response::Outcome(Outcome::SessionOpened(id)) => {
+                    Ok(Arc::new(Session::new(id, binding)))
+                }
                 _ => Err(unexpected(self.leader().unwrap_or(0), "a request to open a session")),
             }
         };
@@ -245,12 +258,15 @@ impl Client {
     /// Closes the session, on a best-effort basis. Otherwise it expires after an idle hour.
     pub(in crate::client) async fn close_session(&self) {
         let cell = std::mem::take(&mut *self.inner.session.lock());
-        let Some(id) = cell.get().map(|session| session.id) else { return };
+        let Some(session) = cell.get() else { return };
+        let id = session.id;
         let encode =
             move |body: &mut Vec<u8>| crate::proto::encode(&Command::CloseSession(id), body);
         let mut attempts = Attempts::default();
         // Ignore errors: the session is either already closed or will expire.
-        let _ = self.send_command(FrameKind::Write, 0, &encode, &mut attempts).await;
+        let _ = self
+            .send_command(FrameKind::Write, 0, &encode, Some(&session.binding), &mut attempts)
+            .await;
     }
 
     /// The session of this client's writes, if one is open.
@@ -531,13 +547,18 @@ impl<'a> Write<'a> {
             check_key(&self.key)?;
             let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
             if !txn.conditions.is_empty() {
-                txn = txn.otherwise(key(self.key).get());
+                txn = txn.otherwise(key(&*self.key).get());
             }
             let (done, leases) = self.client.transact_at(&txn, Target::Leader).await?;
             if done.succeeded {
                 return Ok((done, leases));
             }
-            let found = done.rows(0).first().cloned().map(Value::from);
+            let found = if done.results.is_some() {
+                done.rows(0).first().cloned().map(Value::from)
+            } else {
+                // The value that failed the condition has been compacted, or is too large.
+                self.client.get(&self.key).await?
+            };
             Err(Error::ConditionFailed { found })
         })
     }

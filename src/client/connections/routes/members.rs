@@ -11,10 +11,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Routes;
-use crate::client::connections::connection::Purpose;
+use super::{FOREIGN_CLUSTER, Routes};
+use crate::client::connections::connection::{Link, Purpose};
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::history::History;
 use crate::client::connections::response::Response;
+use crate::proto::client::HelloReply;
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
 use crate::proto::handshake::Hello;
@@ -39,6 +41,26 @@ pub(super) async fn keep_current(routes: Weak<Routes>, is_outdated: Arc<Notify>)
 }
 
 impl Routes {
+    /// The history of a connection's node; `None` if the node has not identified its cluster, or
+    /// the connection has to be replaced.
+    pub(in crate::client) async fn history_of(&self, link: &Link) -> Option<History> {
+        if let Some(history) = link.history.get() {
+            return Some(*history);
+        }
+        let hello = Box::pin(request_hello(link)).await?;
+
+        let mut state = self.state.lock();
+        let Ok(foreign_links) = state.learn(&link.address, &hello) else {
+            link.close(FOREIGN_CLUSTER);
+            return None;
+        };
+        // A switch to this node's cluster discards all connections, including this one.
+        let history = if foreign_links.is_empty() { state.identify(link, &hello) } else { None };
+        drop(state);
+        self.close_foreign(foreign_links);
+        history
+    }
+
     /// Requests the member list from all connected nodes, because any one of them may lag. Returns
     /// early if `is_enough` holds after a response.
     pub(in crate::client) fn refresh_members<'a>(
@@ -53,17 +75,10 @@ impl Routes {
             }
             let mut responses = JoinSet::new();
             for link in links {
-                responses.spawn(async move {
-                    let hello = |body: &mut Vec<u8>| encode(&Hello::OWN, body);
-                    let frame = link
-                        .call(FrameKind::Hello, &hello, Purpose::Once, &mut false)
-                        .await
-                        .ok()?;
-                    Response::from_frame(&frame).ok()
-                });
+                responses.spawn(async move { request_hello(&link).await });
             }
             while let Some(response) = responses.join_next().await {
-                let Ok(Some(Response::Hello(hello))) = response else { continue };
+                let Ok(Some(hello)) = response else { continue };
                 let foreign_links = self.state.lock().learn("", &hello);
                 self.close_foreign(foreign_links.unwrap_or_default());
                 if is_enough() {
@@ -72,5 +87,14 @@ impl Routes {
             }
         };
         Box::pin(async move { timeout(TIMEOUT, refresh).await.unwrap_or_default() })
+    }
+}
+
+async fn request_hello(link: &Link) -> Option<HelloReply> {
+    let hello = |body: &mut Vec<u8>| encode(&Hello::OWN, body);
+    let frame = link.call(FrameKind::Hello, &hello, Purpose::Once, &mut false).await.ok()?;
+    match Response::from_frame(&frame) {
+        Ok(Response::Hello(hello)) => Some(*hello),
+        _ => None,
     }
 }
