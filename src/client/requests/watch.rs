@@ -18,60 +18,68 @@
 //! A [`WatchStream`] reports each change exactly once, in revision order. If a connection or a node
 //! is lost, the watch resumes on another node, retrying indefinitely. Changes are missed only if
 //! they are compacted before the caller reads them. The caller then gets [`Error::Compacted`] and,
-//! with [`Watch::fill_gaps`], the net effect of the missed changes.
+//! with [`Watch::fill_gaps`], the net effect of the missed changes. A watch never resumes in a
+//! cluster whose revisions mean something else: it fills that gap too, or fails.
 //!
-//! `source` tracks progress and handles failover. `resync` computes the net effect of a gap.
+//! `state` makes the decisions, with the help of `known_keys`, and `source` performs its requests.
+//! `backlog` holds the changes until the caller takes them.
 
-mod resync;
+mod backlog;
+mod known_keys;
 mod source;
+mod state;
+#[cfg(test)]
+mod tests;
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 
+use self::backlog::Backlog;
 use self::source::Source;
+use self::state::{Event, WatchState};
 use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
 use crate::client::data::rows::Change;
 use crate::client::{ChangeKinds, Client, Error, Keys, Revision};
-
-/// The size above which a revision is returned in batches. Transactions are much smaller.
-const REVISION_BYTES_MAX: usize = 64 << 20;
 
 /// A watch builder, created by [`Client::watch`].
 #[derive(Clone, Debug)]
 #[must_use = "a watch does nothing until `start` is called"]
 pub struct Watch {
     client: Client,
+    settings: Settings,
+    previous: bool,
+    to: Target,
+    /// Whether to request the author and time of each change.
+    has_stamps: bool,
+}
+
+/// The options that determine which changes a watch reports.
+#[derive(Clone, Debug)]
+struct Settings {
     keys: Keys,
     since: Option<Revision>,
-    previous: bool,
     kinds: ChangeKinds,
-    to: Target,
     /// Whether the watch first reports the current values.
     sends_initial: bool,
     fills_gaps: bool,
-    /// Whether to request the author and time of each change.
-    has_stamps: bool,
 }
 
 impl Client {
     /// Watches a key or a range of keys: set any options, then call [`Watch::start`].
     pub fn watch(&self, keys: impl Into<Keys>) -> Watch {
-        Watch {
-            client: self.clone(),
+        let settings = Settings {
             keys: keys.into(),
             since: None,
-            previous: false,
             kinds: ChangeKinds::All,
-            to: Target::Leader,
             sends_initial: false,
             fills_gaps: false,
-            has_stamps: false,
-        }
+        };
+        let client = self.clone();
+        Watch { client, settings, previous: false, to: Target::Leader, has_stamps: false }
     }
 }
 
@@ -81,7 +89,7 @@ impl Watch {
     /// After a read at revision R, a watch from R + 1 reports exactly what the read did not see.
     pub fn since(mut self, revision: Revision) -> Watch {
         // A new cluster is at revision 1.
-        self.since = Some(revision.max(1));
+        self.settings.since = Some(revision.max(1));
         self
     }
 
@@ -89,9 +97,29 @@ impl Watch {
     /// later changes. A single watched key that does not exist is reported as deleted. Implies
     /// [`Watch::fill_gaps`].
     ///
-    /// All current values are held in memory at once.
+    /// [`WatchStream::revision`] is 0 until the last current value has been returned. All current
+    /// values are held in memory at once.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error, prefix};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let mut cache = std::collections::BTreeMap::new();
+    /// let mut changes = client.watch(prefix("config/")).with_current().start().await?;
+    /// loop {
+    ///     let change = match changes.next().await {
+    ///         // The following changes bring the cache up to date.
+    ///         Err(Error::Compacted { .. }) => continue,
+    ///         change => change?,
+    ///     };
+    ///     match change.now {
+    ///         Some(row) => cache.insert(change.key, row.value),
+    ///         None => cache.remove(&change.key),
+    ///     };
+    /// }
+    /// # }
+    /// ```
     pub fn with_current(mut self) -> Watch {
-        self.sends_initial = true;
+        self.settings.sends_initial = true;
         self.fill_gaps()
     }
 
@@ -101,14 +129,19 @@ impl Watch {
     ///
     /// - each value that was written during the gap and still existed at the oldest retained
     ///   revision
-    /// - a delete for each key that no longer existed at that revision, if the watch had reported
-    ///   the key before or it is the only watched key
+    /// - a delete for each key that existed before the gap and no longer existed at that revision;
+    ///   a single watched key may be reported as deleted although it did not exist before
     /// - all other values too, if the gap contains a restore, which may have reverted them; these
     ///   changes have the oldest retained revision, and their rows an earlier one
     ///
-    /// The watch then continues with the changes after the oldest retained revision.
+    /// The watch then continues with the changes after the oldest retained revision. If the cluster
+    /// is replaced by another one, the watch reports all its values in the same way.
+    ///
+    /// To find the deletes, a watch on a range reads its keys when it starts, and keeps up to
+    /// 128 MiB of keys in memory. If there are more, or the revision before [`Watch::since`] is not
+    /// readable, a gap results in [`Error::WatchBroken`].
     pub fn fill_gaps(mut self) -> Watch {
-        self.fills_gaps = true;
+        self.settings.fills_gaps = true;
         self
     }
 
@@ -127,7 +160,7 @@ impl Watch {
 
     /// Reports only changes of these kinds.
     pub fn kinds(mut self, kinds: ChangeKinds) -> Watch {
-        self.kinds = kinds;
+        self.settings.kinds = kinds;
         self
     }
 
@@ -144,7 +177,9 @@ impl Watch {
     /// [`Error::Invalid`] for an empty range; otherwise as [`Client::get`]. If the start revision
     /// has been compacted, the first call of [`WatchStream::next`] reports it.
     pub async fn start(self) -> Result<WatchStream, Error> {
-        Ok(WatchStream::new(Source::start(self).await?))
+        let (source, state) = Source::start(self).await?;
+        let reading = reading(source, &state);
+        Ok(WatchStream { state, reading, is_terminated: false })
     }
 }
 
@@ -155,11 +190,9 @@ impl Watch {
 /// All methods are cancel safe: dropping a pending call loses no changes.
 #[derive(Debug)]
 pub struct WatchStream {
-    /// Changes that have been received but not yet returned to the caller.
-    buffered: VecDeque<Change>,
-    /// The first revision whose changes have not all been received.
-    next: Revision,
-    reading: PendingRead<Source, Vec<Change>>,
+    state: WatchState,
+    /// The action that `state` has asked for.
+    reading: PendingRead<Source, Event>,
     /// Whether an error has terminated the `Stream`.
     is_terminated: bool,
 }
@@ -169,24 +202,15 @@ pub struct WatchStream {
 pub struct Revisions(WatchStream);
 
 impl WatchStream {
-    fn new(source: Source) -> WatchStream {
-        let next = source.next();
-        WatchStream {
-            buffered: VecDeque::new(),
-            next,
-            reading: reading(source),
-            is_terminated: false,
-        }
-    }
-
     /// Waits for the next change.
     ///
     /// # Errors
     /// [`Error::Compacted`], once, if changes were missed because they have been compacted; the
-    /// next call resumes from the oldest retained revision. Other errors, such as
-    /// [`Error::Denied`], mean that no node will serve the watch; the next call retries.
+    /// next call resumes from the oldest retained revision. [`Error::WatchBroken`] is permanent.
+    /// Other errors, such as [`Error::Denied`], mean that no node will serve the watch; the next
+    /// call retries.
     pub async fn next(&mut self) -> Result<Change, Error> {
-        poll_fn(|context| self.poll_taking(context, WatchStream::take_change)).await
+        poll_fn(|context| self.poll_taking(context, Backlog::take_change)).await
     }
 
     /// Waits for the next revision that modifies a watched key, and returns all its changes.
@@ -197,7 +221,7 @@ impl WatchStream {
     /// # Errors
     /// As [`WatchStream::next`].
     pub async fn next_revision(&mut self) -> Result<Vec<Change>, Error> {
-        poll_fn(|context| self.poll_taking(context, WatchStream::take_revision)).await
+        poll_fn(|context| self.poll_taking(context, Backlog::take_revision)).await
     }
 
     /// Waits until changes are available or a progress notification has advanced
@@ -206,16 +230,19 @@ impl WatchStream {
     /// # Errors
     /// As [`WatchStream::next`].
     pub async fn progress(&mut self) -> Result<Revision, Error> {
-        if self.buffered.is_empty() {
-            poll_fn(|context| self.poll_read(context)).await?;
+        let before = self.revision();
+        let mut is_notified = false;
+        while !is_notified && self.state.backlog.is_empty() && self.revision() == before {
+            is_notified = poll_fn(|context| self.poll_step(context)).await?;
         }
+        self.state.backlog.take_gap()?;
         Ok(self.revision())
     }
 
-    /// The revision up to which all changes have been returned to the caller.
+    /// The revision up to which all changes have been returned to the caller. It does not advance
+    /// while the current values or the net effect of a gap are being returned.
     pub fn revision(&self) -> Revision {
-        let next = self.buffered.front().map_or(self.next, |change| change.revision);
-        next.saturating_sub(1)
+        self.state.backlog.revision()
     }
 
     /// Converts to a `Stream` of complete revisions; see [`WatchStream::next_revision`].
@@ -227,43 +254,32 @@ impl WatchStream {
     fn poll_taking<T>(
         &mut self,
         context: &mut Context<'_>,
-        take: fn(&mut WatchStream) -> Option<T>,
+        take: fn(&mut Backlog) -> Option<T>,
     ) -> Poll<Result<T, Error>> {
         loop {
-            if let Some(taken) = take(self) {
+            self.state.backlog.take_gap()?;
+            if let Some(taken) = take(&mut self.state.backlog) {
                 return Poll::Ready(Ok(taken));
             }
-            ready!(self.poll_read(context))?;
+            ready!(self.poll_step(context))?;
         }
     }
 
-    fn take_change(&mut self) -> Option<Change> {
-        self.buffered.pop_front()
-    }
-
-    /// Takes the changes of the first buffered revision, once it is complete or too large.
-    fn take_revision(&mut self) -> Option<Vec<Change>> {
-        let revision = self.buffered.front()?.revision;
-        let count = self.buffered.partition_point(|change| change.revision == revision);
-        let is_complete = revision < self.next || count < self.buffered.len();
-        let is_long = || self.buffered.iter().map(bytes).sum::<usize>() >= REVISION_BYTES_MAX;
-        (is_complete || is_long()).then(|| self.buffered.drain(..count).collect())
-    }
-
-    /// Polls for the watch's next batch of changes, or for a progress notification.
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        let (source, read) = ready!(self.reading.poll(context));
-        self.next = source.next();
-        self.reading = reading(source);
-        self.buffered.extend(read?);
-        Poll::Ready(Ok(()))
+    /// Polls the current action, and starts the next. Returns whether changes or a progress
+    /// notification have arrived.
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Error>> {
+        let (source, result) = ready!(self.reading.poll(context));
+        let is_notified = matches!(result, Ok(Event::Changes { .. }));
+        let stepped = result.map(|event| self.state.step(event));
+        self.reading = reading(source, &self.state);
+        Poll::Ready(stepped.map(|()| is_notified))
     }
 
     /// Polls for a `Stream` item. Any error but [`Error::Compacted`] terminates the stream.
     fn poll_item<T>(
         &mut self,
         context: &mut Context<'_>,
-        take: fn(&mut WatchStream) -> Option<T>,
+        take: fn(&mut Backlog) -> Option<T>,
     ) -> Poll<Option<Result<T, Error>>> {
         if self.is_terminated {
             return Poll::Ready(None);
@@ -281,7 +297,7 @@ impl Stream for WatchStream {
     type Item = Result<Change, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_item(context, WatchStream::take_change)
+        self.get_mut().poll_item(context, Backlog::take_change)
     }
 }
 
@@ -290,20 +306,18 @@ impl Stream for Revisions {
     type Item = Result<Vec<Change>, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().0.poll_item(context, WatchStream::take_revision)
+        self.get_mut().0.poll_item(context, Backlog::take_revision)
     }
 }
 
-/// Wraps the next [`Source::read`] in a cancel-safe future.
-fn reading(mut source: Source) -> PendingRead<Source, Vec<Change>> {
+/// Wraps the next action in a cancel-safe future.
+fn reading(mut source: Source, state: &WatchState) -> PendingRead<Source, Event> {
+    let action = state.action();
     PendingRead::new(async move {
-        let read = source.read().await;
-        (source, read)
+        let event = match action {
+            Ok(action) => source.perform(action).await,
+            Err(error) => Err(error),
+        };
+        (source, event)
     })
-}
-
-/// A lower estimate of the memory that a change uses.
-fn bytes(change: &Change) -> usize {
-    let rows = [&change.now, &change.before].into_iter().flatten();
-    size_of::<Change>() + change.key.len() + rows.map(|row| row.value.len()).sum::<usize>()
 }

@@ -1,7 +1,11 @@
-//! Tests with endpoints that belong to two clusters with the same CA.
+//! Tests with two clusters that have the same CA: side by side, and one after the other.
 
-use super::fake::{Act, Cluster};
-use crate::client::{Client, Error, Options};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::fake::{Act, Cluster, LONG_TIMEOUT};
+use crate::client::{Client, Error, Options, ScanRequest, prefix};
 
 /// Options with these nodes as endpoints.
 fn options(cluster: &Cluster, nodes: &[usize]) -> Options {
@@ -55,8 +59,82 @@ async fn a_cluster_that_replaces_the_old_one_is_used() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
-    cluster.with(|shared| shared.standalone = Some(1));
-    cluster.act(1, [Act::Drop]);
+    replace(&cluster, &client).await;
     client.put("key", "new").await.unwrap();
     assert_eq!(&client.get("key").await.unwrap().unwrap().bytes[..], b"new");
+}
+
+/// Gives the only node another cluster's identity, and lets the client find out. The node keeps its
+/// data, so that it would accept whatever the client remembers.
+#[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
+async fn replace(cluster: &Cluster, client: &Client) {
+    cluster.with(|shared| shared.standalone = Some(1));
+    cluster.act(1, [Act::Drop]);
+    client.get("key").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_session_is_neither_used_nor_closed_in_another_cluster() {
+    for writes_again in [false, true] {
+        let cluster = Cluster::start(1);
+        let client = cluster.client().await;
+        client.put("key", "without a session").await.unwrap();
+        client.put("key", "in a session").await.unwrap();
+        let old = client.session().unwrap();
+
+        replace(&cluster, &client).await;
+        if writes_again {
+            client.put("key", "new").await.unwrap();
+            assert_ne!(cluster.with(|shared| shared.writes.last().unwrap().1), old);
+        }
+        client.close().await;
+        assert_eq!(cluster.with(|shared| shared.sessions.clone()), [old]);
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_the_replaced_cluster_may_have_applied_has_an_unknown_outcome() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    client.put("key", "without a session").await.unwrap();
+    client.put("key", "in a session").await.unwrap();
+
+    cluster.with(|shared| shared.standalone = Some(1));
+    cluster.act(1, [Act::ApplyAndDrop]);
+    assert_eq!(client.put("key", "unresolved").await, Err(Error::Unknown));
+    client.put("key", "new").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lease_is_lost_in_another_cluster() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    let lease = client.lease(Duration::from_secs(2)).await.unwrap();
+    replace(&cluster, &client).await;
+    timeout(LONG_TIMEOUT, lease.lost()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_watch_does_not_resume_in_another_cluster() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    let mut changes = client.watch(prefix("")).start().await.unwrap();
+    replace(&cluster, &client).await;
+    cluster.with(|shared| shared.history.changes = vec![(2, "foreign".to_owned())]);
+    for _ in 0..2 {
+        assert!(matches!(changes.next().await, Err(Error::WatchBroken { .. })));
+    }
+}
+
+#[tokio::test]
+async fn a_scan_does_not_resume_in_another_cluster() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    for number in 0..100 {
+        client.put(format!("{number:02}"), "value").await.unwrap();
+    }
+    cluster.with(|shared| shared.pages_max = Some(1));
+    let mut rows = client.scan(ScanRequest::default()).await.unwrap();
+    replace(&cluster, &client).await;
+    assert!(matches!(rows.finish().await, Err(Error::ScanBroken { .. })));
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
-use quicraft::client::{Client, Error, ScanRequest, prefix};
+use quicraft::client::{ChangeKinds, Client, Error, ScanRequest, prefix};
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {
@@ -121,8 +121,12 @@ async fn a_watch_reports_older_values_only_if_it_has_missed_a_restore(mode: Boot
     client.compact(client.put("other", "").await.unwrap()).await.unwrap();
     let last = client.put("w/last", "").await.unwrap();
     let keys_since = async |revision| {
-        let mut watch =
-            client.watch(prefix("w/")).since(revision).fill_gaps().start().await.unwrap();
+        let watch = client.watch(prefix("w/")).since(revision).fill_gaps();
+        // The keys at a compacted revision are unknown, and so are their deletes.
+        let mut all = watch.clone().start().await.unwrap();
+        assert!(matches!(all.next().await, Err(Error::WatchBroken { .. })));
+
+        let mut watch = watch.kinds(ChangeKinds::Puts).start().await.unwrap();
         assert!(matches!(watch.next().await, Err(Error::Compacted { .. })));
         let mut keys = Vec::new();
         loop {

@@ -10,6 +10,7 @@ mod leases;
 mod lock_commands;
 mod lock_queues;
 mod paging;
+mod replaced_clusters;
 mod sessions;
 pub(crate) mod watch;
 mod watch_streams;
