@@ -33,6 +33,9 @@ struct State {
     changes_left: Option<u64>,
     /// The number of reads that succeed before simulated file descriptor exhaustion.
     reads_left: Option<u64>,
+    reads: u64,
+    /// Whether files can be read without waiting for the device.
+    has_page_cache: bool,
 }
 
 impl State {
@@ -53,6 +56,7 @@ impl State {
     /// Counts a read of a file or directory, and fails with EMFILE once `reads_left` is used up.
     fn count_read(&mut self, op: &'static str, path: &Path) -> Result<()> {
         let error = || Error::from_io(op, path, io::Error::from_raw_os_error(libc::EMFILE));
+        self.reads += 1;
         if count_down(&mut self.reads_left) { Ok(()) } else { Err(error()) }
     }
 
@@ -235,6 +239,11 @@ impl File for MemFile {
         Ok(())
     }
 
+    fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let has_page_cache = lock(&self.state).has_page_cache;
+        has_page_cache && File::read_at(self, offset, buffer).is_ok()
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         let mut state = lock(&self.state);
         state.change(&self.path)?;
@@ -400,6 +409,16 @@ impl MemDisk {
     /// The number of file fsyncs so far, excluding directory fsyncs.
     pub fn syncs(&self) -> u64 {
         self.lock_state().syncs
+    }
+
+    /// The number of reads of files and directories so far.
+    pub fn reads(&self) -> u64 {
+        lock(&self.state).reads
+    }
+
+    /// Sets whether files can be read without waiting for the device. By default they cannot.
+    pub fn set_page_cache(&self, has_page_cache: bool) {
+        lock(&self.state).has_page_cache = has_page_cache;
     }
 
     /// The total size of all files.

@@ -15,7 +15,7 @@ use super::{ClientIdentity, Node, ReadView, Responder, Response, Responses};
 use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, ReadId};
-use crate::store::ClusterMetadata;
+use crate::store::{ClusterMetadata, ReadCache};
 
 /// A linearizable read that waits for its read index to be confirmed and applied.
 #[derive(Debug)]
@@ -104,6 +104,10 @@ impl Node {
     /// A read view of the currently applied state.
     pub fn read_view(&self) -> ReadView {
         ReadView::of(&self.store)
+    }
+
+    pub fn read_cache(&self) -> &Arc<ReadCache> {
+        self.store.read_cache()
     }
 
     /// The etcd users and roles.

@@ -33,6 +33,7 @@ pub struct Stats {
     pub transient_bytes: u64,
     /// How much larger the store would be without compression, and with its live values in memory.
     pub saved_bytes: u64,
+    pub read_cache_bytes: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
     pub store_available_bytes: StoredBytes,
     /// An upper bound on how much of its history the store has space to write again.
@@ -80,6 +81,7 @@ impl Node {
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: usage.store.cheap_superseded,
+            read_cache_bytes: self.store.read_cache().bytes(),
             transient_bytes: self.store.unevicted_bytes() + self.store.retired_bytes(),
             saved_bytes: self.store.saved_bytes()
                 + self.store.uncached_bytes().saturating_sub(usage.store.known_garbage),

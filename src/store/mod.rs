@@ -54,6 +54,7 @@ pub use self::keys::extents::ValueBytes;
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
 pub use self::keys::read_ahead::{LoadedValues, ReadAhead};
+pub use self::keys::read_cache::ReadCache;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 pub use self::keys::scratch::Scratch;
 use self::keys::shard_writer::ShardWriter;

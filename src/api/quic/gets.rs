@@ -131,7 +131,7 @@ impl Gets {
             values.extend(found.map(|found| found.value).inspect(|value| bytes += value.len()));
             next += 1;
         }
-        self.file_reads = ReadAhead::of(values.into_iter());
+        self.file_reads = Some(ReadAhead::plan(values.into_iter()));
     }
 
     /// Prefetches into the CPU cache the store memory that the remaining gets will read.

@@ -54,7 +54,7 @@ async fn respond(
         let mut stamps = reader.stamps(page.iter().map(Change::revision));
         view.metadata.certificates.resolve_common_names(&mut stamps);
         permit.end().await;
-        let (loaded, _permit) = read_ahead(service, watch::file_reads(&page, false)).await;
+        let (loaded, _permit) = read_ahead(service, watch::start_reads(&page, false)).await;
         let changes = watch::changes(&page, false, &loaded)?;
         if stream.reply(request_id, &Reply::History { changes, stamps }).is_err() {
             break;

@@ -7,10 +7,12 @@ use crate::task;
 /// The permit limits the memory of the values, so drop both before waiting for anything.
 pub(super) async fn read_ahead(
     service: &Service,
-    reads: Option<ReadAhead>,
+    reads: ReadAhead,
 ) -> (LoadedValues, Option<WorkPermit>) {
-    let Some(reads) = reads else { return Default::default() };
+    if reads.is_complete() {
+        return (reads.finish(), None);
+    }
     let permit = service.limits.slow_work.acquire(WorkClass::FileRead).await;
     // Joining the thread fails only while the node is shutting down.
-    task::spawn_blocking(|| (reads.run(), Some(permit))).await.unwrap_or_default()
+    task::spawn_blocking(|| (reads.finish(), Some(permit))).await.unwrap_or_default()
 }

@@ -17,7 +17,7 @@ pub(super) fn meta(found: &Versioned<'_>) -> Meta {
 /// Converts a store row to a wire row.
 pub(super) fn row<'a>(
     row: &store::Row<'a>,
-    loaded: &LoadedValues,
+    loaded: &'a LoadedValues,
 ) -> Result<client::Row<'a>, Unreadable> {
     Ok(client::Row {
         key: row.key,
@@ -27,7 +27,7 @@ pub(super) fn row<'a>(
 }
 
 pub(super) fn result<'a>(result: store::StepResult<'a>) -> Result<StepResult<'a>, Unreadable> {
-    let row = |found: &store::Row<'a>| row(found, &LoadedValues::default());
+    let row = |found: &store::Row<'a>| row(found, LoadedValues::NONE);
     let all = |rows: Vec<_>| rows.iter().map(row).collect::<Result<_, _>>();
     Ok(match result {
         store::StepResult::If(holds) => StepResult::If(holds),

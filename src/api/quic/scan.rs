@@ -81,7 +81,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         let rows = page(scan, &ready, at, &mut cursor);
         let is_unresumable =
             rows.last().is_some_and(|it| resume_may_skip(scan, &ready, at, it.key));
-        let reads = ReadAhead::of(rows.iter().map(|row| row.value));
+        let reads = ReadAhead::start(rows.iter().map(|row| row.value));
         let (loaded, _permit) = read_ahead(service, reads).await;
         let rows = match rows.iter().map(|it| rows::row(it, &loaded)).collect::<Result<Vec<_>, _>>()
         {
@@ -170,47 +170,49 @@ fn page<'r>(
         Some(after) => range.from = Bound::Excluded(after),
         None => {}
     }
+
     let mut page = Vec::new();
     let mut bytes = 0;
     let mut scanned = 0;
     let mut found = reader.scan(range, at);
     let mut steps = PAGE_STEPS_MAX;
-    cursor.is_finished = true;
-    loop {
+    let mut last = None;
+    cursor.is_finished = loop {
         let row = match found.next_within(&mut steps) {
             Ok(Some(row)) => row,
-            Ok(None) => break,
+            Ok(None) => break true,
             Err(seen) => {
-                (cursor.after, cursor.is_finished) = (Some(seen.to_vec()), false);
-                break;
+                last = Some(seen);
+                break false;
             }
         };
         if !scan.filter.matches(row.revision.0, row.create_revision.0) {
             // Filtered-out rows count toward the limit on keys visited per page.
-            cursor.after = Some(row.key.to_vec());
+            last = Some(row.key);
             if steps == 0 {
-                cursor.is_finished = false;
-                break;
+                break false;
             }
             continue;
         }
         if cursor.rows >= scan.limit {
             cursor.more = true;
-            break;
+            break true;
         }
         if scanned >= SCAN_PAGE_ROWS_MAX || bytes >= SCAN_PAGE_BYTES {
-            cursor.is_finished = false;
-            break;
+            break false;
         }
+
         cursor.rows += 1;
         scanned += 1;
-        cursor.after = Some(row.key.to_vec());
+        last = Some(row.key);
         let value = if scan.mode == ScanMode::Rows { row.value } else { Value::default() };
         if scan.mode != ScanMode::Count {
             bytes += row.key.len() + value.len() + 16;
             page.push(Row { value, ..row });
         }
-    }
+    };
+
+    cursor.after = last.map(<[u8]>::to_vec);
     page
 }
 

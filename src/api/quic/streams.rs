@@ -285,7 +285,7 @@ impl Stream {
 
     /// Replies to as many gets as there is buffer space for, and defers the rest.
     pub(super) fn read(&self, gets: Gets, view: &ReadView) {
-        self.read_with(gets, view, &LoadedValues::default());
+        self.read_with(gets, view, LoadedValues::NONE);
     }
 
     fn read_with(&self, mut gets: Gets, view: &ReadView, loaded: &LoadedValues) {
@@ -476,12 +476,15 @@ pub(super) async fn send_replies(stream: &Stream) {
             biased;
             () = stream.mailbox.notifier().notified() => {}
             _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => {
-                let (loaded, _permit) = read_ahead(&stream.service, stream.take_file_reads()).await;
+                let (loaded, _permit) = match stream.take_file_reads() {
+                    Some(reads) => read_ahead(&stream.service, reads).await,
+                    None => Default::default(),
+                };
                 stream.read_deferred(&loaded);
             }
         }
         if stream.writer.is_closed() && stream.has_deferred() {
-            stream.read_deferred(&LoadedValues::default());
+            stream.read_deferred(LoadedValues::NONE);
         }
         stream.mailbox.take(&mut mail);
         if !mail.is_empty() {

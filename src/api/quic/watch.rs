@@ -55,14 +55,14 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
         {
             let view = service.read_changes()?;
             let batch = subscription.next_batch(&stream.caller, &view)?;
-            let reads = file_reads(&batch.changes, previous);
-            let (loaded, _read_permit) = match permit.take_if(|_| reads.is_some()) {
+            let reads = start_reads(&batch.changes, previous);
+            let (loaded, _read_permit) = match permit.take_if(|_| !reads.is_complete()) {
                 Some(permit) => {
                     // Other watches must not wait for the disk.
                     permit.end().await;
                     Box::pin(read_ahead(service, reads)).await
                 }
-                None => Default::default(),
+                None => (reads.finish(), None),
             };
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
@@ -115,7 +115,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
 fn changes_reply<'a>(
     batch: &ChangeBatch<'a>,
     previous: bool,
-    loaded: &LoadedValues,
+    loaded: &'a LoadedValues,
     stamps: Option<&Reader>,
 ) -> Result<Reply<'a>, Unreadable> {
     let changes = changes(&batch.changes, previous, loaded)?;
@@ -125,18 +125,18 @@ fn changes_reply<'a>(
     Ok(Reply::StampedChanges { until, fragment, changes, stamps })
 }
 
-/// The file reads that [`changes`] needs.
-pub(super) fn file_reads(all: &[store::Change<'_>], previous: bool) -> Option<ReadAhead> {
+/// Starts the reads that [`changes`] needs.
+pub(super) fn start_reads(all: &[store::Change<'_>], previous: bool) -> ReadAhead {
     let versions =
         all.iter().flat_map(|it| [it.value(), previous.then(|| it.prev_value()).flatten()]);
-    ReadAhead::of(versions.flatten().map(|version| version.value))
+    ReadAhead::start(versions.flatten().map(|version| version.value))
 }
 
 /// Converts changes to their wire type, with the previous values if `previous` is set.
 pub(super) fn changes<'a>(
     all: &[store::Change<'a>],
     previous: bool,
-    loaded: &LoadedValues,
+    loaded: &'a LoadedValues,
 ) -> Result<Vec<Change<'a>>, Unreadable> {
     all.iter().map(|found| change(found, previous, loaded)).collect()
 }
@@ -144,7 +144,7 @@ pub(super) fn changes<'a>(
 fn change<'a>(
     change: &store::Change<'a>,
     previous: bool,
-    loaded: &LoadedValues,
+    loaded: &'a LoadedValues,
 ) -> Result<Change<'a>, Unreadable> {
     let key = change.key();
     let row = |found: store::Versioned<'a>| {

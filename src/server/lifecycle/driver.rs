@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::batching::{Batching, Writes};
 use super::former_cluster::ElectionDelay;
 use super::notices::Notices;
+use super::read_cache::ReadCacheLimit;
 use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
 use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output, Responses};
@@ -56,6 +57,7 @@ pub(crate) struct Driver {
     pub(super) election_delay: ElectionDelay,
     pub(crate) first_member: FirstMemberProbe,
     pub(crate) notices: Notices,
+    pub(super) read_cache: ReadCacheLimit,
     pub(crate) timing: Timing,
     pub(crate) syncs: LogSyncs,
     pub(crate) causes: SustainedCauses,
@@ -240,7 +242,7 @@ impl Driver {
         for (responder, response) in responses {
             output.responses.push(responder, response);
         }
-        self.publish(&mut output.responses);
+        self.publish(&mut output.responses, input.clock_ms);
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.value_repair.maybe_start(&self.node, &self.service, &self.links, started_ns);
@@ -323,13 +325,14 @@ impl Driver {
 
     /// Publishes the node's status and read view for other tasks, then sends the turn's responses,
     /// and then wakes the watches.
-    fn publish(&mut self, responses: &mut Responses) {
+    fn publish(&mut self, responses: &mut Responses, clock_ms: u64) {
         self.node.refresh(&mut self.status);
         let applied_index = self.status.applied_index;
         let view = self.node.read_view();
         let numbers = self.node.stats();
         let store_bytes = self.status.store_bytes + numbers.transient_bytes;
         self.service.limits.accounts.etcd.set_store_bytes(store_bytes);
+        self.read_cache.update(self.node.read_cache(), &self.service, store_bytes, clock_ms);
         self.service.compressor.use_newest(view.reader.dictionaries());
         self.service.access_rules.set_leader(self.status.leader == Some(self.status.node_id));
 

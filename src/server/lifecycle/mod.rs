@@ -10,6 +10,7 @@ pub(super) mod driver;
 mod former_cluster;
 pub(super) mod new_service;
 pub(super) mod notices;
+mod read_cache;
 pub(super) mod repair;
 pub(super) mod replacement;
 pub(super) mod run;

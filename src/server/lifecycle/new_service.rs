@@ -124,5 +124,6 @@ fn limits(settings: &Settings, gates: Gates, store_bytes: u64) -> Limits {
         txn_operations_max: settings.txn_operations_max,
         store_bytes_max: settings.store_bytes_max,
         quota_bytes: settings.quota_bytes,
+        incoming_snapshots: crate::quic::Meter::new(usize::MAX),
     }
 }

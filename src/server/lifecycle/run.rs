@@ -309,6 +309,7 @@ fn driver(
         first_member: Default::default(),
         value_repair: ValueRepair::new(cluster),
         notices: Notices::new(settings, started, last),
+        read_cache: Default::default(),
         timing,
         syncs: LogSyncs::default(),
         causes: SustainedCauses::new(slow_ns, node::run::clock_ns()),

@@ -27,7 +27,10 @@ pub(super) mod slow_work;
 pub(super) mod tcp;
 pub(super) mod working;
 
+use std::sync::Arc;
+
 use crate::proto::size::PlainBytes;
+use crate::quic::Meter;
 use budget::Accounts;
 use ports::Gates;
 use slow_work::SlowWork;
@@ -49,4 +52,16 @@ pub struct Limits {
     pub store_bytes_max: u64,
     /// The limit on the size that the store would have without compression.
     pub quota_bytes: Option<PlainBytes>,
+    /// The size of the snapshots that are being received, and will be loaded next to the store.
+    pub incoming_snapshots: Arc<Meter>,
+}
+
+impl Limits {
+    /// The part of the store's share of the memory that nothing uses or is about to use, while the
+    /// store uses this much.
+    pub(crate) fn unused_store_bytes(&self, store_bytes: u64) -> u64 {
+        let share = self.store_bytes_max.min(self.accounts.etcd.budget.store_bytes());
+        let others = self.accounts.etcd.borrowed_bytes() + self.incoming_snapshots.bytes();
+        share.saturating_sub(store_bytes + others as u64)
+    }
 }

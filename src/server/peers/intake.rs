@@ -147,6 +147,9 @@ impl Receiver {
         let interrupted = unfinished.take().map(|(transfer, _)| transfer);
         let bytes = header.bytes;
         let _long = (bytes > LONG_TRANSFER_BYTES).then(|| service.activity.start_long_transfer());
+        // The size comes from the peer, and no store is larger than its limit.
+        let memory_bytes = bytes.min(service.limits.store_bytes_max) as usize;
+        let _incoming = service.limits.incoming_snapshots.track(memory_bytes);
         let (discard, offer, target) = (self.discard.clone(), header.clone(), dir.clone());
         let status = service.published().status.clone();
         if spawn_blocking(move || discard.is_due(&offer, &status, &target)).await? {

@@ -4,9 +4,11 @@
 //! They do not count against the memory limit, although they are *unevicted*, and still in memory,
 //! until the next snapshot evicts them. The node limits the unevicted values separately.
 
+use std::sync::Arc;
+
 use crate::proto::level;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::{Error, Scratch, Store};
+use crate::store::{Error, ReadCache, Scratch, Store};
 
 impl Store {
     pub fn uncached_bytes(&self) -> u64 {
@@ -38,6 +40,11 @@ impl Store {
     /// The size of the values that are only in files.
     pub fn evicted_bytes(&self) -> u64 {
         self.space.evicted_bytes
+    }
+
+    /// The cache of the evicted values. It is not part of any size of the store.
+    pub fn read_cache(&self) -> &Arc<ReadCache> {
+        &self.space.read_cache
     }
 
     /// Whether a file of evicted values was found corrupt.

@@ -6,7 +6,7 @@
 //! keeps.
 //!
 //! An extent starts in memory. A snapshot that has written it may *evict* it, after which its
-//! values are read from that file.
+//! values are read from that file, or from the `read_cache`.
 //!
 //! # Invariants
 //!
@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
+use super::read_cache::{CACHED_READ_BYTES_MAX, CacheSlot, Lookup, ReadCache, Wanted};
 use crate::lock::Mutex;
 use crate::store::{Error, Unreadable, corruption};
 use crate::task;
@@ -37,8 +38,10 @@ pub(crate) struct ValueAt {
 /// An append-only sequence of long values.
 pub(crate) struct Extent {
     storage: Mutex<Storage>,
-    /// The address at which the extent is or was in memory. It is only used to prefetch.
-    address: usize,
+    /// The address at which the extent or its cached copy is or was. It is only used to prefetch.
+    address: AtomicUsize,
+    /// Set once the extent's store has noticed its eviction.
+    cache: OnceLock<Arc<CacheSlot>>,
     /// The length of the fully written prefix of the extent.
     used: AtomicUsize,
     /// Whether the extent is sealed, and a completed snapshot has its file.
@@ -57,8 +60,13 @@ enum Storage {
 
 /// The file of an evicted extent. Its methods return only verified bytes.
 pub(crate) trait ExtentFile: Send + Sync {
-    /// Reads a range if that does not have to wait for the device.
-    fn read_cached(&self, _range: Range<usize>) -> Option<Vec<u8>> {
+    /// Reads a range if that does not have to wait for the device. It takes one system call less
+    /// with the result of [`ExtentFile::checksums`].
+    fn read_cached(&self, _range: Range<usize>, _checksums: Option<&[u8]>) -> Option<Vec<u8>> {
+        None
+    }
+    /// Reads the checksums of the whole file, if that does not have to wait for the device.
+    fn checksums(&self) -> Option<Vec<u8>> {
         None
     }
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
@@ -143,6 +151,19 @@ impl<'a> ValueBytes<'a> {
         ValueBytes(Buffer::Slice(bytes.into()))
     }
 
+    /// The same bytes, without borrowing from anything.
+    pub(super) fn into_owned(self) -> ValueBytes<'static> {
+        match self.0 {
+            Buffer::Slice(bytes) => ValueBytes::of(bytes.into_owned()),
+            Buffer::Extent(map, range) => ValueBytes(Buffer::Extent(map, range)),
+        }
+    }
+
+    /// The memory that was allocated for these bytes.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        if let Buffer::Slice(Cow::Owned(bytes)) = &self.0 { bytes.capacity() } else { 0 }
+    }
+
     pub fn into_cow(self) -> Cow<'a, [u8]> {
         match self.0 {
             Buffer::Slice(bytes) => bytes,
@@ -193,8 +214,10 @@ impl Extent {
     }
 
     fn of(storage: Storage, used: usize) -> Arc<Extent> {
+        let address = if let Storage::Memory(map) = &storage { map.as_ptr().addr() } else { 0 };
         Arc::new(Extent {
-            address: if let Storage::Memory(map) = &storage { map.as_ptr().addr() } else { 0 },
+            address: AtomicUsize::new(address),
+            cache: OnceLock::new(),
             storage: Mutex::new(storage),
             used: AtomicUsize::new(used),
             is_written: AtomicBool::new(false),
@@ -255,16 +278,49 @@ impl Extent {
         self.replacements.get_or_init(Mutex::default).lock().insert(offset, value.to_vec());
     }
 
-    /// Reads a range if that does not have to wait for the device.
-    #[inline]
-    pub(crate) fn read_cached(&self, range: Range<usize>) -> Option<ValueBytes<'static>> {
-        self.read_or_file(range).ok()
+    /// Lets `cache` keep the values that are read from the extent's file.
+    pub(crate) fn use_cache(&self, cache: &Arc<ReadCache>) {
+        if self.cache.get().is_none() && self.is_evicted() {
+            self.cache.get_or_init(|| cache.slot(self.len()));
+        }
     }
 
+    /// Reads values for a client, if that does not have to wait for the device.
     #[inline]
+    pub(crate) fn try_read_values(&self, range: Range<usize>) -> Option<ValueBytes<'static>> {
+        match self.memory_or_file(&range) {
+            Ok(bytes) => Some(bytes),
+            Err(file) => self.try_read_evicted(&*file, range).map(ValueBytes::of),
+        }
+    }
+
+    /// Reads values for a client.
+    #[inline]
+    pub(crate) fn read_values(
+        &self,
+        range: Range<usize>,
+    ) -> Result<ValueBytes<'static>, Unreadable> {
+        let file = match self.memory_or_file(&range) {
+            Ok(bytes) => return Ok(bytes),
+            Err(file) => file,
+        };
+        if let Some(bytes) = self.try_read_evicted(&*file, range.clone()) {
+            return Ok(ValueBytes::of(bytes));
+        }
+
+        task::block_on_io(|| {
+            let bytes = self.read_file(&*file, range.clone())?;
+            self.maybe_cache(&*file, &range, |pages| file.read(pages).ok());
+            Ok(ValueBytes::of(bytes))
+        })
+    }
+
+    /// Reads a range for a snapshot, a compaction or a repair, which bypass the read cache.
     pub(crate) fn read(&self, range: Range<usize>) -> Result<ValueBytes<'static>, Unreadable> {
-        self.read_or_file(range.clone())
-            .or_else(|file| task::block_on_io(|| self.read_file(&*file, range)).map(ValueBytes::of))
+        self.memory_or_file(&range).or_else(|file| match file.read_cached(range.clone(), None) {
+            Some(bytes) => Ok(ValueBytes::of(bytes)),
+            None => task::block_on_io(|| self.read_file(&*file, range)).map(ValueBytes::of),
+        })
     }
 
     /// Starts reading a range into the page cache, if the extent has been evicted.
@@ -275,16 +331,60 @@ impl Extent {
         }
     }
 
+    /// The range if the extent is in memory, and otherwise the extent's file.
     #[inline]
-    fn read_or_file(
+    fn memory_or_file(
         &self,
-        range: Range<usize>,
+        range: &Range<usize>,
     ) -> Result<ValueBytes<'static>, Arc<dyn ExtentFile>> {
         assert!(range.start <= range.end && range.end <= self.len(), "no value at {range:?}");
         let storage = self.storage.lock().clone();
         match storage {
-            Storage::Memory(map) => Ok(ValueBytes(Buffer::Extent(map, range))),
-            Storage::File(file) => file.read_cached(range).map(ValueBytes::of).ok_or(file),
+            Storage::Memory(map) => Ok(ValueBytes(Buffer::Extent(map, range.clone()))),
+            Storage::File(file) => Err(file),
+        }
+    }
+
+    fn cache_for(&self, range: &Range<usize>) -> Option<&CacheSlot> {
+        let slot = self.cache.get()?;
+        (range.len() <= CACHED_READ_BYTES_MAX).then_some(slot)
+    }
+
+    fn try_read_evicted(&self, file: &dyn ExtentFile, range: Range<usize>) -> Option<Vec<u8>> {
+        let checksums = match self.cache_for(&range).map(|slot| slot.get(&range)) {
+            Some(Lookup::Hit(bytes)) => return Some(bytes),
+            Some(Lookup::Miss { checksums }) => checksums,
+            None => None,
+        };
+        let checksums = checksums.as_deref();
+
+        let bytes = file.read_cached(range.clone(), checksums)?;
+        self.maybe_cache(file, &range, |pages| file.read_cached(pages, checksums));
+        Some(bytes)
+    }
+
+    /// Gives the cache what it wants to keep, after `range` has been read from the file.
+    fn maybe_cache(
+        &self,
+        file: &dyn ExtentFile,
+        range: &Range<usize>,
+        read: impl FnOnce(Range<usize>) -> Option<Vec<u8>>,
+    ) {
+        let Some(slot) = self.cache_for(range) else { return };
+        match slot.on_read(range) {
+            Wanted::Nothing => {}
+            Wanted::Checksums => {
+                if let Some(checksums) = file.checksums() {
+                    slot.add_checksums(checksums);
+                }
+            }
+            Wanted::Pages(pages) => {
+                if let Some(contents) = read(pages.clone())
+                    && let Some(address) = slot.add_pages(pages.start, &contents)
+                {
+                    self.address.store(address, Ordering::Relaxed);
+                }
+            }
         }
     }
 
@@ -375,7 +475,7 @@ impl Extents {
 
     /// Prefetches the start of a value into the CPU caches.
     pub(crate) fn prefetch(&self, at: ValueAt, len: usize) {
-        let start = self.of(at).address + at.offset as usize;
+        let start = self.of(at).address.load(Ordering::Relaxed) + at.offset as usize;
         for line in (start..start + len).step_by(LINE_BYTES).take(PREFETCH_LINES) {
             prefetch(std::ptr::without_provenance(line));
         }

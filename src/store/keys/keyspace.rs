@@ -14,6 +14,7 @@ use super::dictionaries::{Dictionaries, DictionarySet};
 use super::divided::DividedExtents;
 use super::extents::{Extent, ExtentRef};
 use super::frozen::FrozenKeys;
+use super::read_cache::ReadCache;
 use super::reader::Reader;
 use super::shard_writer::ShardWriter;
 use super::shards::{Shard, Shards};
@@ -35,6 +36,7 @@ pub(crate) struct Keyspace {
     oldest: Revision,
     /// The author and time of each revision, which must be recorded before it is published.
     pub(crate) stamps: StampWriter,
+    pub(crate) read_cache: Arc<ReadCache>,
     /// The ID of the last change.
     last: ChangeId,
     /// The size of all shards.
@@ -75,6 +77,7 @@ impl Keyspace {
             published: Revision(0),
             oldest: retained_from,
             stamps,
+            read_cache: Arc::default(),
             last: ChangeId::default(),
             bytes: 0,
             extent_bytes: 0,
@@ -287,7 +290,12 @@ impl Keyspace {
         })
     }
 
+    /// Updates the sizes, and connects the extents that have been evicted to the read cache.
     pub(crate) fn measure(&mut self) {
+        for extent in self.writers.iter().flat_map(|writer| writer.arena().extents().iter()) {
+            extent.use_cache(&self.read_cache);
+        }
+
         self.extent_bytes = self.sum(|writer| writer.values().bytes());
         self.evicted_bytes = self.extent_bytes_where(Extent::is_evicted);
         self.written_bytes = self.extent_bytes_where(Extent::is_written);

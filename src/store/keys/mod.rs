@@ -11,7 +11,8 @@
 //! last snapshot.
 //! `stamps` holds the author and time of each revision, and `key_history` lists past changes.
 //! `sizes` measures the data and history of each key. `value` decompresses a value with one of the
-//! `dictionaries`.
+//! `dictionaries`. `read_ahead` reads many values together, and `read_cache` keeps evicted values
+//! that are read repeatedly.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -36,6 +37,7 @@ mod offset;
 mod overwritten;
 pub(super) mod prefetch;
 pub(super) mod read_ahead;
+pub(super) mod read_cache;
 pub(super) mod reader;
 pub(super) mod records;
 pub(super) mod scratch;

@@ -87,14 +87,18 @@ impl<'a> Value<'a> {
     /// checksums, so that indicates a bug or faulty memory.
     #[inline]
     pub fn read(&self) -> Result<ValueBytes<'a>, Unreadable> {
-        self.stored().map(|stored| self.decompress(stored))
+        let stored = match self.stored {
+            Stored::Bytes(bytes) => ValueBytes::of(bytes),
+            Stored::InExtent { extent, offset, len } => extent.read_values(range(offset, len))?,
+        };
+        Ok(self.decompress(stored))
     }
 
     /// The plain value, unless reading it would wait for the disk or fail.
     #[inline]
     pub fn read_cached(&self) -> Option<ValueBytes<'a>> {
         let Stored::InExtent { extent, offset, len } = self.stored else { return self.read().ok() };
-        extent.read_cached(range(offset, len)).map(|stored| self.decompress(stored))
+        extent.try_read_values(range(offset, len)).map(|stored| self.decompress(stored))
     }
 
     /// A copy of the plain value, for tests and benchmarks.
@@ -117,7 +121,7 @@ impl<'a> Value<'a> {
         Value { compressed: None, ..*self }
     }
 
-    /// The value as it is stored, which may be compressed.
+    /// The value as it is stored, which may be compressed. This bypasses the read cache.
     #[inline]
     pub(in crate::store) fn stored(&self) -> Result<ValueBytes<'a>, Unreadable> {
         match self.stored {

@@ -20,6 +20,7 @@ mod once;
 mod partial;
 #[cfg(model_check)]
 mod publication;
+mod read_cache;
 mod reference;
 mod repair;
 mod results;

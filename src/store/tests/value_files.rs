@@ -17,7 +17,7 @@ const CACHED: Options = Options { cache_bytes: EXTENT_BYTES as u64, ..OPTIONS };
 const KEYS: u64 = 1000;
 
 /// A store with one snapshot, in which every extent has keys from the whole range.
-fn saved() -> Fixture {
+pub(super) fn saved() -> Fixture {
     let mut fixture = Fixture::of(Client::of(newest(CACHED)));
     (0..KEYS).for_each(|key| fixture.put(key * 37 % KEYS));
     assert!(fixture.client.store.unevicted_bytes() > 0);
@@ -39,13 +39,13 @@ fn restart(fixture: &mut Fixture) {
     fixture.client.store = store;
 }
 
-fn assert_intact(fixture: &Fixture) {
+pub(super) fn assert_intact(fixture: &Fixture) {
     let store = &fixture.client.store;
     assert!(rows(&store.reader(), store.revision()) == fixture.model);
 }
 
 /// The name of an evicted extent's file.
-fn file_name(fixture: &Fixture, number: usize, set: &str) -> String {
+pub(super) fn file_name(fixture: &Fixture, number: usize, set: &str) -> String {
     let extent =
         fixture.client.store.space.writers()[0].arena().extents().iter().nth(number).unwrap();
     assert!(extent.is_evicted());
@@ -107,7 +107,7 @@ fn loaded_values_are_not_read_again() {
     let all = ReadAhead::rows(|| reader.scan(Range::ALL, reader.revision()));
     let all: Vec<_> = all.map(Result::unwrap).collect();
     assert_eq!(all.len(), fixture.model.len());
-    let loaded = ReadAhead::of(all.iter().map(|(row, _)| row.value)).unwrap().run();
+    let loaded = ReadAhead::start(all.iter().map(|(row, _)| row.value)).finish();
     let path = fixture.dir.path().join(file_name(&fixture, 0, "a"));
     fixture.disk.tamper(&path, Vec::clear);
     assert_eq!(fixture.dir.missing_files(), [path]);

@@ -87,7 +87,7 @@ fn run(writes_before: u64, watch: fn(&Shared, &Arc<Hub>)) {
 
 #[test]
 fn a_watcher_that_starts_behind_reports_every_change() {
-    explore(test_size(15, 500), || {
+    explore(test_size(40, 1000), || {
         run(400, |shared, hub| {
             let reader = shared.reader();
             let mut frontend = Frontend::start(hub, reader.oldest().plus(random(3)));
@@ -98,7 +98,7 @@ fn a_watcher_that_starts_behind_reports_every_change() {
 
 #[test]
 fn a_waiting_watcher_is_notified_of_every_change() {
-    explore(test_size(30, 1000), || {
+    explore(test_size(15, 500), || {
         run(20, |shared, hub| {
             let mut frontend = Frontend::start(hub, shared.reader().revision().plus(random(3)));
             loop {

@@ -49,20 +49,31 @@ impl ValueFile {
         if is_complete { Ok(Arc::new(file)) } else { Err(file.corrupt(0, "wrong file length")) }
     }
 
-    /// Reads the blocks of a range and their checksums. Returns `None` if they do not match.
+    /// Reads the blocks of a range, and their checksums unless those of the whole file are `known`.
+    /// Returns `None` if they do not match.
     fn read_with<E>(
         &self,
         range: Range<usize>,
+        known: Option<&[u8]>,
         read: impl Fn(u64, &mut [u8]) -> Result<(), E>,
     ) -> Result<Option<Vec<u8>>, E> {
         let len = self.id.bytes as usize;
         let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
-        let (start, end) = (blocks.start * BLOCK_BYTES, blocks.end * BLOCK_BYTES);
+        let start = blocks.start * BLOCK_BYTES;
+        let end = blocks.end * BLOCK_BYTES;
         let mut buffer = vec![0; blocks.len() * (BLOCK_BYTES + CRC_BYTES)];
         let (contents, checksums) = buffer.split_at_mut(end - start);
+
         // Attempt both reads, because a miss in the page cache starts the I/O.
         let first = read(start as u64, &mut contents[..end.min(len) - start]);
-        first.and(read((len + blocks.start * CRC_BYTES) as u64, checksums))?;
+        match known {
+            Some(all) => {
+                checksums.copy_from_slice(&all[blocks.start * CRC_BYTES..][..checksums.len()])
+            }
+            None => read((len + blocks.start * CRC_BYTES) as u64, checksums)?,
+        }
+        first?;
+
         let mut pairs = contents.as_chunks().0.iter().zip(checksums.chunks(CRC_BYTES));
         let is_valid =
             pairs.all(|(block, stored)| parity::checksum(block, &self.id.hash) == stored);
@@ -89,15 +100,24 @@ impl ValueFile {
 }
 
 impl ExtentFile for ValueFile {
-    fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>> {
+    fn read_cached(&self, range: Range<usize>, checksums: Option<&[u8]>) -> Option<Vec<u8>> {
         self.file.try_with(|file| {
-            self.read_with(range, |at, to| file.read_cached(at, to).then_some(()).ok_or(())).ok()?
+            let read = |at, to: &mut [u8]| file.read_cached(at, to).then_some(()).ok_or(());
+            self.read_with(range, checksums, read).ok()?
         })?
     }
 
+    fn checksums(&self) -> Option<Vec<u8>> {
+        let mut checksums = vec![0; (self.id.bytes as usize).div_ceil(BLOCK_BYTES) * CRC_BYTES];
+        let is_read =
+            self.file.try_with(|file| file.read_cached(self.id.bytes.into(), &mut checksums))?;
+        is_read.then_some(checksums)
+    }
+
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
-        let value =
-            self.file.with(|file| self.read_with(range.clone(), |at, to| file.read_at(at, to)))?;
+        let value = self
+            .file
+            .with(|file| self.read_with(range.clone(), None, |at, to| file.read_at(at, to)))?;
         value.ok_or_else(|| self.corrupt(range.start, "value checksum mismatch"))
     }
 

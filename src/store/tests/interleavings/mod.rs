@@ -12,7 +12,7 @@ pub(crate) use self::writer::{Shared, Writer, random_range};
 use crate::interleave::{self, explore, random};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
-use crate::store::{HistoryCursor, Range, Reader, SizeCursor};
+use crate::store::{HistoryCursor, Range, ReadAhead, Reader, SizeCursor};
 use crate::test_size::test_size;
 
 /// The shard size at which a small store is split.
@@ -123,6 +123,25 @@ fn check_scan(shared: &Shared, reader: &Reader) {
         let rows: Vec<Event> = reader.scan(range, at).map(|row| Event::of_row(&row)).collect();
         assert_eq!(rows, expected, "{range:?} at {at}");
     }
+}
+
+#[test]
+fn merged_reads_match_while_values_are_evicted_cached_and_dropped() {
+    explore(test_size(30, 1000), || run_small(check_read_ahead));
+}
+
+fn check_read_ahead(shared: &Shared, reader: &Reader) {
+    let keys = random_wide_range();
+    let at = random_revision(reader);
+    let rows = || reader.scan(Range::of(&keys), at);
+    let values: Vec<Vec<u8>> = if random(2) == 0 {
+        ReadAhead::rows(rows).map(|read| read.unwrap().1.to_vec()).collect()
+    } else {
+        let loaded = ReadAhead::start(rows().map(|row| row.value)).finish();
+        rows().map(|row| loaded.try_read(row.value).unwrap().unwrap().to_vec()).collect()
+    };
+    let reference = shared.reference();
+    assert!(values.iter().eq(reference.rows(&keys, at).iter().flat_map(|event| &event.value)));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //!
 //! Readers look at the keys under [`PREFIXES`]. Most writes insert a key directly below or above
 //! such a range, where a search ends. The others change keys inside the ranges, also in
-//! transactions across shards. The writer also compacts the history, and replaces shards and
-//! evicts values with the jobs that a node runs in the background.
+//! transactions across shards. The writer also compacts the history, and replaces shards, evicts
+//! values and shrinks the read cache with the jobs that a node runs in the background.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as PlainMutex, MutexGuard};
@@ -25,6 +25,8 @@ use crate::store::{Adoption, CompactedShards, Options, Pace, Range, Reader, Stor
 /// The prefixes that readers look at, each with the end of its range. A prefix is also a key.
 pub(crate) const PREFIXES: [(&str, &str); 3] = [("b/", "b0"), ("e/", "e0"), ("h/", "h0")];
 pub(crate) const ALL_KEYS: KeyRange<'static> = KeyRange { from: b"", to: End::Open };
+
+const CACHE_BYTES_MAX: u64 = 64 << 10;
 
 /// The range of a random one of the [`PREFIXES`].
 pub(crate) fn random_range() -> KeyRange<'static> {
@@ -82,10 +84,13 @@ impl Writer {
             reference: PlainMutex::default(),
             is_finished: AtomicBool::new(false),
         };
+        let disk = MemDisk::new();
+        disk.set_page_cache(random(2) == 0);
+        client.store.read_cache().set_bytes_max(CACHE_BYTES_MAX);
         let mut writer = Writer {
             client,
             shared: Arc::new(shared),
-            dir: dir_on(&MemDisk::new()),
+            dir: dir_on(&disk),
             inserted: 0,
             retained: [3, 40, 1000][random(3) as usize],
             job: None,
@@ -111,6 +116,7 @@ impl Writer {
                 0 => self.compact_history(),
                 1 if self.job.is_none() => self.start_compaction(),
                 2 if self.job.is_none() => self.start_checkpoint(),
+                3 => self.shrink_read_cache(),
                 _ => self.change_keys(),
             }
             if self.job.as_ref().is_some_and(|job| job.is_finished.load(Ordering::Relaxed)) {
@@ -179,6 +185,13 @@ impl Writer {
     fn compact_history(&mut self) {
         let store = &mut self.client.store;
         compact(store, Revision(store.revision().0.saturating_sub(self.retained)));
+    }
+
+    fn shrink_read_cache(&self) {
+        let cache = self.client.store.read_cache();
+        cache.set_bytes_max(CACHE_BYTES_MAX >> random(4));
+        cache.trim();
+        cache.age();
     }
 
     fn start_compaction(&mut self) {
