@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use super::error::Error;
 use super::manifest::{Backup, MANIFEST_BYTES_MAX};
@@ -12,6 +14,7 @@ use super::pack::Input;
 use super::target::{Object, Target};
 use crate::raft::Index;
 use crate::store::snapshot::{self, Header, SnapshotMeta};
+use crate::unix_time::unix_ms;
 
 /// The backups of a timeline.
 #[derive(Debug, Default)]
@@ -27,12 +30,35 @@ pub struct Listing {
     pub(super) newest_index: Index,
 }
 
+/// The entries that should follow the end of an archive.
+#[derive(Debug)]
+pub struct Unarchived {
+    /// The last entry that the archive should have by now.
+    pub due: Option<Index>,
+    /// The entries before the newest backup that the cluster may still be uploading.
+    pub pending: Option<RangeInclusive<Index>>,
+}
+
 impl Listing {
+    /// Judges an archive that ends at `last`. `reported` is the last entry that the cluster has
+    /// archived, if it is known.
+    pub fn unarchived(&self, last: Index, reported: Option<Index>) -> Unarchived {
+        let missing = self.missing_through(last);
+        let age_ms = |backup: &Backup| unix_ms(SystemTime::now()).abs_diff(backup.time_ms);
+        let is_recent = self.backups.last().is_some_and(|it| age_ms(it) < ARCHIVE_DELAY_MS_MAX);
+        if !is_recent || reported > Some(last) {
+            return Unarchived { due: reported.max(missing), pending: None };
+        }
+
+        let first = last.max(self.backups[0].index).next();
+        Unarchived { due: reported, pending: missing.map(|missing| first..=missing) }
+    }
+
     /// The newest backup's index, if that backup shows that writes are missing from an archive that
     /// ends at `last`, because it has more new revisions than there are archived entries. Indexes
     /// alone do not show it: an idle cluster does not archive the entries before a backup, and a
     /// timeline without a parent has no schedule.
-    pub fn missing_through(&self, last: Index) -> Option<Index> {
+    fn missing_through(&self, last: Index) -> Option<Index> {
         let newest = self.backups.last().filter(|newest| newest.parent.is_some())?;
         let base = self.backups.iter().rfind(|it| it.index <= last).or(self.backups.first())?;
         let revisions = newest.revision.0.saturating_sub(base.revision.0);
@@ -256,5 +282,7 @@ fn invalid_header() -> io::Error {
     io::Error::other("its header is corrupt")
 }
 
+/// How long after a backup the archive may take to reach it, including a change of the uploader.
+const ARCHIVE_DELAY_MS_MAX: u64 = 30_000;
 /// The length of a snapshot's footer, which starts with the digest.
 const FOOTER_BYTES: u64 = 24;

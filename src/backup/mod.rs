@@ -38,7 +38,7 @@ mod target;
 mod verification;
 mod withdrawals;
 
-pub use self::catalog::Listing;
+pub use self::catalog::{Listing, Unarchived};
 pub use self::coverage::Scrub;
 pub use self::error::Error;
 pub use self::location::Location;

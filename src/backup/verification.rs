@@ -21,6 +21,8 @@ pub struct Verification {
     pub problems: Vec<Error>,
     /// The gaps that a later intact backup has closed. No new backup would restore their entries.
     pub closed_gaps: Vec<Error>,
+    /// The entries before the newest backup that are not archived yet.
+    pub pending: Option<RangeInclusive<Index>>,
     /// The log entries at which the state can be recovered, in ascending order.
     pub restorable: Vec<RangeInclusive<Index>>,
     /// Whether the latest state cannot be recovered, or the newest backup is not intact.
@@ -78,8 +80,9 @@ impl Target {
             let last = Index(end.next.0 - 1);
             let base = intact.iter().find(|index| (first..=end.next).contains(&index.next()));
             result.restorable.extend(base.map(|base| *base..=last));
-            let through = through.max(listing.missing_through(last));
-            let lost_end = through.filter(|through| *through > last).map(Index::next);
+            let unarchived = listing.unarchived(last, through);
+            result.pending = unarchived.pending;
+            let lost_end = unarchived.due.filter(|due| *due > last).map(Index::next);
             let Some(resume) = end.resume.or(lost_end) else { break };
             let gap = Error::Gap { url: url.clone(), first: end.next, last: Index(resume.0 - 1) };
             if intact.last().is_some_and(|index| index.next() >= resume) {

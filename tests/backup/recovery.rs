@@ -1,5 +1,7 @@
 //! Point-in-time recovery: exact states, corrupt backups, gaps, and several clusters in one target.
 
+use std::time::SystemTime;
+
 use quicraft::backup::RecoveryTarget::{self, Latest, Time};
 use quicraft::backup::{CarryOptions, RecoveryOptions, Segment};
 use quicraft::proto::certificate_use::CertificateRecord;
@@ -419,6 +421,25 @@ fn lost_writes_between_two_backups_are_a_gap_but_idle_time_is_not() {
     assert!(gaps().is_empty());
     storage.delete(&storage.find(".seg")[0]);
     assert_contains(&gaps()[0], "4 to 6");
+}
+
+#[test]
+fn an_archive_that_is_catching_up_with_a_new_backup_has_no_gap() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.parent = Some(0);
+    cluster.put_archived(2, &target);
+    storage.delete(&storage.find(".seg")[0]);
+    cluster.now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let newest = cluster.back_up(&target).unwrap().index;
+
+    let verified = target.verify(&cluster.timeline, None).unwrap();
+    assert!(verified.closed_gaps.is_empty() && verified.problems.is_empty());
+    assert_eq!(verified.pending, Some(Index(4)..=newest));
+
+    // The entries are lost if the cluster has already archived them.
+    let verified = target.verify(&cluster.timeline, Some(newest)).unwrap();
+    assert_eq!((verified.closed_gaps.len(), verified.pending), (1, None));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The backup commands that access a target from this machine: `list`, `verify` and `now --to`.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -101,7 +102,9 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let ranges = target.archived_ranges(timeline, Index(0))?;
         let lacks_withdrawals = listing.lacks_withdrawals(&ranges);
         let times = target.restorable_times(&listing.backups, &ranges)?;
-        let missing = listing.missing_through(ranges.last().map_or(Index(0), |it| *it.end()));
+        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
+        let last = ranges.last().map_or(Index(0), |it| *it.end());
+        let unarchived = listing.unarchived(last, through);
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
         let row = |backup: &Backup| {
@@ -113,8 +116,8 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let name = timeline.to_string();
         lines.extend([format!("{name}:"), table(&COLUMNS, 1, &rows, terminal_width())]);
         let first = listing.backups.first().map(|oldest| oldest.index.next().0);
-        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
-        lines.extend(archive_lines(&ranges, first, through.max(missing).map(|last| last.0)));
+        lines.extend(archive_lines(&ranges, first, unarchived.due.map(|last| last.0)));
+        lines.extend(unarchived.pending.as_ref().map(pending_line));
         lines.extend(times.iter().map(|period| {
             format!(
                 "restorable: {} to {}",
@@ -144,6 +147,10 @@ fn withdrawals_line(timeline: &str) -> String {
     )
 }
 
+fn pending_line(entries: &RangeInclusive<Index>) -> String {
+    format!("entries {} to {} are not archived yet", entries.start().0, entries.end().0)
+}
+
 /// Describes the ranges of archived entries, and the gaps in the entries `next..=through`.
 fn archive_lines(ranges: &[[u64; 2]], mut next: Option<u64>, through: Option<u64>) -> Vec<String> {
     let gap = |first: Option<u64>, last: u64| {
@@ -164,7 +171,7 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let (target, timelines) = open_timelines(args, &bar)?;
     let (mut backups, mut segments, mut bytes, mut problems) = (0, 0, 0, Vec::new());
     let (mut closed_gaps, mut restorable, mut needs_backup) = (Vec::new(), Vec::new(), false);
-    let mut incomplete = Vec::new();
+    let (mut incomplete, mut pending) = (Vec::new(), Vec::new());
     let own = archived_by_cluster(args)?;
     for timeline in &timelines {
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
@@ -172,6 +179,7 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
         needs_backup |= verified.needs_backup;
         incomplete.extend(verified.lacks_withdrawals.then(|| timeline.to_string()));
         closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
+        pending.extend(verified.pending.as_ref().map(pending_line));
         restorable.extend(verified.restorable.iter().map(|it| {
             json!({"timeline": timeline.to_string(), "first": it.start().0, "last": it.end().0})
         }));
@@ -199,7 +207,8 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
             )
         });
         let incomplete = incomplete.iter().map(|timeline| withdrawals_line(timeline));
-        problems.chain(closed).chain(incomplete).chain([total]).collect::<Vec<_>>().join("\n")
+        let notes = closed.chain(pending).chain(incomplete);
+        problems.chain(notes).chain([total]).collect::<Vec<_>>().join("\n")
     };
     print_line(output.render(text, || json))?;
     match (problems.len(), backups) {
