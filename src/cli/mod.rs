@@ -25,7 +25,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::admin::backup::BackupCommand;
 use self::admin::snapshot::SnapshotCommand;
@@ -141,48 +142,48 @@ pub fn main() -> ExitCode {
     if let Some(code) = etcd::main() {
         return code;
     }
-    let mut definition = definition();
-    definition.build();
-    match prepare(&definition) {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let parser = parser(&words);
+    match prepare(&parser) {
         Ok(warnings) => {
             warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
         }
         Err(error) => return Failure::usage(error).report(),
     }
-    let words = flags_after_command(std::env::args_os().collect(), &definition);
-    let matches = match definition.clone().try_get_matches_from(&words) {
-        Ok(matches) => matches,
-        Err(error) => {
-            let error = tips::add_to(error, words.get(1..).unwrap_or_default());
-            return console::usage_error::explain(error, &words, &definition);
+    let parsed = match parse(&flags_after_command(words.clone(), &parser), parser) {
+        Ok(parsed) => Ok(parsed),
+        Err(error) if error.kind() == ErrorKind::DisplayVersion => {
+            Err(console::usage_error::print(&error))
         }
+        Err(_) => parse_or_explain(words),
     };
-    let done = match Cli::from_arg_matches(&matches) {
-        Ok(Cli { command }) => match command {
-            Command::Cluster(args) => host::cluster::run(&args),
-            Command::Node(args) => return host::node::run(*args),
-            Command::Etcd(args) => return etcd::run(&args.flags),
-            Command::Cert(command) => admin::cert::run(command),
-            Command::Login(args) => admin::login::run(&args),
-            Command::Client(command) => match run_client_command(command, &matches) {
-                Ok(code) => return ExitCode::from(code),
-                Err(failure) => Err(failure),
-            },
-            Command::Log(command) => host::log::run(&command),
-            Command::Snapshot(SnapshotCommand::Restore(ref args))
-            | Command::Backup(BackupCommand::Snapshot(SnapshotCommand::Restore(ref args)))
-                if let Some(dir) = &args.etcd.data_dir =>
-            {
-                etcd::restore::run(args, dir)
-            }
-            Command::Backup(command) => admin::backup::run(command, &matches),
-            Command::Snapshot(command) => admin::snapshot::run(command),
-            Command::Manual(args) => console::manual::run(&args),
-            Command::Completion { shell } => completion(shell),
-            Command::Man { dir } => console::man::write(self::definition(), &dir),
-            Command::Version => print_line(Cli::command().render_version().trim_end()),
+    let (command, matches) = match parsed {
+        Ok(parsed) => parsed,
+        Err(code) => return code,
+    };
+    let done = match command {
+        Command::Cluster(args) => host::cluster::run(&args),
+        Command::Node(args) => return host::node::run(*args),
+        Command::Etcd(args) => return etcd::run(&args.flags),
+        Command::Cert(command) => admin::cert::run(command),
+        Command::Login(args) => admin::login::run(&args),
+        Command::Client(command) => match run_client_command(command, &matches) {
+            Ok(code) => return ExitCode::from(code),
+            Err(failure) => Err(failure),
         },
-        Err(error) => return console::usage_error::explain(error, &words, &definition),
+        Command::Log(command) => host::log::run(&command),
+        Command::Snapshot(SnapshotCommand::Restore(ref args))
+        | Command::Backup(BackupCommand::Snapshot(SnapshotCommand::Restore(ref args)))
+            if let Some(dir) = &args.etcd.data_dir =>
+        {
+            etcd::restore::run(args, dir)
+        }
+        Command::Backup(command) => admin::backup::run(command, &matches),
+        Command::Snapshot(command) => admin::snapshot::run(command),
+        Command::Manual(args) => console::manual::run(&args),
+        Command::Completion { shell } => completion(shell),
+        Command::Man { dir } => console::man::write(definition(), &dir),
+        Command::Version => print_line(root().render_version().trim_end()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -191,15 +192,52 @@ pub fn main() -> ExitCode {
 }
 
 /// Checks resource limits and environment variables before any command runs. Returns warnings.
-fn prepare(definition: &clap::Command) -> Result<Vec<String>, String> {
+fn prepare(parser: &clap::Command) -> Result<Vec<String>, String> {
     console::environment::check_files(FILES_MIN)?;
     install_sigxfsz_handler()
         .map_err(|error| format!("cannot install a signal handler: {error}"))?;
-    console::environment::check_variables(definition, std::env::vars_os())
+    let check = |command: &_| console::environment::check_variables(command, std::env::vars_os());
+    let warnings = check(parser)?;
+    // A variable that this command does not read may belong to another command.
+    if warnings.is_empty() { Ok(warnings) } else { check(&Cli::command()) }
 }
 
 /// File descriptors that every command needs: for a socket, the async runtime and an input file.
 const FILES_MIN: usize = 12;
+
+fn parse(words: &[OsString], parser: clap::Command) -> Result<(Command, ArgMatches), clap::Error> {
+    let matches = parser.try_get_matches_from(words)?;
+    Ok((Cli::from_arg_matches(&matches)?.command, matches))
+}
+
+/// Parses with the complete [`definition`]. Prints the help or the usage error, if there is one,
+/// and returns its exit code.
+fn parse_or_explain(words: Vec<OsString>) -> Result<(Command, ArgMatches), ExitCode> {
+    let mut definition = definition();
+    definition.build();
+    let words = flags_after_command(words, &definition);
+    parse(&words, definition.clone()).map_err(|error| {
+        let error = tips::add_to(error, words.get(1..).unwrap_or_default());
+        console::usage_error::explain(error, &words, &definition)
+    })
+}
+
+/// Builds only as much of [`definition`] as the command in `words` needs to run, because building
+/// all of it takes longer than a request. Its help and its errors are not meant to be shown.
+fn parser(words: &[OsString]) -> clap::Command {
+    let flags = ClientFlags::augment_args(clap::Command::new(""));
+    let name = words.get(command_position(words, &flags)).map(|word| word.to_ascii_lowercase());
+    let Some(name) = name.filter(|name| !name.as_bytes().starts_with(b"-")) else { return root() };
+    match ClientCommand::augment_subcommands(root()).find_subcommand(name) {
+        Some(command) => root().subcommand(console::flags::add_to(command.clone(), &flags)),
+        None => Cli::command(),
+    }
+}
+
+/// The binary without its commands.
+fn root() -> clap::Command {
+    clap::Command::new("quicraft").version(env!("QUICRAFT_VERSION"))
+}
 
 /// Builds the clap definition of all commands, with their flags and examples.
 pub fn definition() -> clap::Command {
@@ -218,10 +256,7 @@ pub fn definition() -> clap::Command {
 /// `-o json get k` becomes `get -o json k`.
 fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> Vec<OsString> {
     let flags = ClientFlags::augment_args(clap::Command::new(""));
-    let mut command = 1;
-    while let Some(count) = words.get(command).and_then(|word| flag_arg_count(word, &flags)) {
-        command += count;
-    }
+    let command = command_position(&words, &flags);
     if command >= words.len() {
         // No command was given: drop the flags, so that clap prints the help.
         words.truncate(1);
@@ -230,6 +265,15 @@ fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> 
     let names = console::shell_words::lowercase_commands(&mut words[command..], definition);
     words[1..command + names].rotate_left(command - 1);
     words
+}
+
+/// The position of the first argument that is not one of `flags`.
+fn command_position(words: &[OsString], flags: &clap::Command) -> usize {
+    let mut position = 1;
+    while let Some(count) = words.get(position).and_then(|word| flag_arg_count(word, flags)) {
+        position += count;
+    }
+    position
 }
 
 /// Returns how many arguments the flag `word` occupies, including its value, or `None` if `word` is
@@ -260,7 +304,7 @@ fn completion(shell: clap_complete::Shell) -> Result {
 }
 
 /// Runs a command that connects to a cluster, and returns the exit code.
-fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Result<u8> {
+fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8> {
     let mut matches = matches;
     while let Some((_, deeper)) = matches.subcommand() {
         matches = deeper;

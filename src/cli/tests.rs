@@ -78,6 +78,42 @@ fn each_command_has_an_example_and_each_example_parses() {
     }
 }
 
+/// The examples cover every command, and the other lines cover the ways to spell one.
+#[test]
+fn the_parser_of_one_command_agrees_with_the_complete_definition() {
+    let mut definition = definition();
+    definition.build();
+    let mut lines: Vec<_> = console::examples::words().collect();
+    for line in [
+        "-ojson --endpoints a:1 --certs=c PUT k v",
+        "--timeout 1s MEMBERS LS",
+        "--certs c certs ls",
+        "election mail --observe -w json",
+        "backup save f --json",
+        "backup restore f --heartbeat 1s",
+        "migrate from-etcd a:1 --cert c --key k --target-cert d --target-key e",
+    ] {
+        lines.push(["quicraft"].into_iter().chain(line.split(' ')).map(OsString::from).collect());
+    }
+    for words in lines {
+        let parse_with = |parser: clap::Command| {
+            let words = flags_after_command(words.clone(), &parser);
+            let (command, matches) = super::parse(&words, parser).unwrap();
+            format!("{command:?} {matches:?}")
+        };
+        assert_eq!(parse_with(parser(&words)), parse_with(definition.clone()), "{words:?}");
+    }
+    assert_eq!(root().render_version(), definition.render_version());
+}
+
+#[test]
+fn a_client_command_builds_no_other_command() {
+    for (line, count) in [("-o json ls k", 1), ("--version", 0)] {
+        let words = ["quicraft"].into_iter().chain(line.split(' ')).map(OsString::from);
+        assert_eq!(parser(&Vec::from_iter(words)).get_subcommands().count(), count, "{line}");
+    }
+}
+
 /// Covers all commands. Node settings are skipped, because the configuration parser checks them.
 #[test]
 fn every_numeric_argument_has_a_range() {

@@ -1,8 +1,10 @@
 //! The table of scalar configuration keys. It drives file parsing, environment variables, flags and
 //! error messages. A key's section in `docs/settings.md` is the long help of its flag.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
@@ -46,15 +48,9 @@ impl Key {
     ///
     /// # Panics
     /// If the manual lacks the key, which a test rules out.
-    pub fn documentation(&self) -> (&'static str, String) {
-        let section = REFERENCE.split_once(&format!("\n### `{}`\n\n", self.name));
-        let found = section.and_then(|(before, after)| {
-            let group = before.rsplit_once("\n## ")?.1.lines().next()?;
-            let (text, _) = after.split_once("\n\nDefault: ")?;
-            let paragraphs = Vec::from_iter(text.split("\n\n").map(|it| it.replace('\n', " ")));
-            Some((group, paragraphs.join("\n\n")))
-        });
-        found.expect("docs/settings.md documents every key")
+    pub fn documentation(&self) -> (&'static str, &'static str) {
+        let (group, text) = SECTIONS.get(self.name).expect("docs/settings.md documents every key");
+        (group, text)
     }
 
     /// Looks up a key by its name, which may be spelled like its flag or in upper case.
@@ -131,6 +127,23 @@ impl<F: ValueFormat> Field for FieldAccessor<F> {
 
 /// The page of the manual that documents every key.
 pub(super) const REFERENCE: &str = include_str!("../../docs/settings.md");
+
+/// The group and the description of each key in [`REFERENCE`].
+static SECTIONS: LazyLock<BTreeMap<&str, (&str, String)>> = LazyLock::new(|| {
+    let mut sections = BTreeMap::new();
+    let mut group = "";
+    let mut paragraphs = REFERENCE.split("\n\n");
+    while let Some(paragraph) = paragraphs.next() {
+        if let Some(heading) = paragraph.strip_prefix("## ") {
+            group = heading;
+        } else if let Some(name) = paragraph.strip_prefix("### ") {
+            let text = paragraphs.by_ref().take_while(|it| !it.starts_with("Default: "));
+            let text = Vec::from_iter(text.map(|it| it.replace('\n', " ")));
+            sections.insert(name.trim_matches('`'), (group, text.join("\n\n")));
+        }
+    }
+    sections
+});
 
 /// Builds the table of keys. Each row has the name, the value placeholder, the field with its
 /// format, and the help text.

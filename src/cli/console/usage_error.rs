@@ -11,7 +11,11 @@ use super::failure::Failure;
 
 /// Prints the help or the usage error for the arguments `words`, and returns the exit code.
 pub(crate) fn explain(error: clap::Error, words: &[OsString], definition: &Command) -> ExitCode {
-    let error = correct(error, words, definition);
+    print(&correct(error, words, definition))
+}
+
+/// Prints clap's message unchanged, and returns the exit code.
+pub(crate) fn print(error: &clap::Error) -> ExitCode {
     match error.print() {
         Err(failed) if !error.use_stderr() => Failure::from(failed).report(),
         _ => ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)),
