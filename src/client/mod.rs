@@ -122,6 +122,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 5000 } e
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 5000 } else { 200 });
 /// How long to wait for the remaining endpoints, to detect any that belong to another cluster.
 const OTHER_ENDPOINTS_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long only the first endpoint is dialed, which on a local network saves the other handshakes.
+const FIRST_ENDPOINT_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The position of a write in the cluster-wide history. Later writes have higher revisions.
 pub type Revision = u64;
@@ -163,9 +165,10 @@ impl Client {
         Builder::default()
     }
 
-    /// Dials all endpoints concurrently and uses the first that responds within `options.timeout`.
-    /// If some endpoints are not member addresses of the responding cluster, waits briefly for
-    /// those endpoints too, to detect whether they belong to another cluster.
+    /// Dials the first endpoint and, unless it responds promptly, all others concurrently. Uses the
+    /// first that responds within `options.timeout`. If some endpoints are not member addresses of
+    /// the responding cluster, waits briefly for those endpoints too, to detect whether they belong
+    /// to another cluster.
     ///
     /// # Errors
     /// [`Error::Credentials`] if the certificates cannot be loaded. [`Error::Endpoint`] for an
@@ -312,6 +315,12 @@ impl Client {
         self.inner.routes.links().iter().map(|link| link.address.clone()).collect()
     }
 
+    /// The longest round-trip time of the client's connections, including any queueing.
+    #[cfg(feature = "server")]
+    pub(crate) fn rtt(&self) -> Duration {
+        self.inner.routes.rtt()
+    }
+
     /// Whether the client connects through the etcd port.
     #[cfg(feature = "server")]
     pub(crate) fn uses_etcd_port(&self) -> bool {
@@ -328,10 +337,11 @@ impl Client {
         Box::pin(async move {
             let mut cleanup_tasks = std::mem::take(&mut *self.inner.cleanup_tasks.lock());
             let cleanup = async { while cleanup_tasks.join_next().await.is_some() {} };
-            let _ = timeout(CLEANUP_TIMEOUT, cleanup).await;
+            let routes = &self.inner.routes;
+            routes.within(CLEANUP_TIMEOUT, 3, cleanup).await;
             // If closing the session times out, the cluster expires it after an idle hour.
-            let _ = timeout(session_timeout, self.close_session()).await;
-            self.inner.routes.close().await;
+            routes.within(session_timeout, 2, self.close_session()).await;
+            routes.close().await;
         })
     }
 
@@ -376,8 +386,12 @@ impl Client {
         })
     }
 
-    /// Dials all endpoints concurrently, and returns once the client is connected to their cluster.
+    /// Dials the endpoints, and returns once the client is connected to their cluster.
     async fn connect_any(&self, deadline: Instant) -> Result<(), DetailedError> {
+        let head_start = FIRST_ENDPOINT_TIMEOUT.min(self.timeout / 4);
+        if timeout(head_start, self.connect_first()).await == Ok(true) {
+            return Ok(());
+        }
         let mut dials = JoinSet::new();
         let mut silent = self.inner.routes.endpoints();
         for endpoint in silent.clone() {
@@ -391,7 +405,8 @@ impl Client {
             match result {
                 Ok(Ok(_)) if !is_reached => {
                     is_reached = true;
-                    until = until.min(Instant::now() + OTHER_ENDPOINTS_TIMEOUT);
+                    let grace = OTHER_ENDPOINTS_TIMEOUT + 2 * self.inner.routes.rtt();
+                    until = until.min(Instant::now() + grace);
                     if timeout_at(until, self.knows_all_endpoints()).await == Ok(true) {
                         return Ok(());
                     }
@@ -417,6 +432,18 @@ impl Client {
         failures.extend(silent.iter().map(|endpoint| DialError::silent(endpoint)));
         let tried = failures.iter().map(|it| (it.address.clone(), it.reason.clone())).collect();
         Err(DetailedError { error: Error::Unreachable { tried }, dials: failures })
+    }
+
+    /// Dials the first endpoint, and returns whether that makes the other dials unnecessary.
+    async fn connect_first(&self) -> bool {
+        let routes = &self.inner.routes;
+        // The members do not list their etcd URLs, so only a dial shows an endpoint's cluster.
+        if routes.uses_etcd_port() {
+            return false;
+        }
+        let Some(first) = routes.endpoints().into_iter().next() else { return false };
+        let link = routes.link_to(first, None).await;
+        link.is_ok_and(|link| link.hello.leader.is_some()) && self.knows_all_endpoints().await
     }
 
     /// Whether every endpoint resolves to the address of a member.

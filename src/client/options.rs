@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::connections::etcd_port::is_tls;
-use super::connections::routes::Routes;
+use super::connections::routes::{Routes, Routing};
 use super::connections::transport::{NativePort, Transport};
 use super::directory::{client_file, client_name};
 use super::{Client, Error, EtcdCredentials};
 use crate::pki::Credentials;
 use crate::proto::address::check_address;
 use crate::proto::limits::WAIT_MAX;
+use crate::quic::Mtu;
 use crate::text;
 
 /// Options for a client that loads its certificates from files; see also [`Client::builder`].
@@ -79,7 +80,8 @@ pub struct Builder {
     pub(super) timeout: Duration,
     credentials: Option<Credentials>,
     etcd: Option<EtcdCredentials>,
-    is_pinned: bool,
+    routing: Routing,
+    mtu: Mtu,
 }
 
 impl Default for Builder {
@@ -99,7 +101,8 @@ impl From<Options> for Builder {
             timeout: options.timeout,
             credentials: None,
             etcd: None,
-            is_pinned: false,
+            routing: Routing::Leader,
+            mtu: Mtu::Discovered,
         }
     }
 }
@@ -179,11 +182,25 @@ impl Builder {
     /// A request for a specific node still goes to that node, or is relayed to it.
     #[must_use]
     pub fn pinned(mut self) -> Builder {
-        self.is_pinned = true;
+        self.routing = Routing::Pinned;
         self
     }
 
-    /// Dials all endpoints concurrently and uses the first that responds.
+    /// Lets a follower pass on the first request, for a process that may send no other.
+    #[cfg_attr(not(feature = "server"), allow(dead_code))]
+    pub(crate) fn with_shortcut(mut self) -> Builder {
+        self.routing = Routing::Shortcut;
+        self
+    }
+
+    /// Omits MTU discovery on the native port, for a client that moves little data.
+    #[cfg_attr(not(feature = "server"), allow(dead_code))]
+    pub(crate) fn with_minimum_mtu(mut self) -> Builder {
+        self.mtu = Mtu::Minimum;
+        self
+    }
+
+    /// Dials the endpoints and uses the first that responds.
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -234,12 +251,16 @@ impl Builder {
                 }
                 Transport::Etcd(etcd)
             }
-            (None, Some(credentials)) => Transport::Native(NativePort::new(credentials, None)?),
-            (None, None) => {
-                Transport::Native(NativePort::from_files(&self.certs, &self.select_name()?)?)
+            (None, Some(credentials)) => {
+                Transport::Native(NativePort::new(credentials, None, self.mtu)?)
             }
+            (None, None) => Transport::Native(NativePort::from_files(
+                &self.certs,
+                &self.select_name()?,
+                self.mtu,
+            )?),
         };
-        Ok(Routes::new(transport, endpoints, self.is_pinned))
+        Ok(Routes::new(transport, endpoints, self.routing))
     }
 }
 

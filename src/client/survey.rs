@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::connections::connection::Link;
 use super::connections::relay;
 use super::connections::response::Response;
-use super::connections::routes::Routes;
+use super::connections::routes::{DIAL_ROUND_TRIPS, Routes};
 use super::connections::send_once::{accepted, send_once};
 use super::{Cause, Client, Error, MemberInfo, Status, unexpected};
 use crate::proto::encode;
@@ -24,6 +25,8 @@ use crate::task::Boxed;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The round trips of a dial, a status request and a report.
+const QUERY_ROUND_TRIPS: u32 = DIAL_ROUND_TRIPS + 2;
 const STATUS: &str = "a status request";
 
 /// One member of the cluster with its status.
@@ -67,7 +70,7 @@ impl From<Error> for Silence {
 
 impl Client {
     /// Fetches the status of all nodes, ordered by ID. Each node is queried once, with a timeout of
-    /// at most one second.
+    /// one second plus the time that a slow link needs, but at most the client's timeout.
     pub async fn status_all(&self) -> Vec<NodeStatus> {
         self.status_within(self.timeout.min(STATUS_TIMEOUT)).await
     }
@@ -81,7 +84,7 @@ impl Client {
         let limit = self.timeout.min(STATUS_TIMEOUT);
         let started = Instant::now();
         let reports = self.survey(limit, true).await;
-        if started.elapsed() < limit / 4 {
+        if started.elapsed() < limit / 4 + QUERY_ROUND_TRIPS * self.inner.routes.rtt() {
             return reports;
         }
         // The reports were made before a slow node timed out, so query again for fresher ones.
@@ -105,19 +108,25 @@ impl Client {
             let own = link.hello.members.iter().find(|it| it.id == link.node_id()).cloned();
             let Some(own) = own else { continue };
             if members.iter().all(|member| member.id != own.id || member.name != own.name) {
-                let queried = timeout(STATUS_TIMEOUT, query(routes, Some(link), &own, true)).await;
-                reports.extend(queried.ok().and_then(Result::ok));
+                let queried = self.within(STATUS_TIMEOUT, query(routes, Some(link), &own, true));
+                reports.extend(queried.await.and_then(Result::ok));
             }
         }
         reports
     }
 
+    /// Waits for a query for `limit` plus its round trips, but at most for the client's timeout.
+    async fn within<T>(&self, limit: Duration, query: impl Future<Output = T>) -> Option<T> {
+        let queried = self.inner.routes.within(limit, QUERY_ROUND_TRIPS, query);
+        timeout(self.timeout, queried).await.ok().flatten()
+    }
+
     fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<NodeReport>> {
         Box::pin(async move {
             let routes = &self.inner.routes;
-            let _ = timeout(limit / 4, routes.refresh_members(&|| true)).await;
+            self.within(limit / 4, routes.refresh_members(&|| true)).await;
             if routes.uses_etcd_port() {
-                let _ = timeout(limit / 4, dial_endpoints(routes)).await;
+                self.within(limit / 4, dial_endpoints(routes)).await;
                 return self.survey_through(&routes.links(), limit, wants_facts).await;
             }
             let direct = self.survey_through(&[], limit, wants_facts).await;
@@ -140,11 +149,12 @@ impl Client {
         let link_to = |id| links.iter().find(|link| Some(link.node_id()) == id);
         let mut pending = JoinSet::new();
         for member in self.members() {
-            let routes = Arc::clone(&self.inner.routes);
+            let client = self.clone();
             let link =
                 link_to(Some(member.id)).or(link_to(self.leader())).or(links.first()).cloned();
             pending.spawn(async move {
-                let queried = timeout(limit, query(&routes, link, &member, wants_facts)).await;
+                let queried = query(&client.inner.routes, link, &member, wants_facts);
+                let queried = client.within(limit, queried).await;
                 let timed_out = Error::Timeout { may_have_happened: false, last: None };
                 queried.unwrap_or(Err(timed_out.into())).unwrap_or_else(
                     |Silence { error, is_closed }| {
@@ -183,14 +193,31 @@ async fn query(
             error: error.into_error(),
         })?,
     };
-    let status = match send(&link, member, FrameKind::Status, &()).await? {
-        Response::Status(status) if status.node_id == member.id => *status,
-        _ => return Err(unexpected(member.id, STATUS).into()),
+    let has_status = Notify::new();
+    let status = async {
+        let response = send(&link, member, FrameKind::Status, &()).await?;
+        has_status.notify_one();
+        match response {
+            Response::Status(status) if status.node_id == member.id => Ok(*status),
+            _ => Err(Silence::from(unexpected(member.id, STATUS))),
+        }
     };
     // The report is optional: a hung disk may delay it, and older versions do not support it.
-    let facts =
-        timeout(FACTS_TIMEOUT, send(&link, member, FrameKind::Inspect, &AdminRequest::Facts));
-    let facts = if wants_facts { facts.await.ok() } else { None };
+    let is_late = async {
+        has_status.notified().await;
+        routes.within(FACTS_TIMEOUT, 2, std::future::pending::<()>()).await
+    };
+    let facts = async {
+        if !wants_facts {
+            return Ok(None);
+        }
+        let facts = send(&link, member, FrameKind::Inspect, &AdminRequest::Facts);
+        tokio::select! {
+            facts = facts => Ok(Some(facts)),
+            _ = is_late => Ok(None),
+        }
+    };
+    let (status, facts) = tokio::try_join!(status, facts)?;
     // The denial may have timed out.
     let is_withheld = matches!(facts, Some(Err(Silence { error: Error::Denied { .. }, .. })))
         || status.applied_index > 0 && (status.state_hash, status.store_bytes) == (0, 0);

@@ -24,7 +24,7 @@ use super::fallback::{self, FallbackSocket};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
 use super::runtime::EndpointRuntime;
-use super::{Error, PortKind, explain, transport};
+use super::{Error, Mtu, PortKind, explain, transport};
 use crate::pki::{Certificate, Credentials, Identity, node_dns_name};
 use crate::tls;
 
@@ -52,7 +52,7 @@ pub fn server_endpoint(
     ignored: &Arc<AtomicU64>,
 ) -> Result<Endpoint, Error> {
     let server = server_config(kind, credentials)?;
-    open(addr, Some(server), secret, ignored)
+    open(addr, Some(server), secret, ignored, Mtu::Discovered)
 }
 
 /// Opens an endpoint for dialing, on an ephemeral port and dual-stack if possible. Must be called
@@ -61,8 +61,13 @@ pub fn server_endpoint(
 /// # Errors
 /// [`Error::Bind`] if no socket can be opened.
 pub fn client_endpoint() -> Result<Endpoint, Error> {
+    dialing_endpoint(Mtu::Discovered)
+}
+
+/// Like [`client_endpoint`]. Its dials must pass the same `mtu` to [`dial_as`].
+pub(crate) fn dialing_endpoint(mtu: Mtu) -> Result<Endpoint, Error> {
     // A dial-only endpoint needs no rate limit for new connections.
-    let open = |ip: IpAddr| open(SocketAddr::from((ip, 0)), None, None, &Arc::default());
+    let open = |ip: IpAddr| open(SocketAddr::from((ip, 0)), None, None, &Arc::default(), mtu);
     open(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| open(Ipv4Addr::UNSPECIFIED.into()))
 }
 
@@ -114,8 +119,7 @@ pub async fn dial(
     credentials: &Credentials,
     kind: PortKind,
 ) -> Result<Connection, Error> {
-    let server_name = node_dns_name(&credentials.identity().cluster, node_name);
-    dial_as(endpoint, addr, &server_name, Some(node_name), credentials, kind).await
+    dial_as(endpoint, addr, Some(node_name), credentials, kind, Mtu::Discovered).await
 }
 
 /// Dials the client port at `addr`, and accepts any node of this cluster.
@@ -127,9 +131,7 @@ pub async fn dial_any(
     addr: SocketAddr,
     credentials: &Credentials,
 ) -> Result<Connection, Error> {
-    // With an IP address as the server name, TLS sends no SNI.
-    let server_name = addr.ip().to_string();
-    dial_as(endpoint, addr, &server_name, None, credentials, PortKind::Client).await
+    dial_as(endpoint, addr, None, credentials, PortKind::Client, Mtu::Discovered).await
 }
 
 /// Returns the peer's identity.
@@ -167,7 +169,7 @@ pub(super) fn serving(
 ) -> Result<quinn::ServerConfig, Error> {
     let crypto = QuicServerConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(transport::transport(kind, false));
+    config.transport_config(transport::transport(kind, false, Mtu::Discovered));
     transport::limit_handshakes(&mut config);
     Ok(config)
 }
@@ -177,30 +179,38 @@ pub(super) fn open(
     server: Option<quinn::ServerConfig>,
     secret: Option<[u8; 32]>,
     ignored: &Arc<AtomicU64>,
+    mtu: Mtu,
 ) -> Result<Endpoint, Error> {
     let socket = transport::bind(addr, server.is_some())?;
-    let config = transport::endpoint(secret.as_ref())?;
+    let config = transport::endpoint(secret.as_ref(), mtu)?;
     let runtime = Arc::new(EndpointRuntime);
     let failed = |source| Error::Bind { addr, source };
+    let udp = runtime.wrap_udp_socket(socket).map_err(failed)?;
     let mut socket: Arc<dyn AsyncUdpSocket> =
-        runtime.wrap_udp_socket(socket).and_then(FallbackSocket::new).map_err(failed)?;
+        FallbackSocket::new(udp, server.is_some()).map_err(failed)?;
     if let Some(secret) = &secret {
         socket = Arc::new(RateLimit::new(socket, transport::id_key(secret), Arc::clone(ignored)));
     }
     Endpoint::new_with_abstract_socket(config, server, socket, runtime).map_err(failed)
 }
 
-async fn dial_as(
+/// Dials the node `node_name`, or else any node of this cluster.
+pub(crate) async fn dial_as(
     endpoint: &Endpoint,
     addr: SocketAddr,
-    server_name: &str,
     node_name: Option<&str>,
     credentials: &Credentials,
     kind: PortKind,
+    mtu: Mtu,
 ) -> Result<Connection, Error> {
+    let server_name = match node_name {
+        Some(name) => node_dns_name(&credentials.identity().cluster, name),
+        // With an IP address as the server name, TLS sends no SNI.
+        None => addr.ip().to_string(),
+    };
     let verifier = Arc::new(tls::ServerVerifier::new(credentials, node_name));
     let tls = tls::client(kind.alpn(), credentials, verifier.clone()).map_err(refused)?;
-    connect(endpoint, addr, server_name, kind, tls, || verifier.rejection()).await
+    connect(endpoint, addr, &server_name, kind, mtu, tls, || verifier.rejection()).await
 }
 
 /// Dials with this TLS configuration. `rejection` says why its verifier rejected the server.
@@ -209,12 +219,13 @@ pub(super) async fn connect(
     addr: SocketAddr,
     server_name: &str,
     kind: PortKind,
+    mtu: Mtu,
     tls: rustls::ClientConfig,
     rejection: impl Fn() -> Option<tls::Rejection>,
 ) -> Result<Connection, Error> {
     let crypto = QuicClientConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(transport::transport(kind, true));
+    config.transport_config(transport::transport(kind, true, mtu));
     let start = || {
         let connecting = endpoint.connect_with(config.clone(), addr, server_name);
         connecting.map_err(|error| Error::Dial { addr, reason: error.to_string() })

@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::{chain_of, connect, open, refused, serving};
-use super::{Error, PortKind, fallback, lookup, race, resolve};
+use super::{Error, Mtu, PortKind, fallback, lookup, race, resolve};
 use crate::pki::node_dns_name;
 use crate::proto::PEER_ALPN;
 use crate::proto::address::{host_of, url_address};
@@ -73,7 +73,7 @@ impl EtcdPeers {
         ignored: &Arc<AtomicU64>,
     ) -> Result<Endpoint, Error> {
         let server = serving(PortKind::Peer, self.tls.server(PEER_ALPN).map_err(refused)?)?;
-        open(addr, Some(server), Some(secret), ignored)
+        open(addr, Some(server), Some(secret), ignored, Mtu::Discovered)
     }
 
     /// Dials all URLs in these comma-separated lists, and returns the first connection. The member
@@ -107,7 +107,10 @@ impl EtcdPeers {
         server_name: &str,
     ) -> Result<Connection, Error> {
         let (tls, verifier) = self.tls.client(PEER_ALPN, host).map_err(refused)?;
-        connect(endpoint, addr, server_name, PortKind::Peer, tls, || verifier.rejection()).await
+        connect(endpoint, addr, server_name, PortKind::Peer, Mtu::Discovered, tls, || {
+            verifier.rejection()
+        })
+        .await
     }
 
     /// The purpose of an incoming connection; `None` if it comes from another cluster.

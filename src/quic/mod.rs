@@ -52,10 +52,13 @@ pub(crate) use dns::{connect_tcp, lookup};
 pub use endpoint::{
     accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
 };
+pub(crate) use endpoint::{dial_as, dialing_endpoint};
 pub use explain::{Disconnect, explain};
 /// Re-exports of the connection and stream types of `quinn` 0.11.
 pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 pub(crate) use resolve::is_own_interface;
+pub(crate) use transport::Mtu;
+pub(crate) use validity::invalidated_since;
 
 /// Internals shared by the node and the client library. Not part of the public API.
 #[cfg_attr(not(interior), doc(hidden))]

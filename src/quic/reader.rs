@@ -111,6 +111,11 @@ impl FrameReader {
             .unwrap_or_default()
     }
 
+    /// The bytes that have been read of an incomplete frame.
+    pub(crate) fn partial_bytes(&self) -> usize {
+        self.decoder.partial_bytes()
+    }
+
     /// Changes the maximum frame size, including the header.
     pub fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.decoder.set_frame_bytes_max(frame_bytes_max);

@@ -56,11 +56,29 @@ const _: () = assert!(MTU_BYTES_MAX <= 6550);
 // A sender must never wait for a delayed acknowledgment.
 const _: () = assert!(2 * (PEER_UNACKED_PACKETS as u64 + 1) * MTU_BYTES_MAX as u64 <= FLOOR_BYTES);
 
+/// How an endpoint chooses the size of its datagrams, in both directions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mtu {
+    /// The largest size that passes the path, which both sides find by sending probes.
+    Discovered,
+    /// The size that passes every path. For a few requests, probes would cost more than they save.
+    Minimum,
+}
+
+impl Mtu {
+    fn bytes_max(self) -> u16 {
+        match self {
+            Mtu::Discovered => MTU_BYTES_MAX,
+            Mtu::Minimum => MTU_BYTES_MIN,
+        }
+    }
+}
+
 /// The transport configuration of a connection to or from a port of this kind.
-pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig> {
+pub(super) fn transport(kind: PortKind, is_dialler: bool, mtu: Mtu) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(MTU_BYTES_MAX);
+    discovery.upper_bound(mtu.bytes_max());
     config
         .initial_mtu(MTU_BYTES_MIN)
         .mtu_discovery_config(Some(discovery))
@@ -114,10 +132,10 @@ pub(super) fn limit_handshakes(config: &mut quinn::ServerConfig) {
 
 /// The endpoint configuration. With a `secret` that is stable across restarts, connections to the
 /// previous process are reset immediately instead of waiting for their idle timeout.
-pub(super) fn endpoint(secret: Option<&[u8; 32]>) -> Result<EndpointConfig, Error> {
+pub(super) fn endpoint(secret: Option<&[u8; 32]>, mtu: Mtu) -> Result<EndpointConfig, Error> {
     let mut config = EndpointConfig::default();
     config
-        .max_udp_payload_size(MTU_BYTES_MAX)
+        .max_udp_payload_size(mtu.bytes_max())
         .map_err(|error| Error::Tls(format!("datagram size: {error}")))?;
     if let Some(secret) = secret {
         let reset = sign(&Key::new(HMAC_SHA256, secret), b"quicraft stateless reset");

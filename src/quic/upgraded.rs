@@ -13,7 +13,7 @@ use quinn::{Connection, Endpoint, TokioRuntime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
-use super::{PortKind, socket_over, transport};
+use super::{Mtu, PortKind, socket_over, transport};
 use crate::proto::closing::Closing;
 use crate::task::Boxed;
 use crate::tls;
@@ -36,7 +36,7 @@ impl Upgraded {
         tls.alpn_protocols = vec![PortKind::Client.alpn().to_vec()];
         let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(transport::transport(PortKind::Client, true));
+        config.transport_config(transport::transport(PortKind::Client, true, Mtu::Discovered));
         let upgraded = Upgraded::open(stream, None)?;
         let connecting = upgraded.endpoint.connect_with(config, ADDRESS, "localhost");
         upgraded.establish(async { Ok(connecting.map_err(io::Error::other)?.await?) }).await
@@ -82,7 +82,7 @@ impl Upgraded {
         server: Option<quinn::ServerConfig>,
     ) -> io::Result<Upgraded> {
         let (socket, pump) = socket_over(stream, ADDRESS, ADDRESS);
-        let config = transport::endpoint(None).map_err(io::Error::other)?;
+        let config = transport::endpoint(None, Mtu::Discovered).map_err(io::Error::other)?;
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         Ok(Upgraded { endpoint, pump: Box::pin(pump) })

@@ -4,6 +4,7 @@
 //! the trust in its CA. [`while_valid`] then closes the connection, with a reason that the peer can
 //! display.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quinn::Connection;
@@ -40,15 +41,23 @@ pub async fn chain_invalidated(
     chain: &[CertificateDer<'_>],
     keyring: &Keyring,
 ) -> CertificateInvalid {
+    let verified = keyring.current();
+    // Check once now, because the trusted CAs may have changed since the handshake.
+    if let Some(reason) = tls::revalidate(chain, &verified) {
+        return reason;
+    }
+    invalidated_since(chain, keyring, verified).await
+}
+
+/// Like [`chain_invalidated`], for a chain that has been verified with these credentials.
+pub(crate) async fn invalidated_since(
+    chain: &[CertificateDer<'_>],
+    keyring: &Keyring,
+    mut verified: Arc<Credentials>,
+) -> CertificateInvalid {
     let Ok(certificate) = tls::certificate(chain) else { return std::future::pending().await };
     let end = certificate.not_after + tls::LAST_SECOND;
-    let mut verified = keyring.current();
-    // Check once now, because the trusted CAs may have changed since the handshake.
-    let mut reason = tls::revalidate(chain, &verified);
     loop {
-        if let Some(reason) = reason {
-            return reason;
-        }
         let left = end.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::select! {
             // Sleep in steps, because the machine may be suspended or its clock may be changed.
@@ -56,7 +65,9 @@ pub async fn chain_invalidated(
             () = keyring.changed(&verified) => {}
         }
         let current = keyring.current();
-        reason = tls::revalidate_since(chain, &current, &verified);
+        if let Some(reason) = tls::revalidate_since(chain, &current, &verified) {
+            return reason;
+        }
         verified = current;
     }
 }

@@ -95,8 +95,17 @@ pub(in crate::client) enum Purpose {
 pub(in crate::client) struct IdleTimes {
     /// The time since the last frame of any kind, including replies to watchdog pings.
     pub(in crate::client) since_frame: Duration,
-    /// The time since the last reply to a caller's request.
-    pub(in crate::client) progress: Duration,
+    /// The time since the last reply to a caller's request; `None` if only pings are pending.
+    pub(in crate::client) progress: Option<Duration>,
+}
+
+/// The counters that show a connection's progress before a reply is complete.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::client) struct Traffic {
+    /// The received QUIC frames with data of any stream.
+    pub(in crate::client) received_frames: u64,
+    pub(in crate::client) acks: u64,
+    pub(in crate::client) sent_bytes: u64,
 }
 
 impl Link {
@@ -153,6 +162,20 @@ impl Link {
 
     pub(in crate::client) fn rtt(&self) -> Duration {
         self.connection.rtt()
+    }
+
+    pub(in crate::client) fn traffic(&self) -> Traffic {
+        let stats = self.connection.stats();
+        Traffic {
+            received_frames: stats.frame_rx.stream,
+            acks: stats.frame_rx.acks,
+            sent_bytes: stats.udp_tx.bytes,
+        }
+    }
+
+    /// Whether QUIC has sent the frame that notifies the node of [`Link::close`].
+    pub(in crate::client) fn has_sent_close(&self) -> bool {
+        self.connection.stats().frame_tx.connection_close > 0
     }
 
     /// Whether requests can still be sent.
@@ -218,12 +241,7 @@ impl Link {
         };
         let header = encode_header(kind, 1, body.len());
         send.write_all(&header).await.map_err(|error| lost(&error))?;
-        for part in body.chunks(LARGE_BYTES) {
-            send.write_all(part).await.map_err(|error| lost(&error))?;
-            // Under flow control, a completed write shows that the node is alive. Pings cannot show
-            // that here, because a node with too many partial requests stops reading them.
-            self.pending.lock().received_at = Instant::now();
-        }
+        send.write_all(body).await.map_err(|error| lost(&error))?;
         // The node may now execute the request. Until here, it had only a part, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;
@@ -284,9 +302,11 @@ impl Link {
         if pending.replies.is_empty() && pending.dedicated == 0 {
             return None;
         }
+        let has_request = pending.dedicated > 0
+            || pending.replies.values().any(|(purpose, _)| *purpose != Purpose::Ping);
         Some(IdleTimes {
             since_frame: pending.received_at.elapsed(),
-            progress: pending.progress_at.elapsed(),
+            progress: has_request.then(|| pending.progress_at.elapsed()),
         })
     }
 
@@ -319,9 +339,7 @@ impl Link {
         let ping = purpose == Purpose::Ping;
         let id = pending.next_id * 2 + u64::from(!ping);
         pending.next_id += 1;
-        if !ping {
-            self.on_request(&mut pending);
-        }
+        self.on_request(&mut pending);
         pending.replies.insert(id, (purpose, sender));
         Ok((id, receiver))
     }
@@ -340,7 +358,6 @@ impl Link {
             pending.received_at = Instant::now();
             pending.progress_at = pending.received_at;
         }
-        // The other pending requests may be pings, which have not woken the watchdog.
         self.request_added.notify_one();
     }
 

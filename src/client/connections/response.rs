@@ -1,9 +1,12 @@
 //! Decodes reply frames into owned responses, singly or as the stream of a scan, snapshot or watch.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 use super::connection::{ConnectionLost, TaskGuard, read};
 use crate::client::Deleted;
@@ -203,6 +206,20 @@ pub(in crate::client) enum Failure {
 }
 
 impl Replies {
+    /// Like [`Replies::next`], but fails if no part of the reply arrives for `limit`.
+    pub(in crate::client) async fn next_within(
+        &mut self,
+        limit: Duration,
+    ) -> Result<Result<Option<Response>, Failure>, Elapsed> {
+        loop {
+            let received = self.reader.partial_bytes();
+            let next = timeout(limit, self.next()).await;
+            if next.is_ok() || self.reader.partial_bytes() == received {
+                return next;
+            }
+        }
+    }
+
     /// Returns the next reply, or `None` at the end of the stream. Cancel safe.
     pub(in crate::client) async fn next(&mut self) -> Result<Option<Response>, Failure> {
         loop {

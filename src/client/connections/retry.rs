@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::connection::{ConnectionLost, Link, Purpose};
 use super::dial_error::Target;
@@ -32,6 +32,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The number of redirects followed without a delay. Prevents a busy loop between two nodes.
 const REDIRECTS_MAX: u32 = 2;
+/// How long a follower may take before a request that took the shortcut is sent to the leader.
+const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The retry state of one request.
 #[derive(Debug, Default)]
@@ -88,6 +90,14 @@ pub(in crate::client) async fn send_with_retry(
     request: &Request<'_>,
     attempts: &mut Attempts,
 ) -> Result<NodeResponse, Error> {
+    if may_take_shortcut(request)
+        && let Some(follower) = routes.take_shortcut()
+        // On a longer path, the attempt would time out before a large value has arrived.
+        && follower.rtt() < SHORTCUT_TIMEOUT / 4
+        && let Some(response) = Box::pin(send_through(&follower, routes, request, attempts)).await?
+    {
+        return Ok(response);
+    }
     loop {
         let link = match request.to {
             Target::Node(id) if relay::supports(request.kind) => {
@@ -107,15 +117,8 @@ pub(in crate::client) async fn send_with_retry(
                 continue;
             }
         };
-        let kind = match request.kind {
-            FrameKind::Write if attempts.use_forwarding || routes.is_pinned => {
-                FrameKind::WriteAnywhere
-            }
-            FrameKind::Transact if attempts.use_forwarding || routes.is_pinned => {
-                FrameKind::TransactAnywhere
-            }
-            kind => kind,
-        };
+        let forwards = attempts.use_forwarding || routes.is_pinned;
+        let kind = if forwards { forwarded(request.kind) } else { request.kind };
         let result = send(&link, kind, request, attempts).await;
         match result {
             Ok(response) => {
@@ -151,6 +154,43 @@ pub(in crate::client) async fn send_with_retry(
             }
         }
     }
+}
+
+/// The kind of frame with which any node accepts the request.
+fn forwarded(kind: FrameKind) -> FrameKind {
+    match kind {
+        FrameKind::Write => FrameKind::WriteAnywhere,
+        FrameKind::Transact => FrameKind::TransactAnywhere,
+        kind => kind,
+    }
+}
+
+/// Whether a follower serves the request as the leader would, and a second attempt is cheap.
+fn may_take_shortcut(request: &Request<'_>) -> bool {
+    matches!(
+        request.kind,
+        FrameKind::Get | FrameKind::Scan | FrameKind::Write | FrameKind::Transact
+    ) && request.to == Target::Leader
+        && request.bytes <= LARGE_BYTES
+}
+
+/// Makes one short attempt at a follower, which may be lagging or partitioned. Returns `None` if
+/// the request must be sent to the leader.
+async fn send_through(
+    follower: &Arc<Link>,
+    routes: &Arc<Routes>,
+    request: &Request<'_>,
+    attempts: &mut Attempts,
+) -> Result<Option<NodeResponse>, Error> {
+    let sent = send(follower, forwarded(request.kind), request, attempts);
+    let Ok(Ok(response)) = timeout(SHORTCUT_TIMEOUT, sent).await else {
+        attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
+        return Ok(None);
+    };
+    attempts.in_flight = false;
+    let Response::Refused(refusal) = &response.first else { return Ok(Some(response)) };
+    on_refusal(routes, request.to, follower, refusal, attempts).await?;
+    Ok(None)
 }
 
 /// Returns the connection to a proxy after a failed dial, because the other advertised addresses
@@ -314,7 +354,7 @@ async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
         }
         Err(_) => {
             let news = leader.wait_for(|now| now.is_some() && *now != known);
-            let _ = tokio::time::timeout(jitter(BACKOFF_MAX), news).await;
+            let _ = timeout(jitter(BACKOFF_MAX), news).await;
         }
     }
 }

@@ -5,22 +5,28 @@
 //! progress, shared by all tasks that need it. An address that just failed is not redialed for a
 //! while, so waiting requests do not cause a dial storm.
 //!
+//! A timeout for a step of an operation is the time that a node needs, plus a number of measured
+//! round trips ([`Routes::within`]). The caller's deadline limits all steps together.
+//!
 //! Waiting for a leader is handled by `retry`.
 
 mod members;
 mod watchdog;
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{timeout, timeout_at};
 
 use super::connection::{Link, TaskGuard};
 use super::dial_error::{Cause, DialError, ForeignCluster, Target};
-use super::transport::Transport;
+use super::transport::{self, Transport};
 use crate::lock::Mutex;
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
 use crate::proto::handshake::TailWith;
@@ -36,6 +42,21 @@ const FOREIGN_CLUSTER: &str = "it belongs to another cluster";
 /// The dial timeout for a node other than the leader. After it, a pending dial is treated as failed
 /// if there is another candidate.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The round trips of a dial over TCP, with address validation and one lost packet.
+pub(in crate::client) const DIAL_ROUND_TRIPS: u32 = 6;
+/// How long closing waits for a certificate renewal, which is fast unless the disk is slow.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where a client sends the requests that need the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Routing {
+    /// To the leader, or to another node while the leader is unreachable.
+    Leader,
+    /// Likewise, except for the first request, which may be the only one.
+    Shortcut,
+    /// Only to the user's configured endpoints.
+    Pinned,
+}
 
 /// The client's view of the cluster, and its connection pool.
 #[derive(Debug)]
@@ -43,6 +64,8 @@ pub(in crate::client) struct Routes {
     transport: Transport,
     /// Whether requests go only to the user's configured endpoints, instead of to the leader.
     pub(in crate::client) is_pinned: bool,
+    /// Whether [`Routes::take_shortcut`] may still return a connection.
+    has_shortcut: AtomicBool,
     /// The last known leader. Tasks that wait for a leader subscribe to it.
     pub(in crate::client) leader: watch::Sender<Option<u64>>,
     /// A single permit, held by the one request that is searching for the leader.
@@ -58,17 +81,55 @@ impl Routes {
     pub(in crate::client) fn new(
         transport: Transport,
         endpoints: Vec<String>,
-        is_pinned: bool,
+        routing: Routing,
     ) -> Arc<Routes> {
         let state = Mutex::new(State { endpoints, ..State::default() });
+        let is_pinned = routing == Routing::Pinned;
+        let has_shortcut = AtomicBool::new(routing == Routing::Shortcut);
         let leader = watch::Sender::new(None);
         let leader_search = Semaphore::new(1);
         let is_outdated = Arc::new(Notify::new());
         Arc::new_cyclic(|routes| {
             let refresh = members::keep_current(routes.clone(), Arc::clone(&is_outdated));
             let refresher = task::spawn(refresh).abort_handle();
-            Routes { transport, is_pinned, leader, leader_search, is_outdated, refresher, state }
+            Routes {
+                transport,
+                is_pinned,
+                has_shortcut,
+                leader,
+                leader_search,
+                is_outdated,
+                refresher,
+                state,
+            }
         })
+    }
+
+    /// The longest round-trip time of the client's connections, including any queueing.
+    pub(in crate::client) fn rtt(&self) -> Duration {
+        self.state.lock().rtt()
+    }
+
+    /// Waits for `work` for `base` plus this many round trips. Returns `None` if it takes longer.
+    pub(in crate::client) async fn within<T>(
+        &self,
+        base: Duration,
+        round_trips: u32,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let started = tokio::time::Instant::now();
+        let mut work = pin!(work);
+        let mut deadline = started + base;
+        loop {
+            if let Ok(result) = timeout_at(deadline, &mut work).await {
+                return Some(result);
+            }
+            // The work itself may have measured a longer round trip.
+            deadline = started + base + round_trips * self.rtt();
+            if deadline <= tokio::time::Instant::now() {
+                return None;
+            }
+        }
     }
 
     /// Returns a connection to a node that can serve a request for this target.
@@ -86,9 +147,14 @@ impl Routes {
             return Ok(link);
         }
         let (address, name) = self.address(leader)?;
-        let timeout_limit = if needs_leader { LEADER_DIAL_TIMEOUT } else { DIAL_TIMEOUT };
-        let dialled = timeout(timeout_limit, self.link_to(address.clone(), name)).await;
-        let result = dialled.unwrap_or_else(|_| Err(DialError::silent(&address)));
+        let dial = self.link_to(address.clone(), name);
+        let dialled = if needs_leader {
+            // On a slow link, a connected node forwards the request sooner than the dial completes.
+            timeout(LEADER_DIAL_TIMEOUT, dial).await.ok()
+        } else {
+            self.within(DIAL_TIMEOUT, DIAL_ROUND_TRIPS, dial).await
+        };
+        let result = dialled.unwrap_or_else(|| Err(DialError::silent(&address)));
         if let Ok(link) = &result
             && (self.is_pinned || leader == Some(link.node_id()))
         {
@@ -99,6 +165,20 @@ impl Routes {
             self.forget_leader(leader);
         }
         result
+    }
+
+    /// Returns, for one request, a connection to a follower if there is none to the leader yet.
+    /// The follower passes a request on in less time than a second handshake takes.
+    pub(in crate::client) fn take_shortcut(&self) -> Option<Arc<Link>> {
+        if !self.has_shortcut.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.has_shortcut.store(false, Ordering::Relaxed);
+        let leader = (*self.leader.borrow())?;
+        if self.known_link(Some(leader)).is_some() {
+            return None;
+        }
+        self.links().into_iter().find(|link| link.hello.leader == Some(leader))
     }
 
     /// The member with this ID, which may have joined recently.
@@ -118,8 +198,9 @@ impl Routes {
         if self.uses_etcd_port() {
             self.dial_endpoints(node).await;
         }
-        let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
-        match linked.unwrap_or_else(|_| Err(DialError::silent(address))) {
+        let linked =
+            self.within(DIAL_TIMEOUT, DIAL_ROUND_TRIPS, self.link_to_member(&member)).await;
+        match linked.unwrap_or_else(|| Err(DialError::silent(address))) {
             // Another node has this address now, which is final unless the member has moved.
             Err(error) if error.is_permanent() => {
                 let has_moved = || known().is_some_and(|now| now.client_address != *address);
@@ -139,9 +220,10 @@ impl Routes {
         let mut dials = JoinSet::new();
         for endpoint in self.endpoints() {
             let routes = Arc::clone(self);
-            dials.spawn(timeout(DIAL_TIMEOUT, async move { routes.link_to(endpoint, None).await }));
+            dials.spawn(async move { routes.link_to(endpoint, None).await });
         }
-        while dials.join_next().await.is_some() && !is_connected() {}
+        let connected = async { while dials.join_next().await.is_some() && !is_connected() {} };
+        self.within(DIAL_TIMEOUT, DIAL_ROUND_TRIPS, connected).await;
     }
 
     /// Returns any open connection to the leader, whose advertised address may be unreachable from
@@ -194,11 +276,7 @@ impl Routes {
                     return Err(error.clone());
                 }
                 Some(Slot::Up(_) | Slot::Down { .. }) | None => {
-                    let (done, dialled) = watch::channel(None);
-                    let slot = Slot::Dialling { since: Instant::now(), done: done.clone() };
-                    state.slots.insert(address.clone(), slot);
-                    task::spawn(Arc::clone(self).dial(address.clone(), name, done));
-                    dialled
+                    self.start_dial(&mut state, address.clone(), name)
                 }
             }
         };
@@ -209,6 +287,30 @@ impl Routes {
         result.unwrap_or_else(|| Err(DialError::unreachable(address, "the dial was canceled")))
     }
 
+    /// Starts to dial the endpoints that no request has needed so far.
+    fn dial_unused_endpoints(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        for endpoint in state.endpoints.clone() {
+            if !state.closed && !state.slots.contains_key(&endpoint) {
+                self.start_dial(&mut state, endpoint, None);
+            }
+        }
+    }
+
+    fn start_dial(
+        self: &Arc<Self>,
+        state: &mut State,
+        address: String,
+        name: Option<String>,
+    ) -> watch::Receiver<Dialled> {
+        let (done, dialled) = watch::channel(None);
+        let slot =
+            Slot::Dialling { since: Instant::now(), rtt: Duration::ZERO, done: done.clone() };
+        state.slots.insert(address.clone(), slot);
+        task::spawn(Arc::clone(self).dial(address, name, done));
+        dialled
+    }
+
     /// Dials a node. Runs as its own task, so that canceling one caller does not affect the others.
     async fn dial(
         self: Arc<Self>,
@@ -216,9 +318,14 @@ impl Routes {
         name: Option<String>,
         done: watch::Sender<Dialled>,
     ) {
+        let on_handshake = |measured| {
+            if let Some(Slot::Dialling { rtt, .. }) = self.state.lock().slots.get_mut(&address) {
+                *rtt = measured;
+            }
+        };
         let result = tokio::select! {
-            result = self.transport.dial(&address, name.as_deref()) => result,
-            () = abandoned(&done) => Err(DialError::silent(&address)),
+            result = self.transport.dial(&address, name.as_deref(), &on_handshake) => result,
+            () = self.abandoned(&done) => Err(DialError::silent(&address)),
         };
         let mut state = self.state.lock();
         if state.closed {
@@ -253,6 +360,17 @@ impl Routes {
             self.set_leader(leader);
         }
         done.send_replace(Some(result));
+    }
+
+    /// Completes once no task has been waiting for the dial for [`ABANDONED_DIAL_TIMEOUT`].
+    async fn abandoned(&self, dial: &watch::Sender<Dialled>) {
+        loop {
+            dial.closed().await;
+            self.within(ABANDONED_DIAL_TIMEOUT, DIAL_ROUND_TRIPS, pending::<()>()).await;
+            if dial.is_closed() {
+                return;
+            }
+        }
     }
 
     /// Closes connections to nodes that belong to another cluster.
@@ -349,9 +467,10 @@ impl Routes {
     /// Closes all connections and prevents new ones.
     pub(in crate::client) async fn close(&self) {
         let Transport::Native(port) = &self.transport else { return self.close_links() };
-        port.renewed().await;
+        self.within(RENEWAL_TIMEOUT, 2, port.renewed()).await;
+        let links = self.links();
         self.close_links();
-        port.drain().await;
+        transport::drain(&links).await;
     }
 
     /// Whether the client connects through the etcd port. It then dials only its endpoints, because
@@ -442,17 +561,6 @@ impl Drop for Routes {
     }
 }
 
-/// Completes once no task has been waiting for the dial for [`ABANDONED_DIAL_TIMEOUT`].
-async fn abandoned(dial: &watch::Sender<Dialled>) {
-    loop {
-        dial.closed().await;
-        sleep(ABANDONED_DIAL_TIMEOUT).await;
-        if dial.is_closed() {
-            return;
-        }
-    }
-}
-
 /// A restore or forced recovery starts the log at about the Unix time in microseconds, which is
 /// above this index. No other cluster reaches it.
 const SUCCESSOR_INDEX_MIN: u64 = 1 << 50;
@@ -461,9 +569,17 @@ type Dialled = Option<Result<Arc<Link>, DialError>>;
 
 #[derive(Debug)]
 enum Slot {
-    Dialling { since: Instant, done: watch::Sender<Dialled> },
+    /// `rtt` is zero until the handshake has completed.
+    Dialling {
+        since: Instant,
+        rtt: Duration,
+        done: watch::Sender<Dialled>,
+    },
     Up(Arc<Link>),
-    Down { until: Instant, error: DialError },
+    Down {
+        until: Instant,
+        error: DialError,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -489,9 +605,20 @@ impl State {
     fn is_down(&self, address: &str) -> bool {
         match self.slots.get(address) {
             Some(Slot::Down { until, .. }) => Instant::now() < *until,
-            Some(Slot::Dialling { since, .. }) => since.elapsed() >= DIAL_TIMEOUT,
+            Some(Slot::Dialling { since, .. }) => {
+                since.elapsed() >= DIAL_TIMEOUT + DIAL_ROUND_TRIPS * self.rtt()
+            }
             Some(Slot::Up(_)) | None => false,
         }
+    }
+
+    fn rtt(&self) -> Duration {
+        let each = self.slots.values().filter_map(|slot| match slot {
+            Slot::Up(link) if link.is_open() => Some(link.rtt()),
+            Slot::Dialling { rtt, .. } => Some(*rtt),
+            Slot::Up(_) | Slot::Down { .. } => None,
+        });
+        each.max().unwrap_or_default()
     }
 
     /// Returns the version mismatch error if all these nodes have incompatible protocol versions.

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
 
 use super::connection::{Link, reader};
 use super::dial_error::DialError;
@@ -26,22 +27,23 @@ use crate::proto::encode;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::handshake::Hello;
 use crate::quic::fallback::PathMonitor;
-use crate::quic::{self, FrameReader, FrameWriter, Keyring, PortKind, WriterDriver};
-use crate::task;
+use crate::quic::{self, FrameReader, FrameWriter, Keyring, Mtu, PortKind, WriterDriver};
+use crate::task::{self, Boxed};
 
-/// The initial timeout before all addresses of a host name are redialed, which avoids QUIC's
-/// growing retransmission intervals. It doubles with each round, so that it eventually exceeds any
-/// round-trip time.
+/// The initial delay before all addresses of a host name are redialed, which avoids QUIC's growing
+/// retransmission intervals. It doubles with each round.
 const ROUND_MIN: Duration = Duration::from_secs(2);
 const CLOSED: &str = "the node closed the connection";
 /// The capacity of a connection's send queue. Callers wait while the queue is full.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// How long to wait for an ICMP error that reports a closed port.
+/// How long to wait for an ICMP error that reports a closed port, in addition to a round trip.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long to wait for close frames to be sent. Nodes do not depend on receiving them.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
-/// How long closing waits for a certificate renewal, which is fast unless the disk is slow.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Receives the round-trip time of a dial's handshake, before the node has replied to `Hello`.
+pub(super) type OnHandshake<'a> = &'a (dyn Fn(Duration) + Sync);
 
 /// The port through which a client connects to nodes.
 #[derive(Debug)]
@@ -52,12 +54,13 @@ pub(in crate::client) enum Transport {
 
 impl Transport {
     /// Whether the host of a silent node promptly reports that nothing is listening on the port.
-    pub(in crate::client) async fn is_refused(&self, addr: SocketAddr) -> bool {
+    pub(in crate::client) async fn is_refused(&self, link: &Link) -> bool {
         let Transport::Native(port) = self else { return false };
+        let addr = link.remote_address();
         if quic::fallback::routes(&port.endpoint).is_some_and(|routes| routes.uses_tcp(addr)) {
             return false;
         }
-        let said = timeout(REFUSED_TIMEOUT, quic::unreachable(addr)).await;
+        let said = timeout(REFUSED_TIMEOUT + link.rtt(), quic::unreachable(addr)).await;
         matches!(said, Ok(quic::Error::NothingListening { .. }))
     }
 
@@ -75,11 +78,13 @@ impl Transport {
         &self,
         address: &str,
         name: Option<&str>,
+        on_handshake: OnHandshake<'_>,
     ) -> Result<Arc<Link>, DialError> {
         let (upgraded, connection) = match self {
-            Transport::Native(port) => return port.dial(address, name).await,
+            Transport::Native(port) => return port.dial(address, name, on_handshake).await,
             Transport::Etcd(credentials) => credentials.dial(address).await?,
         };
+        on_handshake(connection.rtt());
         let mut carrying = Box::pin(upgraded.run(connection.clone()));
         let (link, reader) = tokio::select! {
             biased;
@@ -102,6 +107,7 @@ impl Transport {
 #[derive(Debug)]
 pub(in crate::client) struct NativePort {
     endpoint: quinn::Endpoint,
+    mtu: Mtu,
     keyring: Keyring,
     files: Option<Arc<Files>>,
 }
@@ -112,17 +118,23 @@ impl NativePort {
     pub(in crate::client) fn new(
         credentials: Credentials,
         files: Option<Files>,
+        mtu: Mtu,
     ) -> Result<NativePort, Error> {
         let files = files.map(Arc::new);
-        let endpoint = quic::client_endpoint().map_err(|error| Error::Local(error.to_string()))?;
+        let endpoint =
+            quic::dialing_endpoint(mtu).map_err(|error| Error::Local(error.to_string()))?;
         log_warnings(&credentials);
-        Ok(NativePort { endpoint, keyring: Keyring::new(credentials), files })
+        Ok(NativePort { endpoint, mtu, keyring: Keyring::new(credentials), files })
     }
 
     /// Creates a transport that loads its certificates from files.
-    pub(in crate::client) fn from_files(certs: &Path, name: &str) -> Result<NativePort, Error> {
+    pub(in crate::client) fn from_files(
+        certs: &Path,
+        name: &str,
+        mtu: Mtu,
+    ) -> Result<NativePort, Error> {
         let (credentials, files) = Files::open(certs, name)?;
-        NativePort::new(credentials, Some(files))
+        NativePort::new(credentials, Some(files), mtu)
     }
 
     /// Returns the credentials, reloading them if their files have changed.
@@ -135,21 +147,34 @@ impl NativePort {
 
     /// Connects to node `name`, or any node of the cluster, at `address`. Keeps trying while there
     /// is no response, so the caller must apply a timeout.
-    pub(in crate::client) async fn dial(
+    async fn dial(
         &self,
         address: &str,
         name: Option<&str>,
+        on_handshake: OnHandshake<'_>,
     ) -> Result<Arc<Link>, DialError> {
-        let mut timeout_limit = ROUND_MIN;
+        let round = || -> Boxed<'_, _> {
+            Box::pin(async move {
+                let found = quic::resolve(&self.endpoint, address).await;
+                let found =
+                    found.map_err(|error| DialError::unreachable(address, error.to_string()))?;
+                let dial = |&addr: &SocketAddr| self.dial_one(address, addr, name, on_handshake);
+                quic::race(&found, dial).await.map_err(|errors| DialError::combine(address, errors))
+            })
+        };
+        // A round continues during the next one, because on a slow link it may be about to succeed.
+        let mut previous: Boxed<'_, _> = Box::pin(std::future::pending());
+        let mut current = round();
+        let mut delay = ROUND_MIN;
         loop {
-            let found = quic::resolve(&self.endpoint, address).await;
-            let found =
-                found.map_err(|error| DialError::unreachable(address, error.to_string()))?;
-            let dialled = quic::race(&found, |&addr| self.dial_one(address, addr, name));
-            match timeout(timeout_limit, dialled).await {
-                Ok(result) => return result.map_err(|errors| DialError::combine(address, errors)),
-                Err(_) => timeout_limit *= 2,
+            tokio::select! {
+                biased;
+                result = &mut previous => return result,
+                result = &mut current => return result,
+                () = sleep(delay) => {}
             }
+            previous = std::mem::replace(&mut current, round());
+            delay *= 2;
         }
     }
 
@@ -158,15 +183,14 @@ impl NativePort {
         address: &str,
         addr: SocketAddr,
         name: Option<&str>,
+        on_handshake: OnHandshake<'_>,
     ) -> Result<Arc<Link>, DialError> {
         let failed = |error: &quic::Error| DialError::from_quic(address, error);
         let endpoint = &self.endpoint;
         let credentials = self.credentials();
-        let connection = match name {
-            Some(name) => quic::dial(endpoint, addr, name, &credentials, PortKind::Client).await,
-            None => quic::dial_any(endpoint, addr, &credentials).await,
-        };
-        let connection = connection.map_err(|error| failed(&error))?;
+        let dialled = quic::dial_as(endpoint, addr, name, &credentials, PortKind::Client, self.mtu);
+        let connection = dialled.await.map_err(|error| failed(&error))?;
+        on_handshake(connection.rtt());
         let identity = quic::identity_of(&connection).map_err(|error| failed(&error))?;
         let mut monitor = PathMonitor::new(quic::fallback::routes(endpoint), &connection);
         let (link, reader) = tokio::select! {
@@ -175,13 +199,14 @@ impl NativePort {
         };
         let own = Arc::clone(&link);
         let keyring = self.keyring.clone();
+        let chain = quic::chain_of(&connection);
         let renewing = renewal::run(self.files.clone(), keyring.clone(), Arc::clone(&link));
         task::spawn(async move {
             tokio::select! {
                 () = own.read(reader) => {}
                 () = renewing => {}
                 never = monitor.run() => match never {},
-                reason = quic::invalidated(&connection, &keyring) => {
+                reason = quic::invalidated_since(&chain, &keyring, credentials) => {
                     own.close(&reason.to_string());
                 }
             }
@@ -192,14 +217,21 @@ impl NativePort {
     /// Waits for a certificate renewal in progress to finish.
     pub(in crate::client) async fn renewed(&self) {
         if let Some(files) = &self.files {
-            let _ = timeout(RENEWAL_TIMEOUT, files.renewing.lock()).await;
+            drop(files.renewing.lock().await);
         }
     }
+}
 
-    /// Waits briefly for the close frames of closed connections to be sent.
-    pub(in crate::client) async fn drain(&self) {
-        let _ = timeout(DRAIN_TIMEOUT, self.endpoint.wait_idle()).await;
-    }
+/// Waits briefly for the close frames of these closed connections to be sent.
+pub(super) async fn drain(links: &[Arc<Link>]) {
+    let sent = async {
+        // On a single thread, this is all that QUIC needs.
+        yield_now().await;
+        while !links.iter().all(|link| link.has_sent_close()) {
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(DRAIN_TIMEOUT, sent).await;
 }
 
 /// Exchanges `Hello`. `certified` is the name in the node's certificate, if it has one.

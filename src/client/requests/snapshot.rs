@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
 
 use super::scan::broken;
 use crate::client::Error;
@@ -76,7 +75,7 @@ impl SnapshotStream {
             if let Some(first) = self.first.take() {
                 return Ok(first);
             }
-            match timeout(self.timeout, self.rest.next()).await {
+            match self.rest.next_within(self.timeout).await {
                 Ok(Ok(Some(response))) => Ok(response),
                 Ok(Ok(None)) => Err(broken("the snapshot was truncated")),
                 Ok(Err(failure)) => Err(broken(&failure.to_string())),

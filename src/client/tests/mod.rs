@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use self::fake::{Act, Cluster, LONG_TIMEOUT};
 use super::{Client, Error};
+use crate::client::Builder;
 use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
 
@@ -94,6 +95,65 @@ async fn the_client_fails_over_from_an_unresponsive_leader() {
     // The unresponsive node keeps the connection alive, so QUIC alone would wait forever.
     client.put("a", "2").await.unwrap();
     assert_eq!(client.leader(), Some(2));
+}
+
+#[tokio::test]
+async fn the_other_endpoints_are_dialed_only_once_the_client_has_lived_for_a_while() {
+    let cluster = Cluster::start(3);
+    let mut options = cluster.options(1);
+    options.endpoints = cluster.addresses.iter().map(ToString::to_string).collect();
+    let handshakes = || cluster.endpoints[2].stats().accepted_handshakes;
+    // On a busy machine, the first endpoint may be too slow to be the only one.
+    let lazy_client = async {
+        loop {
+            let before = handshakes();
+            let client = Client::connect(options.clone()).await.unwrap();
+            client.get("a").await.unwrap();
+            if handshakes() == before {
+                return client;
+            }
+        }
+    };
+    let client = tokio::time::timeout(LONG_TIMEOUT, lazy_client).await.unwrap();
+    cluster.until(|_| client.connected_addresses().len() == 3).await;
+}
+
+#[tokio::test]
+async fn a_client_with_the_minimum_mtu_exchanges_no_probes() {
+    let cluster = Cluster::start(1);
+    let sent_bytes = async |builder: Builder| {
+        let client = builder.connect().await.unwrap();
+        for _ in 0..20 {
+            client.get("a").await.unwrap();
+        }
+        client.inner.routes.links()[0].traffic().sent_bytes
+    };
+    let builder = Builder::from(cluster.options(1));
+    assert!(2 * sent_bytes(builder.clone().with_minimum_mtu()).await < sent_bytes(builder).await);
+}
+
+#[tokio::test]
+async fn only_the_first_request_takes_the_shortcut_and_survives_a_silent_follower() {
+    let cluster = Cluster::start(3);
+    let connect =
+        async || Builder::from(cluster.options(2)).with_shortcut().connect().await.unwrap();
+    let client = connect().await;
+    assert_eq!(client.inner.routes.take_shortcut().map(|link| link.node_id()), Some(2));
+    assert!(client.inner.routes.take_shortcut().is_none());
+
+    let client = connect().await;
+    cluster.with(|shared| shared.mute.push(2));
+    client.append("a", "x").await.unwrap();
+    assert_eq!(&client.get("a").await.unwrap().unwrap().bytes[..], b"x");
+}
+
+#[tokio::test]
+async fn a_silent_first_endpoint_does_not_prevent_a_connection() {
+    let cluster = Cluster::start(1);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut options = cluster.options(1);
+    options.endpoints.insert(0, silent.local_addr().unwrap().to_string());
+    assert_eq!(Client::connect(options).await.unwrap().get("a").await, Ok(None));
 }
 
 #[tokio::test]

@@ -46,13 +46,16 @@ pub(super) struct FallbackSocket {
 }
 
 impl FallbackSocket {
-    pub(super) fn new(udp: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<FallbackSocket>> {
+    pub(super) fn new(
+        udp: Arc<dyn AsyncUdpSocket>,
+        is_server: bool,
+    ) -> io::Result<Arc<FallbackSocket>> {
         let local = udp.local_addr()?;
         let (sender, received) = ReceiveQueue::new(BATCHES_MAX);
         let socket = Arc::new(FallbackSocket {
             #[cfg(feature = "server")]
             port: Arc::new(TcpPort::new(local, sender.clone())),
-            routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), sender)),
+            routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), sender, is_server)),
             received: Mutex::new(received),
             udp,
         });

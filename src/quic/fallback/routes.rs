@@ -34,8 +34,28 @@ pub(crate) struct Routes {
     udp: Weak<dyn AsyncUdpSocket>,
     received: mpsc::Sender<Batch>,
     runtime: Handle,
+    policy: Policy,
     routes: Mutex<BTreeMap<SocketAddr, Arc<Route>>>,
     stalls: Mutex<Stalls>,
+}
+
+/// The parameters of the fallback that depend on the links that an endpoint may have.
+struct Policy {
+    /// How long a TCP connection attempt lasts once it has been reported as slow.
+    connect_timeout: Duration,
+    /// How often probes are repeated while TCP connects, and afterwards, so that random loss does
+    /// not cause a fallback.
+    early_repeats: u32,
+    last_repeats: u32,
+}
+
+impl Policy {
+    /// A node soon starts a new attempt, because TCP doubles the delay between retransmissions.
+    const NODE: Policy =
+        Policy { connect_timeout: Duration::from_secs(1), early_repeats: 10, last_repeats: 10 };
+    /// On a client's link, the first response may only be slow, and more probes would congest it.
+    const CLIENT: Policy =
+        Policy { connect_timeout: Duration::from_secs(3), early_repeats: 0, last_repeats: 4 };
 }
 
 struct Route {
@@ -45,6 +65,8 @@ struct Route {
     size_passed: Notify,
     handshake_passed: Notify,
     is_tcp_refused: AtomicBool,
+    /// The time that the last greeting took, which is one round trip.
+    tcp_rtt: Mutex<Duration>,
 }
 
 /// The parameters of a test of the UDP path.
@@ -89,12 +111,14 @@ impl Routes {
         local: SocketAddr,
         udp: Weak<dyn AsyncUdpSocket>,
         received: mpsc::Sender<Batch>,
+        is_server: bool,
     ) -> Routes {
         Routes {
             local,
             udp,
             received,
             runtime: Handle::current(),
+            policy: if is_server { Policy::NODE } else { Policy::CLIENT },
             routes: Mutex::default(),
             stalls: Mutex::default(),
         }
@@ -152,7 +176,8 @@ impl Routes {
             route.wait_for(|state| !matches!(state, State::Tcp(_))).await;
             return Ok(());
         }
-        let mut udp_error = pin!(udp_error);
+        let sent = Instant::now();
+        let mut udp_error = pin!(async { (udp_error.await, sent.elapsed()) });
         let mut error = timeout(UDP_HEAD_START, &mut udp_error).await.ok();
         loop {
             let is_rejected = error.is_some();
@@ -168,7 +193,11 @@ impl Routes {
                 rejected = &mut udp_error, if !is_rejected => error = Some(rejected),
                 state = route.wait_for(is_decided) => match (state, error.take()) {
                     (State::Switching | State::Tcp(_), _) => return Ok(()),
-                    (_, Some(error)) => return Err(error),
+                    // The rejection took one round trip, and TCP may only be slow.
+                    (_, Some((error @ Error::NothingListening { .. }, rtt))) => {
+                        return route.wait_for_tcp(TCP_ROUND_TRIPS * rtt).await.ok_or(error);
+                    }
+                    (_, Some((error, _))) => return Err(error),
                     (_, None) if route.is_closed(started.elapsed()).await => {
                         return Err(Error::NothingListening { addr: wire::canonical(addr) });
                     }
@@ -221,6 +250,7 @@ impl Routes {
                 size_passed: Notify::new(),
                 handshake_passed: Notify::new(),
                 is_tcp_refused: AtomicBool::new(false),
+                tcp_rtt: Mutex::default(),
             });
             let _context = self.runtime.enter();
             task::spawn(Arc::clone(self).run(Arc::clone(&route), test));
@@ -237,10 +267,11 @@ impl Routes {
                 && self.carry(&route, stream).await
             {
                 route.state.send_replace(State::Testing);
+                let reconnected = self.await_connection(&route, reconnect(self.local, route.addr));
                 next = tokio::select! {
                     biased;
                     () = self.probe(&route, Traffic::Handshake) => None,
-                    new = route.await_connection(reconnect(self.local, route.addr)) => match new {
+                    new = reconnected => match new {
                         Some(stream) => Some(stream),
                         None => self.choose(&route, Test::HANDSHAKE).await,
                     },
@@ -262,7 +293,7 @@ impl Routes {
             sleep(test.head_start + 2 * rtt).await;
             let started = Instant::now();
             let repeat = async {
-                self.repeat_probes(route, test.traffic).await;
+                self.repeat_probes(route, test.traffic, self.policy.early_repeats).await;
                 std::future::pending().await
             };
             let stream = tokio::select! {
@@ -271,7 +302,7 @@ impl Routes {
             };
             let last_timeout = started.elapsed().clamp(LAST_PROBE_TIMEOUT_MIN, RETRY_DELAY) + rtt;
             // The earlier probes may have been lost, or the node may have been paused or starting.
-            self.repeat_probes(route, test.traffic).await;
+            self.repeat_probes(route, test.traffic, self.policy.last_repeats).await;
             sleep(last_timeout).await;
             Ok(stream)
         };
@@ -301,12 +332,30 @@ impl Routes {
             route.is_tcp_refused.store(is_refused, Ordering::Relaxed);
             connected.ok()
         };
-        let mut stream = route.await_connection(connecting).await.ok_or(Duration::ZERO)?;
+        let mut stream = self.await_connection(route, connecting).await.ok_or(Duration::ZERO)?;
+        let started = Instant::now();
         match timeout(GREETING_TIMEOUT, wire::greet(&mut stream, self.local.port())).await {
-            Ok(Ok(())) => Ok(stream),
+            Ok(Ok(())) => {
+                *route.tcp_rtt.lock() = started.elapsed();
+                Ok(stream)
+            }
             Ok(Err(_)) => Err(OTHER_PROTOCOL_DELAY),
             Err(_) => Err(Duration::ZERO),
         }
+    }
+
+    async fn await_connection(
+        &self,
+        route: &Route,
+        connecting: impl Future<Output = Option<TcpStream>>,
+    ) -> Option<TcpStream> {
+        let mut connecting = pin!(connecting);
+        if let Ok(stream) = timeout(RETRY_DELAY, &mut connecting).await {
+            return stream;
+        }
+        // A firewall that drops TCP must not delay the report that a node is down.
+        route.state.send_replace(State::NoTcp);
+        timeout(self.policy.connect_timeout, connecting).await.ok()?
     }
 
     /// Sends the route's datagrams over `stream`. Returns whether another connection is needed.
@@ -317,9 +366,10 @@ impl Routes {
         let tunnel = Tunnel::trusted(route.addr);
         let mut pump = Box::pin(Arc::clone(&tunnel).pump(stream, self.received.clone()));
         route.state.send_replace(State::Tcp(Arc::clone(&tunnel)));
+        let silence_timeout = SILENCE_TIMEOUT + 2 * *route.tcp_rtt.lock();
         let went_silent = async {
             loop {
-                sleep(SILENCE_TIMEOUT).await;
+                sleep(silence_timeout).await;
                 let activity = tunnel.take_activity();
                 if !activity.has_received {
                     return activity.has_sent;
@@ -357,9 +407,9 @@ impl Routes {
         }
     }
 
-    async fn repeat_probes(&self, route: &Route, traffic: Traffic) {
-        for _ in 0..REPEATS {
-            sleep(REPEAT_INTERVAL).await;
+    async fn repeat_probes(&self, route: &Route, traffic: Traffic, count: u32) {
+        for _ in 0..count {
+            sleep(REPEAT_PERIOD / count).await;
             self.send_probes(route, traffic);
         }
     }
@@ -412,17 +462,10 @@ impl Route {
         true
     }
 
-    async fn await_connection(
-        &self,
-        connecting: impl Future<Output = Option<TcpStream>>,
-    ) -> Option<TcpStream> {
-        let mut connecting = pin!(connecting);
-        if let Ok(stream) = timeout(RETRY_DELAY, &mut connecting).await {
-            return stream;
-        }
-        // A firewall that drops TCP must not delay the report that a node is down.
-        self.state.send_replace(State::NoTcp);
-        timeout(CONNECT_TIMEOUT, connecting).await.ok()?
+    /// Waits up to `limit` for a slow TCP connection to be established.
+    async fn wait_for_tcp(&self, limit: Duration) -> Option<()> {
+        let state = timeout(limit, self.wait_for(|state| !matches!(state, State::NoTcp))).await;
+        matches!(state, Ok(State::Switching | State::Tcp(_))).then_some(())
     }
 
     async fn wait_for(&self, condition: impl Fn(&State) -> bool) -> State {
@@ -450,16 +493,16 @@ async fn reconnect(local: SocketAddr, addr: SocketAddr) -> Option<TcpStream> {
 const UDP_HEAD_START: Duration = Duration::from_millis(50);
 /// Limits the delay of a test, because a pause inflates the estimate of the round-trip time.
 const RTT_MAX: Duration = Duration::from_millis(500);
-/// How often probes are repeated before a fallback, so that random loss does not cause one.
-const REPEATS: usize = 10;
-const REPEAT_INTERVAL: Duration = Duration::from_millis(2);
+/// The time over which repeated probes are spread.
+const REPEAT_PERIOD: Duration = Duration::from_millis(20);
 const LAST_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// A port that refuses TCP is closed if this many probes get no response for this long, plus one
 /// round trip. The result must precede the 1 s timeout of a status request.
 const SILENT_PROBES: u32 = 8;
 const SILENT_FOR: Duration = Duration::from_millis(400);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The TCP handshake, the greeting, and the wait for the last probes.
+const TCP_ROUND_TRIPS: u32 = 3;
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits the rate of connections if the network resets each one.
 const RECONNECT_DELAY: Duration = Duration::from_millis(10);
@@ -471,7 +514,8 @@ const OTHER_PROTOCOL_DELAY: Duration = Duration::from_secs(1);
 /// Lets an abandoned handshake send its last packet over UDP. Over TCP, the server would count that
 /// packet as a failed handshake.
 const SWITCH_DELAY: Duration = Duration::from_millis(2);
-/// Exceeds the longest QUIC keep-alive interval, so a silent TCP connection is unused or dead.
+/// Exceeds the longest QUIC keep-alive interval, so a TCP connection that is silent for this long,
+/// plus two round trips, is unused or dead.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The consecutive probes that must succeed, so that a lossy path does not alternate.

@@ -2,7 +2,8 @@
 //!
 //! A node reports the members when a connection is opened. A long-lived client asks again at
 //! regular intervals, so that it still knows a node after all original members have been replaced,
-//! and whenever a request shows that the list may be outdated.
+//! and whenever a request shows that the list may be outdated. It also connects to all its
+//! endpoints, so that a failover does not wait for a handshake.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Routes;
+use super::{DIAL_ROUND_TRIPS, Routes};
 use crate::client::connections::connection::Purpose;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
@@ -26,9 +27,21 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// How long a refresh waits for the nodes.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The age at which a client is expected to send more than a few requests.
+const LONG_LIVED: Duration = Duration::from_millis(100);
+
+pub(super) async fn keep_current(routes: Weak<Routes>, is_outdated: Arc<Notify>) {
+    let connect = async {
+        sleep(LONG_LIVED).await;
+        if let Some(routes) = routes.upgrade() {
+            routes.dial_unused_endpoints();
+        }
+    };
+    tokio::join!(connect, refresh_periodically(&routes, &is_outdated));
+}
 
 /// Refreshes the member list periodically, and when `is_outdated` is notified.
-pub(super) async fn keep_current(routes: Weak<Routes>, is_outdated: Arc<Notify>) {
+async fn refresh_periodically(routes: &Weak<Routes>, is_outdated: &Notify) {
     loop {
         let _ = timeout(INTERVAL, is_outdated.notified()).await;
         let Some(routes) = routes.upgrade().filter(|routes| !routes.is_closed()) else { return };
@@ -71,6 +84,8 @@ impl Routes {
                 }
             }
         };
-        Box::pin(async move { timeout(TIMEOUT, refresh).await.unwrap_or_default() })
+        Box::pin(async move {
+            self.within(TIMEOUT, DIAL_ROUND_TRIPS, refresh).await.unwrap_or_default()
+        })
     }
 }
