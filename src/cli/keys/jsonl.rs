@@ -7,6 +7,8 @@
 //! An export reads a single revision. If an import contains a key twice, the later line wins. An
 //! import stops at the first line that fails and reports it; all earlier lines have been written.
 
+mod line;
+
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -15,27 +17,23 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use tokio::task::JoinSet;
 
+pub(super) use self::line::{Line, parse};
+use super::scan::unless_zero;
+use super::window::Window;
 use crate::cli::console::{
-    Failure, Leased, Output, Result, Signals, Target, bytes_of, json_bytes, keys, source, stderr,
+    Failure, Leased, Output, Result, Signals, Target, json_bytes, keys, source, stderr,
     terminate_by, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
-use crate::proto::limits::key_is_valid;
-use crate::text_input::{RETURN_HINT, WINDOWS_HINT};
 
 /// Maximum number of recent keys that an import remembers to keep writes to one key in order.
 const KEYS_MAX: usize = 64 * WRITES_MAX;
 /// Maximum number of in-flight writes during an import.
 const WRITES_MAX: usize = 256;
-/// Maximum total size of in-flight writes. Without it, many concurrent large values would all
-/// exceed the operation timeout.
-const BYTES_MAX: usize = 4 << 20;
 
 /// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
@@ -49,7 +47,7 @@ pub(crate) struct ExportArgs {
     /// Export only keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: OsString,
-    /// Export at this revision instead of the latest
+    /// Export at this revision; 0 means the latest
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     rev: Option<u64>,
     #[command(flatten)]
@@ -71,7 +69,7 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     /// Validate the input without writing anything
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     leased: Leased,
 }
@@ -105,7 +103,8 @@ impl ImportArgs {
 /// device are valid.
 pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
     let target = Target::open(&args.file, args.overwrite)?;
-    let request = ScanRequest { revision: args.rev, ..ScanRequest::prefix(args.prefix.into_vec()) };
+    let revision = unless_zero(args.rev);
+    let request = ScanRequest { revision, ..ScanRequest::prefix(args.prefix.into_vec()) };
     let mut stream = client.scan(request).await?;
     let mut leased = args.leased;
     let written = write_rows(&mut stream, target.writer()?, |line, row| {
@@ -181,12 +180,7 @@ async fn import_lines(args: ImportArgs, writes: &mut PendingWrites<'_>, output: 
             Ok(line) if leased.skips(line.has_lease) => {}
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
-            Err(reason) => {
-                break Some(match conversion_hint(&line) {
-                    Some(hint) => format!("{reason}; {hint}"),
-                    None => reason,
-                });
-            }
+            Err(reason) => break Some(reason),
         }
         if writes.failed.is_some() {
             break None;
@@ -237,6 +231,7 @@ struct PendingWrites<'a> {
     running: JoinSet<(PendingWrite, Result<u64, Error>)>,
     /// Total size of the keys and values in flight.
     bytes: usize,
+    window: Window,
     keys: HashSet<Vec<u8>>,
     /// The line of each write that is in flight or has failed, by the number of earlier writes.
     unacknowledged: BTreeMap<u64, u64>,
@@ -264,6 +259,7 @@ impl PendingWrites<'_> {
             client,
             running,
             bytes: 0,
+            window: Window::new(client.timeout()),
             keys,
             unacknowledged: BTreeMap::new(),
             last_line: 0,
@@ -279,9 +275,9 @@ impl PendingWrites<'_> {
             self.drain(0).await;
         }
         self.drain(WRITES_MAX - 1).await;
-        let bytes = key.len() + value.len();
-        // Wait until the write fits in `BYTES_MAX`. A larger write is sent on its own.
-        while self.bytes + bytes > BYTES_MAX && !self.running.is_empty() {
+        let bytes = Window::size_of(&key, &value);
+        // Wait until the write fits in the window. A larger write is sent on its own.
+        while self.bytes + bytes > self.window.bytes() && !self.running.is_empty() {
             self.drain(self.running.len() - 1).await;
         }
         if self.failed.is_some() {
@@ -330,6 +326,7 @@ impl PendingWrites<'_> {
             match written {
                 Ok(_) => {
                     self.unacknowledged.remove(&pending.before);
+                    self.window.on_acknowledged(pending.bytes);
                     self.done += 1;
                 }
                 Err(error) => {
@@ -345,149 +342,9 @@ impl PendingWrites<'_> {
     }
 }
 
-/// A parsed line of an import.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Vec<u8>,
-    has_lease: bool,
-}
-
-/// The fields of a line. Any other field is an error, because ignoring it would lose information.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fields {
-    key: Option<Json>,
-    value: Option<Json>,
-    lease: Option<Json>,
-    // The metadata in the output of `scan -o json`, which the cluster assigns again.
-    #[serde(rename = "revision")]
-    _revision: Option<IgnoredAny>,
-    #[serde(rename = "created")]
-    _created: Option<IgnoredAny>,
-    #[serde(rename = "version")]
-    _version: Option<IgnoredAny>,
-    /// Set by `log salvage --keys`.
-    #[serde(rename = "uncommitted")]
-    _uncommitted: Option<IgnoredAny>,
-}
-
-pub(super) fn parse(line: &[u8]) -> Result<Line, String> {
-    if let Err(error) = std::str::from_utf8(line) {
-        return Err(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1));
-    }
-    let fields: Fields = serde_json::from_slice(line).map_err(|error| explain(line, &error))?;
-    if !line.trim_ascii_start().starts_with(b"{") {
-        return Err(NOT_AN_OBJECT.to_owned());
-    }
-    let key = bytes(fields.key, "key")?;
-    let value = bytes(fields.value, "value")?;
-    if !key_is_valid(&key) {
-        return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
-    }
-    Ok(Line { key, value, has_lease: fields.lease.is_some_and(|id| !is_zero(&id)) })
-}
-
-/// Whether a lease ID is 0, which etcd's tools print for a key without a lease.
-fn is_zero(id: &Json) -> bool {
-    *id == 0 || id.as_str().is_some_and(|digits| digits.bytes().all(|digit| digit == b'0'))
-}
-
-/// Describes why a line does not have the form of [`Fields`].
-fn explain(line: &[u8], error: &serde_json::Error) -> String {
-    let fields = match serde_json::from_slice(line) {
-        Ok(Json::Object(fields)) => fields,
-        Ok(_) => return NOT_AN_OBJECT.to_owned(),
-        Err(error) => return format!("invalid JSON at byte {} of the line", error.column()),
-    };
-    let known = ["key", "value", "lease", "revision", "created", "version", "uncommitted"];
-    let unknown = fields.keys().find(|name| !known.contains(&name.as_str()));
-    let convert = "to drop the other fields, convert the file with `jq -c '{key, value, lease}'`";
-    match unknown {
-        _ if !fields.contains_key("key") => "missing field \"key\"".to_owned(),
-        Some(name) if name == "ttl" => format!(
-            "the field \"ttl\" is not supported, because imported keys never expire: write this \
-             key with `quicraft put KEY VALUE --ttl TIME`; {convert}"
-        ),
-        Some(name) => format!("unknown field {name:?}: {convert}"),
-        None => format!("a field is repeated at byte {} of the line", error.column()),
-    }
-}
-
-const NOT_AN_OBJECT: &str = "not a JSON object";
-
-fn bytes(field: Option<Json>, name: &str) -> Result<Vec<u8>, String> {
-    let field = field.ok_or_else(|| format!("missing field {name:?}"))?;
-    bytes_of(&field).map_err(|why| format!("{name:?} is {why}"))
-}
-
-/// Returns a hint with the command that converts a file containing `line` to the import format.
-fn conversion_hint(line: &[u8]) -> Option<&'static str> {
-    let text = line.trim_ascii();
-    let has = |name: &str| text.windows(name.len()).any(|part| part == name.as_bytes());
-    Some(match text {
-        [0x1f, 0x8b, ..] => "the file is compressed: decompress it with `gunzip`",
-        _ if std::str::from_utf8(text).is_err() => WINDOWS_HINT,
-        _ if has("}\r{") => RETURN_HINT,
-        [b'{', ..] if has("\"kvs\"") => {
-            "this is the output of `etcdctl get -w json`: convert it with `jq -c '.kvs[] | {key: \
-             {b64: .key}, value: {b64: (.value // \"\")}}'`"
-        }
-        [b'[', ..] => {
-            "expected one object per line, not an array: convert it with `jq -c '.[]'`; for the \
-             output of `consul kv export`, use `jq -c '.[] | {key, value: {b64: .value}}'`"
-        }
-        b"{" => "expected one object per line, not pretty-printed JSON: convert it with `jq -c .`",
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lease_zero_means_no_lease() {
-        for (id, has_lease) in [("0", false), (r#""0""#, false), ("7", true), (r#""0a""#, true)] {
-            let line = format!(r#"{{"key": "a", "value": "1", "lease": {id}}}"#);
-            assert_eq!(parse(line.as_bytes()).unwrap().has_lease, has_lease, "{id}");
-        }
-    }
-
-    #[test]
-    fn a_salvaged_line_is_accepted() {
-        let line = parse(br#"{"key": "a", "value": "1", "lease": null, "uncommitted": true}"#);
-        assert!(line.is_ok_and(|line| line.key == b"a" && !line.has_lease));
-    }
-
-    #[test]
-    fn import_accepts_exported_lines_and_rejects_invalid_ones() {
-        for (key, value) in [(&b"a"[..], &b"1"[..]), (b"\xff\0", b""), ("ü\n".as_bytes(), b"\xfe")]
-        {
-            let line = json!({"key": json_bytes(key), "value": json_bytes(value)}).to_string();
-            let has = || Ok(Line { key: key.to_vec(), value: value.to_vec(), has_lease: false });
-            assert_eq!(parse(line.as_bytes()), has());
-            assert_eq!(parse((line + "\r").as_bytes()), has());
-        }
-        let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(2_097_153));
-        for (line, reason) in [
-            (&b"{\"key\""[..], "invalid JSON at byte 6 of the line"),
-            (b"[]", "not a JSON object"),
-            (br#"["a", "1", null, null, null, null]"#, "not a JSON object"),
-            (br#"{"key": "a", "value": "1", "ttl": 30}"#, "the field \"ttl\" is not supported"),
-            (br#"{"key": "a", "value": "1", "flags": 0}"#, "unknown field \"flags\""),
-            (br#"{"key": "a", "value": "1", "value": "2"}"#, "a field is repeated"),
-            (br#"{"key": "a", "value": {"b64": "", "x": 1}}"#, "\"value\" is neither"),
-            (b"{\"key\": \"a\"}", "missing field \"value\""),
-            (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
-            (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
-            (b"{\"key\": \"\xff\"}", "invalid UTF-8 at byte 10 of the line"),
-            (long.as_bytes(), "a key must be 1 to 2097152 bytes long (got 2097153)"),
-        ] {
-            let error = parse(line).unwrap_err();
-            assert!(error.starts_with(reason), "{error}");
-        }
-    }
 
     #[test]
     fn a_failed_import_reports_what_was_written() {
@@ -503,27 +360,5 @@ mod tests {
         assert_eq!(stop(bad(), 8, 0), (7, text.into()));
         assert_eq!(stop(late(), 8, 3).0, 7);
         assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of the later lines"));
-    }
-
-    #[test]
-    fn each_format_gets_its_conversion_command() {
-        for (line, command) in [
-            (&b"["[..], Some("jq -c '.[]'`; for the output of `consul")),
-            (b"[{\"key\": \"a\", \"value\": \"1\"}]", Some("jq -c '.[]'")),
-            (b"{\r", Some("jq -c .`")),
-            (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}],\"count\":1}", Some("jq -c '.kvs[]")),
-            (b"{\"key\": 1}\r{\"key\": 2}", Some("tr '")),
-            (b"\x1f\x8b\x08", Some("gunzip")),
-            (b"{\"key\": \"a\", \"value\": \"caf\xe9\"}", Some("iconv -f WINDOWS-1252")),
-            (b"{\"key\": \"a\"", None),
-            (b"a,1", None),
-        ] {
-            let found = conversion_hint(line);
-            let fits = match (found, command) {
-                (Some(found), Some(command)) => found.contains(command),
-                (found, command) => found == command,
-            };
-            assert!(fits, "{}: {found:?}", line.escape_ascii());
-        }
     }
 }

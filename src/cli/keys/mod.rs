@@ -12,3 +12,4 @@ pub(super) mod txn;
 pub(super) mod undelete;
 mod undo;
 pub(super) mod watch;
+mod window;

@@ -97,7 +97,7 @@ pub(crate) struct ScanArgs {
     /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY")]
     pub(crate) to: Option<OsString>,
-    /// Maximum number of rows to print
+    /// Maximum number of rows to print; 0 means no limit
     #[arg(long, value_name = "N", value_parser = count(0, u64::MAX))]
     pub(crate) limit: Option<u64>,
     /// Sort order; any order other than `key` reads all rows before printing the first
@@ -117,7 +117,7 @@ pub(crate) struct ScanArgs {
     /// Read from a single node without requiring a quorum; the result may be stale
     #[arg(long)]
     pub(crate) local: bool,
-    /// Read at this revision instead of the latest
+    /// Read at this revision; 0 means the latest
     #[arg(long, value_name = "REVISION", conflicts_with = "local", value_parser = REVISION)]
     pub(crate) rev: Option<u64>,
 }
@@ -130,16 +130,21 @@ impl ScanArgs {
         ScanRequest {
             from: prefix.max(self.from.unwrap_or_default().into_vec()),
             to: ends.into_iter().flatten().min(),
-            limit: self.limit.unwrap_or(u64::MAX),
+            limit: unless_zero(self.limit).unwrap_or(u64::MAX),
             sort: self.sort.sort(),
             reverse: self.reverse,
             mode: mode(self.count, self.keys_only),
             consistency,
             node: None,
-            revision: self.rev,
+            revision: unless_zero(self.rev),
             filter: self.filter.filter(),
         }
     }
+}
+
+/// Treats a revision or a limit of 0 as not set, as etcd does.
+pub(crate) fn unless_zero(number: Option<u64>) -> Option<u64> {
+    number.filter(|number| *number != 0)
 }
 
 /// Returns the scan mode selected by `--count` and `--keys-only`.

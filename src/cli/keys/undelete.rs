@@ -17,6 +17,7 @@ use serde_json::json;
 use self::staging::Staging;
 use super::jsonl::Line;
 use super::scan::named_keys;
+use super::window::Window;
 use crate::cli::console::{
     Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes, keys,
     terminal_text,
@@ -165,15 +166,21 @@ impl Plan {
                 path.display()
             ));
         }
+        let mut window = Window::new(client.timeout());
         for page in self.wanted.pages()? {
             let mut parts = vec![page?];
-            while let Some(mut part) = parts.pop() {
+            while let Some(part) = parts.pop() {
+                let bytes = part.iter().map(|line| Window::size_of(&line.key, &line.value)).sum();
+                // Keys that fit in one transaction are restored atomically, even on a slow link.
+                if self.wanted.is_large() && part.len() > 1 && bytes > window.bytes() {
+                    parts.extend(halves(part));
+                    continue;
+                }
                 match restore(client, &part, self.overwrite, progress).await {
-                    Ok(()) => {}
+                    Ok(()) => window.on_acknowledged(bytes),
                     // The transaction may exceed the nodes' limits: split it in two and retry.
                     Err(Error::Invalid { .. } | Error::TooLarge { .. }) if part.len() > 1 => {
-                        let rest = part.split_off(part.len() / 2);
-                        parts.extend([rest, part]);
+                        parts.extend(halves(part));
                     }
                     Err(error) => {
                         let done = format!("{} restored before an error", keys(progress.written));
@@ -213,6 +220,11 @@ impl Plan {
         let is_tight = size_max > StoredBytes(leader.store_bytes_max / 2);
         Ok(is_tight || leader.store_limited_by.is_some())
     }
+}
+
+/// The second and the first half of the keys, in the order for a stack.
+fn halves(mut lines: Vec<Line>) -> [Vec<Line>; 2] {
+    [lines.split_off(lines.len() / 2), lines]
 }
 
 /// Keeps a copy, and prints how to use it.

@@ -18,6 +18,7 @@ test_native_and_etcd! {
     an_interrupted_import_reports_its_progress,
     a_time_resolves_to_a_revision_or_is_rejected,
     import_suggests_a_command_to_convert_other_formats,
+    each_suggested_conversion_preserves_the_data,
     a_range_delete_prints_the_command_that_undoes_it,
 }
 
@@ -136,6 +137,67 @@ async fn import_suggests_a_command_to_convert_other_formats(mode: Bootstrap) {
     assert_eq!(import(&utf_16, &["--dry-run"]), checked);
     assert_eq!(import(format!("{line}no").as_bytes(), &["--dry-run"]).0, Some(2));
     assert_eq!(cluster.client().await.get("a").await.unwrap(), None);
+}
+
+/// Each dump has `dump/a` with the value `café` and an empty `dump/b`. If its format has leases, it
+/// also has `dump/c`, which must be skipped.
+async fn each_suggested_conversion_preserves_the_data(mode: Bootstrap) {
+    const ETCD: &str = r#"{"header":{"revision":4},"kvs":[
+        {"key":"ZHVtcC9h","create_revision":2,"mod_revision":2,"version":1,"value":"Y2Fmw6k="},
+        {"key":"ZHVtcC9i","create_revision":3,"mod_revision":3,"version":1},
+        {"key":"ZHVtcC9j","create_revision":4,"mod_revision":4,"version":1,"value":"eA==",
+         "lease":7587849401504590123}],"count":3}"#;
+    const CONSUL: &str = r#"[{"key":"dump/a","flags":0,"value":"Y2Fmw6k="},
+        {"key":"dump/b","flags":7,"value":""}]"#;
+    const ROWS: &str = r#"{"key":"dump/a","value":"café"} {"key":"dump/b","value":""}"#;
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let expiring = r#"jq -c '., {key: "dump/c", value: "x", ttl: 30}'"#;
+    for (source, shape) in [
+        (ETCD, "jq -c ."),
+        (ETCD, "jq ."),
+        (ETCD, "jq -c '.kvs[]'"),
+        (ETCD, "jq '.kvs[]'"),
+        (ETCD, "jq .kvs"),
+        (ETCD, "jq -c '.kvs[] |= map_values(tostring)' | gzip"),
+        (CONSUL, "jq --tab ."),
+        (CONSUL, "jq -c ."),
+        (CONSUL, "jq -c '.[]'"),
+        (ROWS, "jq -s ."),
+        (ROWS, "jq -c . | tr '\\n' '\\r'"),
+        (ROWS, "jq -c . | iconv -f UTF-8 -t WINDOWS-1252"),
+        (ROWS, expiring),
+        (ROWS, &format!("{expiring} | jq -c '.comment = 1'")),
+    ] {
+        // Only the advice for an array has a second command, which is for Consul.
+        for choice in 0..=usize::from(source == CONSUL) {
+            fs::write(cluster.path("dump"), source).unwrap();
+            convert_and_import(&cluster, shape, choice);
+            let stored = client.txn().then(prefix("dump/").delete().previous()).commit().await;
+            let stored = stored.unwrap();
+            let rows = stored.rows(0).iter().map(|row| (&row.key[..], &row.value[..]));
+            let expected = [(&b"dump/a"[..], "café".as_bytes()), (b"dump/b", b"")];
+            assert_eq!(Vec::from_iter(rows), expected, "{shape} of {source}");
+        }
+    }
+}
+
+/// Applies `first` to the file `dump`, and then each command that `import` suggests, until it
+/// succeeds. `choice` selects among several suggestions.
+fn convert_and_import(cluster: &Cluster, first: &str, choice: usize) {
+    let mut command = first.to_owned();
+    for _ in 0..4 {
+        let line = format!("({command}) < dump > next && mv next dump && quicraft import dump");
+        let (succeeded, text) = documents::run(&cluster.path(""), &line);
+        if succeeded {
+            return;
+        }
+        let is_filter =
+            |it: &&str| ["jq ", "tr ", "iconv ", "gunzip"].iter().any(|n| it.starts_with(n));
+        let suggested = text.split('`').filter(is_filter).take(choice + 1).last();
+        command = suggested.unwrap_or_else(|| panic!("{line}: {text}")).to_owned();
+    }
+    panic!("the conversions of {first} do not end: {command}");
 }
 
 // Modes: native only, because a full store does not compact its history with etcd's flags.

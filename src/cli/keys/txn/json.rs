@@ -18,7 +18,7 @@ use serde_json::Value as Json;
 use super::script::relation;
 use crate::cli::console::bytes_of;
 use crate::cli::keys::lease::parse_id;
-use crate::cli::keys::scan::{FilterArgs, Order, mode};
+use crate::cli::keys::scan::{FilterArgs, Order, mode, unless_zero};
 use crate::client::{self, Action, Condition, LeaseId, Relation, from_key, key, prefix, range};
 use crate::config::{LEASE_TTL, ValueFormat};
 
@@ -242,10 +242,10 @@ impl Put {
 impl Get {
     fn action(self) -> Action {
         let mode = mode(self.count, self.keys_only);
-        let read = self.keys.keys().get().limit(self.limit.unwrap_or(u64::MAX));
+        let read = self.keys.keys().get().limit(unless_zero(self.limit).unwrap_or(u64::MAX));
         let read = read.sort(self.sort.sort()).mode(mode).filter(self.filter.filter());
         let read = if self.reverse { read.reverse() } else { read };
-        self.rev.into_iter().fold(read, client::Read::at).into()
+        unless_zero(self.rev).into_iter().fold(read, client::Read::at).into()
     }
 }
 
