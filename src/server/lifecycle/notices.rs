@@ -119,13 +119,16 @@ impl Notices {
     /// Logs differences between the configured and the actual members, once those are known.
     fn compare(&mut self, node: &Node) {
         let membership = node.core().membership();
-        if membership.members().is_empty() || membership.is_bootstrapping() {
+        // Until a new node has caught up, it has a membership from before it joined.
+        if !membership.members().contains(&node.core().id()) || membership.is_bootstrapping() {
             return;
         }
         let Some((name, members)) = self.configured.take() else { return };
         let reached = |member: &Member| {
-            let id =
-                membership.members().into_iter().find(|&id| node.name_of(id) == member.name)?;
+            // While a member is being replaced, its successor has the same name and a higher ID.
+            let named =
+                membership.members().into_iter().filter(|&id| node.name_of(id) == member.name);
+            let id = named.max()?;
             Some((node.contact(id)?.peer_address.clone(), id == node.core().id()))
         };
         let own = node.name_of(node.core().id());

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use harness::documents::{run, run_until};
 use harness::machines::{Machines, voters};
+use harness::values::incompressible;
 
 use super::addresses::three_nodes;
 
@@ -142,4 +143,22 @@ fn the_printed_command_replaces_a_lost_node_and_readmits_a_removed_one() {
     let line = printed_by(admin, "quicraft token node db3");
     let _moved = machines.start(5, &format!("{line} --rejoin"));
     has_voter_at(5);
+}
+
+#[test]
+fn a_replacement_that_catches_up_slowly_is_not_told_to_use_the_lost_address() {
+    let machines = Machines::on_loopback();
+    let flags = "--snapshot-after 1MiB --transfer-rate 2MiB --compression off";
+    let [first, _second, third] = three_nodes(&machines, flags);
+    let admin = &first.dir;
+    // The replacement needs a snapshot, which takes seconds and has the former membership.
+    fs::write(admin.join("value"), incompressible(500_000)).unwrap();
+    for _ in 0..30 {
+        run_until(admin, "quicraft put key @value", |_| true);
+    }
+    drop(third);
+    let replacement = machines.start(4, &printed_by(admin, "quicraft token node db3"));
+    run_until(admin, "quicraft status --check", |_| true);
+    let log = replacement.process.log();
+    assert!(!log.contains("disagrees"), "{log}");
 }
