@@ -57,9 +57,10 @@ impl FromStr for NodeHost {
 }
 
 /// Writes the files and prints the output directory. Fails if a name or address is repeated, or if
-/// the directory is not empty.
-pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
+/// the directory is not empty. `data` is the data directory on each machine.
+pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs, data: &Path) -> Result {
     check(nodes, output)?;
+    let data = data.to_str().ok_or_else(|| Failure::usage("--data is not valid UTF-8"))?;
     let members: Vec<Member> = (1..)
         .zip(nodes)
         .map(|(id, NodeHost { name, host })| Member {
@@ -87,7 +88,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
         let listen = |port| SocketAddr::new(listen_ip(host), port).to_string();
         let keys = [
             ("name", name.clone()),
-            ("data", "data".to_owned()),
+            ("data", data.to_owned()),
             ("peer_listen", listen(PEER_PORT)),
             ("client_listen", listen(CLIENT_PORT)),
         ];
@@ -106,6 +107,10 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
             node_dir.display()
         ));
     }
+    eprint_line(
+        "Make sure that a node cannot start without its data volume: to --init-or-join, an \
+         unmounted volume looks like lost data.",
+    );
     eprint_line(format_args!(
         "The nodes do not need {}: move it to a safe place.",
         ca_dir.display()
@@ -147,7 +152,7 @@ mod tests {
 
     fn plan(dir: &Path, nodes: &[&str]) -> Result {
         let nodes = nodes.iter().map(|node| node.parse().unwrap()).collect();
-        run(&PlanArgs { nodes, output: dir.join("plan") })
+        run(&PlanArgs { nodes, output: dir.join("plan") }, Path::new("/srv/quicraft"))
     }
 
     #[test]
@@ -160,6 +165,7 @@ mod tests {
             let node_dir = plan.join(name);
             let text = fs::read_to_string(node_dir.join("node.toml")).unwrap();
             let config = Config::parse(&node_dir.join("node.toml"), &text).unwrap();
+            assert_eq!(config.settings.data, Path::new("/srv/quicraft"));
             assert_eq!(config.settings.peer_listen.to_string(), listen);
             assert_eq!(config.settings.members[2].client_address, "[2001:db8::3]:7001");
             Credentials::load(&node_dir.join("certs"), name).unwrap();

@@ -75,7 +75,8 @@ enum Command {
     /// Generate the files for a multi-machine cluster, one directory per node
     ///
     /// Use this with configuration management tools or machine images. To set up a cluster without
-    /// copying files, use `quicraft node --new` instead.
+    /// copying files, use `quicraft node --new` instead. --data sets the data directory on each
+    /// machine.
     Plan(PlanArgs),
     /// Kill a node of the running cluster with SIGKILL
     Kill {
@@ -95,7 +96,7 @@ enum Command {
 /// Runs `quicraft cluster`: starts the supervisor, or executes a subcommand.
 pub(crate) fn run(args: &ClusterArgs) -> Result {
     match &args.command {
-        Some(Command::Plan(args)) => plan::run(args),
+        Some(Command::Plan(plan)) => plan::run(plan, &args.data),
         Some(Command::Kill { node }) => control::send_request(&args.data, "kill", node),
         Some(Command::Start { node, rejoin }) => {
             control::send_request(&args.data, if *rejoin { "rejoin" } else { "start" }, node)
