@@ -11,15 +11,16 @@ use clap::Args;
 
 use super::failure::{Failure, Result};
 use super::output::{print_line, terminal_text};
+use crate::health::Name;
 
 /// Arguments of `quicraft manual`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ManualArgs {
-    /// A page such as backup.md, a section such as restore.md#after-a-restore, or a heading or
-    /// command such as scan. Without it, the table of contents is printed
+    /// A page such as backup.md, a section such as restore.md#after-a-restore, or a heading,
+    /// command or finding such as scan. Without it, the table of contents is printed
     #[arg(value_name = "PAGE[#SECTION]")]
     reference: Option<String>,
-    /// List the sections that mention a term, most relevant first
+    /// List the sections that mention all words of a term, most relevant first
     #[arg(long, value_name = "TERM", conflicts_with = "reference")]
     search: Option<String>,
 }
@@ -43,7 +44,8 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
     if let Some(term) = &args.search {
         let results = search(term);
         if results.is_empty() {
-            return Err(Failure::NotFound);
+            let term = terminal_text(term.as_bytes());
+            return Err(Failure::failed(format!("no section mentions all words of '{term}'")));
         }
         return print_line(results.join("\n"));
     }
@@ -64,6 +66,12 @@ fn look_up(reference: &str) -> Option<&'static str> {
         .or_else(|| moved_text(reference))
         .or_else(|| section_of_any_page(reference))
         .or_else(|| command_text(reference))
+        .or_else(|| finding_text(reference))
+}
+
+fn finding_text(finding: &str) -> Option<&'static str> {
+    let page = Name::all().find(|name| name.as_str() == finding)?.page();
+    text_at(page).or_else(|| moved_text(page))
 }
 
 fn command_text(command: &str) -> Option<&'static str> {
@@ -111,7 +119,8 @@ fn split(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
 }
 
-/// References to the sections that mention `term` most often, those of the user's manual first.
+/// References to the sections that mention all words of `term`. The user's manual comes first, and
+/// the exact phrase before separate words.
 fn search(term: &str) -> Vec<String> {
     let term = term.trim().to_lowercase();
     let mut results = Vec::new();
@@ -121,12 +130,15 @@ fn search(term: &str) -> Vec<String> {
         let headings = headings(page);
         let ends = headings.iter().skip(1).map(|next| next.offset).chain([page.len()]);
         for (heading, end) in headings.iter().zip(ends) {
-            let score = mentions(&page[heading.offset..end], &term)
-                + HEADING_WEIGHT * mentions(heading.title, &term);
+            let score = |term: &str| {
+                mentions(&page[heading.offset..end], term)
+                    + HEADING_WEIGHT * mentions(heading.title, term)
+            };
+            let rarest_word = term.split_whitespace().map(score).min().unwrap_or_default();
             let anchor = (heading.level > 1).then(|| format!("#{}", heading.anchor()));
             let reference = format!("{name}{}", anchor.unwrap_or_default());
-            if score > 0 {
-                results.push(((is_for_users, score), reference));
+            if rarest_word > 0 {
+                results.push(((is_for_users, score(&term), rarest_word), reference));
             }
         }
     }
@@ -182,12 +194,12 @@ mod tests {
 
     use super::*;
     use crate::cli::Cli;
-    use crate::health::Name;
 
     #[test]
     fn every_finding_refers_to_a_page_or_section() {
         for name in Name::all() {
             assert!(look_up(name.page()).is_some(), "{}", name.page());
+            assert!(look_up(name.as_str()).is_some(), "{}", name.as_str());
         }
     }
 
@@ -273,6 +285,7 @@ mod tests {
             ("rolling upgrade", "upgrade.md"),
             ("backup", "backup.md"),
             ("compare-and-swap", "model.md"),
+            ("lost admin", "membership.md"),
         ] {
             let results = search(term);
             assert!(results.iter().take(3).any(|it| it.starts_with(page)), "{term}: {results:?}");
