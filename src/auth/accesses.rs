@@ -81,10 +81,10 @@ pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
 /// Returns the access that an administrative request requires.
 pub fn of_admin(request: &AdminRequest) -> Access<'static> {
     use AdminRequest::*;
-    use CertificateRequest::{Authority, ListClients, Renew};
+    use CertificateRequest::{Authority, ListClients, OwnRanges, Renew};
     Access::all(match request {
         Health | Status | Hello | Pass | LastRestore { .. } => Verb::Status,
-        Certificates(Renew { .. } | Authority(AuthorityStep::Status)) => Verb::Status,
+        Certificates(Renew { .. } | OwnRanges | Authority(AuthorityStep::Status)) => Verb::Status,
         // The prefix and the relayed request are authorized separately.
         Du(_) | Relay { .. } => Verb::Status,
         Metrics | Facts | Migration | Top(_) | Backup(BackupRequest::Identity) => Verb::Monitor,

@@ -54,6 +54,8 @@ pub enum CertificateRequest {
         /// The name of the client.
         name: String,
     },
+    /// Queries the caller's own key ranges. The reply is as for `Access`.
+    OwnRanges,
 }
 
 /// A client whose certificates the cluster has issued or seen in use.

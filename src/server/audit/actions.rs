@@ -183,6 +183,7 @@ fn of_certificates(request: &CertificateRequest) -> Action {
             Action::change("ca.drop", format!("CA {id}"))
         }
         CertificateRequest::Access { name, change } => of_access_change(name, change.as_ref()),
+        CertificateRequest::OwnRanges => Action::query("client.show"),
         CertificateRequest::ListTokens => Action::query("token.list"),
         CertificateRequest::ListOwners
         | CertificateRequest::ListClients

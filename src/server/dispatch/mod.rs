@@ -224,6 +224,10 @@ async fn manage_certificates(
         CertificateRequest::Access { name, change } => {
             json("access.json", &change_access(service, caller, name, change).await?)
         }
+        CertificateRequest::OwnRanges => {
+            let metadata = service.metadata().ok_or(Refusal::BUSY)?;
+            json("access.json", &metadata.ranges_of_client(caller.identity.name(), false))
+        }
         CertificateRequest::ListClients => {
             json("clients.json", &list_clients(service, caller).await?)
         }
@@ -245,7 +249,11 @@ fn done(service: &Service) -> AdminResponse {
 fn needs_ca(request: &AdminRequest) -> bool {
     use AdminRequest::{Certificates, CreateConfinedToken, CreateJoinToken, DialBack, Pass};
     match request {
-        Certificates(CertificateRequest::ListClients | CertificateRequest::Access { .. }) => false,
+        Certificates(
+            CertificateRequest::ListClients
+            | CertificateRequest::Access { .. }
+            | CertificateRequest::OwnRanges,
+        ) => false,
         _ => matches!(
             request,
             Certificates(_)
