@@ -14,7 +14,9 @@ use serde_json::json;
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
-use super::console::{Failure, Format, Output, Result, ValueSyntax, eprint_line, terminal_text};
+use super::console::{
+    Failure, Format, Output, Result, ValueSyntax, eprint_line, permissions, terminal_text,
+};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
@@ -32,9 +34,9 @@ pub(super) enum DataCommand {
     Put(put::PutArgs),
     /// Print the value of one or more keys
     ///
-    /// For one key, prints only the value (byte for byte, if the output is not a terminal). For
-    /// several keys, prints one line per existing key, like `scan`. Each key is read separately, so
-    /// the values may come from different revisions.
+    /// For one key, prints only the value. On a terminal, control characters other than line breaks
+    /// and tabs are escaped. For several keys, prints one line per existing key, like `scan`. Each
+    /// key is read separately, so the values may come from different revisions.
     ///
     /// Exits with code 1 if a key does not exist. Missing keys are reported on standard error; a
     /// single missing key is reported only on a terminal, so that scripts can test for it quietly.
@@ -67,6 +69,7 @@ pub(super) enum DataCommand {
     ///
     /// Conditions: exists KEY, missing KEY, or PROPERTY KEY OPERATOR OPERAND, where PROPERTY is
     /// value, version, revision, created or lease, and OPERATOR is =, !=, < or >.
+    /// Values are compared as bytes, not as numbers: 10 is less than 9.
     /// Operations: put, append, touch, del, get, scan, or a nested `if`.
     /// Instead of KEY, conditions and del accept --prefix PREFIX; del also accepts --from and --to.
     /// The transaction can also be given as JSON; see `quicraft manual commands.md#transactions`.
@@ -210,7 +213,7 @@ pub(super) struct GetArgs {
     /// Read from a single node without requiring a quorum; the result may be stale
     #[arg(long)]
     pub(super) local: bool,
-    /// Read at this revision instead of the latest
+    /// Read at this revision; 0 means the latest
     #[arg(long, value_name = "REVISION", conflicts_with = "local", value_parser = REVISION)]
     pub(super) rev: Option<u64>,
 }
@@ -236,6 +239,16 @@ impl DataCommand {
         }
     }
 
+    /// Whether the command sends only a few requests, and receives no long stream.
+    pub(super) fn is_brief(&self) -> bool {
+        use DataCommand::{Export, History, Import, Scan, Ui, Undelete, Watch};
+        match self {
+            Scan(args) => args.count || args.limit.is_some_and(|it| (1..=1000).contains(&it)),
+            Export(_) | Import(_) | Undelete(_) | History(_) | Watch(_) | Ui(_) => false,
+            _ => true,
+        }
+    }
+
     /// Whether the command changes nothing.
     pub(super) fn reads(&self) -> bool {
         use DataCommand::{Audit, Du, Export, Get, Health, History, Scan, Status, Top, Watch};
@@ -250,7 +263,11 @@ impl DataCommand {
             | Health { .. }
             | Top(_)
             | Du(_)
-            | DataCommand::Member(member::MemberCommand::List) => true,
+            | DataCommand::Member(member::MemberCommand::List)
+            | DataCommand::Token(token::TokenCommand::List)
+            | DataCommand::Client(ClientCommand::List) => true,
+            DataCommand::Txn(args) => args.dry_run,
+            DataCommand::Import(args) => args.dry_run,
             DataCommand::Lease(command) => command.reads(),
             _ => false,
         }
@@ -271,6 +288,7 @@ impl DataCommand {
         match self.execute(client, output).await {
             Ok(()) => Ok(()),
             Err(failure) => {
+                let failure = permissions::explain_denial(failure, client).await;
                 let failure = health::explain(failure, client, kind).await;
                 Err(if reads { failure } else { failure.after_change() })
             }
@@ -331,7 +349,7 @@ async fn get(args: GetArgs, client: &Client, output: &Output) -> Result {
     let is_one = args.keys.len() == 1;
     let mut missing = false;
     for key in args.keys.into_iter().map(OsString::into_vec) {
-        let value = match (args.local, args.rev) {
+        let value = match (args.local, scan::unless_zero(args.rev)) {
             (true, _) => client.get_local(&key, None).await?,
             (false, Some(revision)) => client.get_at(&key, revision).await?,
             (false, None) => client.get(&key).await?,

@@ -61,7 +61,8 @@ enum Command {
     /// Obtain a client certificate with a join token
     ///
     /// Create the token with `quicraft token client`. The certificate and the node addresses are
-    /// saved in the --certs directory, where other commands look for them.
+    /// saved in the --certs directory. Without --certs, the first login also becomes the user's
+    /// default in other directories, through the link ~/.config/quicraft/certs.
     Login(admin::login::LoginArgs),
     #[command(flatten)]
     Client(ClientCommand),
@@ -309,8 +310,9 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
     while let Some((_, deeper)) = matches.subcommand() {
         matches = deeper;
     }
-    let flags = ClientFlags::from_arg_matches(matches)
+    let mut flags = ClientFlags::from_arg_matches(matches)
         .expect("`definition()` must add ClientFlags to every command that connects");
+    flags.is_brief = matches!(&command, ClientCommand::Data(command) if command.is_brief());
     match command {
         ClientCommand::Data(DataCommand::Status(args)) => admin::standby::status(&args, &flags)?,
         ClientCommand::Data(command) => {

@@ -6,8 +6,9 @@
 //!
 //! A failed line does not stop the shell. In a script, a failure is reported with its line number,
 //! and the exit code is the highest of all lines. A script stops early if the cluster is
-//! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. The lines
-//! of a transaction are never run as standalone commands, even after a syntax error.
+//! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. If the
+//! reader closes the pipe, the remaining lines run without output. The lines of a transaction are
+//! never run as standalone commands, even after a syntax error.
 
 use std::io::{self, BufRead, BufReader, IsTerminal, Stdin};
 use std::path::PathBuf;
@@ -110,10 +111,9 @@ fn run_script<'a>(
                 Ok(None) => Ok(()),
                 Err(failure) => Err(failure),
             };
-            if let Err(failure) = result {
-                if matches!(failure, Failure::OutputClosed) {
-                    return Err(failure);
-                }
+            if let Err(failure) = result
+                && !matches!(failure, Failure::OutputClosed)
+            {
                 if args.stop || stops_script(&failure) {
                     let location = format!("line {number}");
                     let cause = Box::new(failure);
@@ -332,6 +332,7 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
     }
     shell_words::lowercase_commands(&mut words, definition);
     let matches = definition.try_get_matches_from_mut(&words);
+    let matches = matches.map_err(|error| usage_error::reject_implied_help(error, &words));
     match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(line) => Ok(Some(line)),
         Err(error) if !error.use_stderr() => {
@@ -445,6 +446,7 @@ mod tests {
             ("pug a b", "unrecognized subcommand 'pug'"),
             ("put k", "<VALUE|@FILE|->"),
             ("put 'a", "missing closing quote (')"),
+            ("put k '-h db'", "unexpected argument '-h db'"),
             ("member", "--help"),
             ("get k --rev x", "expected a number from 0"),
         ] {

@@ -99,7 +99,8 @@ fn the_parser_of_one_command_agrees_with_the_complete_definition() {
         let parse_with = |parser: clap::Command| {
             let words = flags_after_command(words.clone(), &parser);
             let (command, matches) = super::parse(&words, parser).unwrap();
-            format!("{command:?} {matches:?}")
+            let leaf = std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last();
+            format!("{command:?} {leaf:?}")
         };
         assert_eq!(parse_with(parser(&words)), parse_with(definition.clone()), "{words:?}");
     }

@@ -27,11 +27,13 @@ pub fn test_size<T>(quick: T, full: T) -> T {
     if env::var_os("FULL_TESTS").is_some() { full } else { quick }
 }
 
-/// Keeps the `QUICRAFT_*` environment variables of the test runner from reaching a child process,
-/// and likewise the signals that the runner ignores under `nohup` or as a background job.
+/// Keeps the `QUICRAFT_*` environment variables and the login of the test runner from reaching a
+/// child process, and likewise the signals that the runner ignores under `nohup` or as a background
+/// job.
 pub fn clear_env(command: &mut Command) {
     static SIGNALS: Once = Once::new();
     SIGNALS.call_once(catch_ignored_signals);
+    command.env("XDG_CONFIG_HOME", "/dev/null");
     for (name, _) in env::vars_os() {
         if ["QUICRAFT_", "ETCDCTL_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
             command.env_remove(name);

@@ -10,11 +10,12 @@ use clap::{Args, Subcommand};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
-use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, json_bytes, terminal_text};
+pub(super) use crate::cli::console::permissions::describe;
+use crate::cli::console::permissions::permissions_json;
+use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, terminal_text};
 use crate::client::{Client, Error, Level, ScanMode, ScanRequest};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CONFINEMENT;
-use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 use crate::store::Withdrawal;
@@ -262,7 +263,8 @@ pub(super) async fn change(
     let request = |change| CertificateRequest::Access { name: name.to_owned(), change };
     let ranges = query_since(client, CONFINEMENT, request(Some(change))).await?;
     let members = client.members();
-    let replies = client.query_members::<Json>(&members, &request(None), MEMBER_TIMEOUT).await;
+    let limit = MEMBER_TIMEOUT + 2 * client.rtt();
+    let replies = client.query_members::<Json>(&members, &request(None), limit).await;
     for (member, _) in members.iter().zip(replies).filter(|(_, reply)| reply.is_err()) {
         eprint_line(format_args!(
             "warning: {} has not confirmed the change, and serves local reads and watches with \
@@ -302,45 +304,6 @@ pub(crate) fn print_withdrawal(withdrawal: &Withdrawal) {
         }
     };
     eprint_line(format_args!("Carried forward: {text}"));
-}
-
-/// Formats a client's ranges for a terminal. `None` means that the client is not confined.
-pub(super) fn describe(ranges: Option<&[Permission]>) -> String {
-    let one = |permission: &Permission| {
-        let range = permission.keys.range();
-        let from = terminal_text(range.from);
-        let keys = match range.to {
-            _ if is_prefix(&range) => format!("{from}*"),
-            End::One => from,
-            End::Before(end) => format!("[{from}, {})", terminal_text(end)),
-            End::Open => format!("[{from}, end)"),
-        };
-        format!("{} {keys}", permission.kind())
-    };
-    match ranges {
-        None => "all keys".to_owned(),
-        Some([]) => "no keys".to_owned(),
-        Some(ranges) => ranges.iter().map(one).collect::<Vec<_>>().join(", "),
-    }
-}
-
-/// Formats a client's ranges as JSON: `null` if the client is not confined.
-pub(super) fn permissions_json(ranges: Option<&[Permission]>) -> Json {
-    let one = |permission: &Permission| {
-        let range = permission.keys.range();
-        let (access, from) = (permission.kind(), json_bytes(range.from));
-        match range.to {
-            _ if is_prefix(&range) => json!({"access": access, "prefix": from}),
-            End::One => json!({"access": access, "key": from}),
-            End::Before(end) => json!({"access": access, "from": from, "to": json_bytes(end)}),
-            End::Open => json!({"access": access, "from": from, "to": null}),
-        }
-    };
-    ranges.map_or(Json::Null, |ranges| ranges.iter().map(one).collect())
-}
-
-fn is_prefix(range: &KeyRange<'_>) -> bool {
-    *range == KeyRange::between(range.from, prefix_end(range.from).as_deref())
 }
 
 /// How long to wait for each member to apply a change.

@@ -50,8 +50,7 @@ async fn show(
     let output = Output::stdout(flags.output);
     let mut signals = if args.watch { Some(Signals::new()?) } else { None };
     loop {
-        args.clear_screen(&output)?;
-        output.line(|| text(&status), || json(&status))?;
+        args.show(&output.render(|| text(&status), || json(&status)), &output)?;
         let Some(signals) = &mut signals else { return Ok(Some(status)) };
         tokio::select! {
             () = signals.next() => return Ok(Some(status)),

@@ -7,7 +7,6 @@
 //! 3 if writes are blocked, and 4 for any other problem or if findings are withheld. `--check`
 //! waits for an election in progress before it reports that writes are blocked.
 
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -16,8 +15,8 @@ use serde_json::{Value as Json, json};
 use super::health;
 use super::snapshot::time_text;
 use crate::cli::console::{
-    Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, table,
-    terminal_text, terminal_width, wrap,
+    Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, print_line,
+    print_update, table, terminal_text, terminal_width, wrap,
 };
 use crate::client::{Client, MemberKind, RoleName};
 use crate::health::{
@@ -40,12 +39,14 @@ pub(crate) struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// For `--watch`, moves the cursor home and clears the screen, to redraw the table in place.
-    pub(super) fn clear_screen(&self, output: &Output) -> Result {
-        if self.watch && output.terminal && output.format == Format::Text {
-            io::stdout().write_all(b"\x1b[H\x1b[2J")?;
+    /// Prints a status. `--watch` redraws it in place on a terminal, and stops at a closed pipe.
+    pub(super) fn show(&self, status: &str, output: &Output) -> Result {
+        if !self.watch {
+            return print_line(status);
         }
-        Ok(())
+        let redraws = output.terminal && output.format == Format::Text;
+        let clear_screen = if redraws { "\x1b[H\x1b[2J" } else { "" };
+        print_update(format!("{clear_screen}{status}\n").as_bytes())
     }
 }
 
@@ -60,7 +61,6 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
         // If the command is about to fail, its error names the problem, so omit that finding here.
         let ends = fails && signals.is_none();
-        args.clear_screen(output)?;
         let problem = evaluation.problem().filter(|_| ends);
         // Omit the "healthy" line from piped output: scripts treat any finding as a problem.
         let is_shown = |it: &&Finding| output.terminal || it.name != Name::Healthy.as_str();
@@ -68,8 +68,8 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
             let text = Some(finding.text.clone()).filter(|_| problem != Some(finding));
             text.into_iter().chain(details(finding))
         });
-        output
-            .line(|| text(&facts, lines, terminal_width()), || json_nodes(&facts, &evaluation))?;
+        let table = || text(&facts, lines, terminal_width());
+        args.show(&output.render(table, || json_nodes(&facts, &evaluation)), output)?;
         if facts.is_withheld() && !output.is_json() {
             eprint_line(WITHHELD);
         }

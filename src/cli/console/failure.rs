@@ -106,7 +106,7 @@ pub(crate) enum Failure {
         /// The error that stopped the scan.
         error: Error,
     },
-    /// The reader closed standard output (broken pipe). The command exits with code 0.
+    /// The reader closed the pipe of a command that only reads, which then exits with code 0.
     #[error("standard output is closed")]
     OutputClosed,
     /// Writing to standard output or the terminal failed for a reason other than a broken pipe.
@@ -199,6 +199,15 @@ impl Failure {
         }
     }
 
+    /// Chooses between the failure of a command and the result of printing its outcome. The
+    /// failure determines the exit code, because an output error would imply success.
+    pub(crate) fn despite(self, printed: Result) -> Failure {
+        if let Err(failure) = printed {
+            stderr::error(&failure);
+        }
+        self
+    }
+
     /// Adds `problem`, a diagnosis of the cluster's health, to the failure's message. For a
     /// timeout, the diagnosis replaces the error from the last node that was tried.
     pub(crate) fn with_diagnosis(self, problem: &str) -> Failure {
@@ -246,6 +255,17 @@ impl Failure {
             Failure::Client(error) => *error == Error::NoSpace,
             Failure::At { cause, .. } => cause.is_out_of_space(),
             Failure::PartialNoSpace(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the cluster denied a request because the client is confined to other keys.
+    pub(crate) fn is_confined(&self) -> bool {
+        match self {
+            Failure::Client(error) | Failure::Rows { error, .. } => {
+                error.denial() == Some(Denial::Confined)
+            }
+            Failure::At { cause, .. } => cause.is_confined(),
             _ => false,
         }
     }
@@ -439,6 +459,8 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
                 humantime::format_duration(Duration::from_secs(ago.as_secs())),
             )
         }
+        // No attempt has failed.
+        Error::Timeout { last: None, .. } => format!("{error}; {SLOW_LINK}"),
         Error::Compacted { .. } => format!("{error}; {FROM_BACKUP}"),
         Error::TooManyLeases => format!(
             "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
@@ -470,11 +492,14 @@ fn unreachable_text(error: &Error, tried: &[(String, String)], dials: &[DialErro
     if !dials.is_empty() && dials.iter().all(|dial| dial.cause == Cause::NothingListening) {
         let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
         format!("Nothing is listening at {}: {hint}", all.join(", "))
+    } else if dials.iter().any(|it| it.cause == Cause::TimedOut) && !tried.iter().all(is_loopback) {
+        format!("{error}: {hint}; {SLOW_LINK}")
     } else {
         format!("{error}: {hint}")
     }
 }
 
+const SLOW_LINK: &str = "on a slow link, raise --timeout";
 const FROM_BACKUP: &str =
     "to read older values from a backup, see `quicraft manual restore.md#restore-individual-keys`";
 
@@ -547,7 +572,7 @@ mod tests {
         assert_eq!(Failure::NotFound.code(), 1);
         assert_eq!(Failure::usage("x").code(), 2);
         let output = |kind: io::ErrorKind| Failure::from(io::Error::from(kind));
-        assert_eq!(output(io::ErrorKind::BrokenPipe).after_change().code(), 0);
+        assert_eq!(output(io::ErrorKind::BrokenPipe).code(), 0);
         assert_eq!(output(io::ErrorKind::StorageFull).code(), 2);
         assert_eq!(output(io::ErrorKind::StorageFull).after_change().code(), 6);
         assert_eq!(Failure::Partial(String::new()).code(), 7);

@@ -15,13 +15,15 @@ use clap::{Arg, Args, Command};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+pub(crate) use super::certs::default_certs;
+use super::certs::{self, LOCAL_CERTS};
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::explicit::{Explicit, ExplicitParser};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
-use super::stderr;
 use super::tasks::runtime;
+use super::{permissions, stderr};
 use crate::client::directory::client_name;
 use crate::client::{Builder, Client, Credentials, EtcdCredentials};
 use crate::config::TIMEOUT;
@@ -60,6 +62,9 @@ pub(crate) struct ClientFlags {
     pub(crate) json: bool,
     #[command(flatten)]
     etcd: EtcdFlags,
+    /// Whether the command moves too little data to gain from larger datagrams.
+    #[arg(skip)]
+    pub(crate) is_brief: bool,
 }
 
 impl ClientFlags {
@@ -75,8 +80,11 @@ impl ClientFlags {
             let output = Output::stdout(self.output);
             let work: LocalBoxed<'_, _> = Box::pin(work(&client, &output));
             let done = match work.await {
-                Err(failure) if has_etcd_flags(&client) => Err(failure.for_etcd_flags()),
-                done => done,
+                Ok(done) => Ok(done),
+                Err(failure) => {
+                    let failure = permissions::explain_denial(failure, &client).await;
+                    Err(if has_etcd_flags(&client) { failure.for_etcd_flags() } else { failure })
+                }
             };
             client.close().await;
             done
@@ -96,6 +104,13 @@ impl ClientFlags {
             let mut etcd = pin!(async {
                 let may_race = self.etcd.with_variables().may_race();
                 tokio::time::sleep(if may_race { ETCD_PORT_DELAY } else { self.timeout }).await;
+                // The URL may have nothing to do with a login that the command uses by default.
+                if certs::is_login(&self.certs)
+                    && !is_etcdctl_configured()
+                    && let Ok(client) = open(Ok(self.etcd_builder(Default::default()))).await
+                {
+                    return Ok(client);
+                }
                 open(self.fallback_credentials().map(|it| self.etcd_builder(it))).await
             });
             let (native, etcd) = tokio::select! {
@@ -174,7 +189,7 @@ impl ClientFlags {
     /// contain the certificates of an etcd cluster.
     fn is_configured(&self) -> bool {
         let is_ours = |der: CertificateDer<'_>| Certificate::parse(&der).is_ok();
-        self.certs != Path::new(DEFAULT_CERTS)
+        self.certs != Path::new(LOCAL_CERTS)
             || self.name.0.is_some()
             || CertificateDer::from_pem_file(self.certs.join(CA_CERT_FILE)).is_ok_and(is_ours)
     }
@@ -198,9 +213,10 @@ impl ClientFlags {
         let dir = self.certs.display();
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if is_missing(CA_CERT_FILE) {
+            let elsewhere = certs::other_places(&self.certs);
             return Err(Failure::usage(format!(
-                "{dir}/ca.crt not found: specify the cluster's certificate directory with --certs \
-                 or QUICRAFT_CERTS, or its etcd port with --endpoints URL"
+                "{dir}/ca.crt not found{elsewhere}: specify the cluster's certificate directory \
+                 with --certs or QUICRAFT_CERTS, or its etcd port with --endpoints URL"
             )));
         }
         if is_missing(&format!("{name}.crt")) {
@@ -229,7 +245,11 @@ impl ClientFlags {
                 ));
             });
         }
-        let builder = Client::builder().directory(&self.certs).timeout(self.timeout);
+        let mut builder =
+            Client::builder().directory(&self.certs).timeout(self.timeout).with_shortcut();
+        if self.is_brief {
+            builder = builder.with_minimum_mtu();
+        }
         if given.is_empty() { builder } else { builder.endpoints(given) }
     }
 }
@@ -247,23 +267,8 @@ pub(crate) fn needs_ca() -> Failure {
     )
 }
 
-/// The default of `--certs`. A packaged node's directory is the last resort, because the variables
-/// of `etcdctl` may refer to another cluster.
-pub(crate) fn default_certs() -> &'static str {
-    if is_etcdctl_configured() { DEFAULT_CERTS } else { find_certs(Path::exists) }
-}
-
-fn find_certs(exists: impl Fn(&Path) -> bool) -> &'static str {
-    let has_ca = |dir: &&str| exists(&Path::new(dir).join(CA_CERT_FILE));
-    let packaged = PACKAGED_CERTS.into_iter().find(has_ca);
-    packaged.filter(|_| !exists(Path::new(DEFAULT_CERTS))).unwrap_or(DEFAULT_CERTS)
-}
-
 /// How long a command tries only the native port at an `https://` URL.
 const ETCD_PORT_DELAY: Duration = Duration::from_millis(250);
-const DEFAULT_CERTS: &str = "certs";
-/// The certificate directory of a packaged node, with join tokens and without them.
-const PACKAGED_CERTS: [&str; 2] = ["/var/lib/quicraft/certs", "/etc/quicraft/certs"];
 
 /// Adds `flags` to `command`, or to each of its subcommands. If the command already uses a flag's
 /// short option, only the long option is added. A long option that describes the source of a
@@ -294,16 +299,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_certificates_of_a_packaged_node_are_the_last_resort() {
-        let found = |files: &[&str]| find_certs(|path| files.contains(&path.to_str().unwrap()));
-        assert_eq!(found(&[]), "certs");
-        for dir in PACKAGED_CERTS {
-            let ca = format!("{dir}/ca.crt");
-            assert_eq!([found(&[&ca]), found(&[&ca, "certs"])], [dir, "certs"]);
-        }
-    }
-
-    #[test]
     fn a_missing_certificate_error_suggests_the_right_flag() {
         let dir = tempfile::tempdir().unwrap();
         let flags = ClientFlags {
@@ -314,6 +309,7 @@ mod tests {
             output: Format::Text,
             json: false,
             etcd: EtcdFlags::default(),
+            is_brief: false,
         };
         let text = flags.builder().unwrap_err().to_string();
         assert!(

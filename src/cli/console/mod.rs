@@ -1,5 +1,6 @@
 //! Input and output shared by all commands: flags, files, formatting, signals and child processes.
 
+pub(super) mod certs;
 pub(super) mod command;
 pub(super) mod confirm;
 pub(super) mod environment;
@@ -14,6 +15,7 @@ pub(super) mod manual;
 mod node_flags;
 mod output;
 pub(super) mod overview;
+pub(super) mod permissions;
 mod progress;
 pub(super) mod shell_words;
 mod signals;
@@ -36,7 +38,7 @@ pub(super) use self::leased::Leased;
 pub(super) use self::node_flags::NodeFlags;
 pub(super) use self::output::{
     Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
-    print_line, push_field, terminal_text,
+    print_line, print_update, push_field, terminal_text,
 };
 pub(super) use self::progress::{retry_warnings, with_progress};
 pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals, block_stop_signals, terminate_by};

@@ -6,6 +6,9 @@
 //!   carriage return are escaped as `\\`, `\t`, `\n` and `\r`.
 //! - On a terminal, invisible characters and invalid UTF-8 are also escaped, as `\xNN`, so that
 //!   data cannot inject control sequences. A pipe receives them unchanged.
+//! - A single value is not a row. On a terminal, only its control characters are escaped.
+//! - A reader that closes the pipe does not stop a command, whose exit code still reports its
+//!   result. Only long or endless reads stop ([`print_update`], `writer`).
 //! - JSON encodes valid UTF-8 as a string and other bytes as `{"b64": "…"}`.
 
 use std::fmt::{Display, Write as _};
@@ -15,7 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
 
-use super::failure::Result;
+use super::failure::{Failure, Result};
 use crate::client::Value;
 use crate::text::is_plain;
 pub(crate) use crate::text::{counted, human_bytes};
@@ -91,19 +94,23 @@ impl Output {
         self.line(|| revision.to_string(), || json!({"revision": revision}))
     }
 
-    /// Prints a value without its key: raw bytes to a pipe, or one escaped line on a terminal and
-    /// in the shell.
+    /// Prints a value without its key: raw bytes to a pipe, text on a terminal, and one escaped
+    /// line in the shell.
     pub(crate) fn value(&self, value: &Value) -> Result {
         if self.is_json() {
             return print_line(self.json(&json_value(value)));
         }
-        if !self.terminal && !self.in_shell {
+        if self.in_shell {
+            let mut line = Vec::new();
+            push_field(&mut line, &value.bytes, self.terminal);
+            line.push(b'\n');
+            return print_bytes(&line);
+        }
+        if !self.terminal {
             return print_bytes(&value.bytes);
         }
-        let mut line = Vec::new();
-        push_field(&mut line, &value.bytes, self.terminal);
-        line.push(b'\n');
-        print_bytes(&line)
+        let text = terminal_document(&value.bytes);
+        print_line(text.strip_suffix('\n').unwrap_or(&text))
     }
 }
 
@@ -113,13 +120,21 @@ pub(crate) fn json_value(value: &Value) -> Json {
 }
 
 /// Prints a line on standard output and flushes it. Unlike `println!`, returns an error instead of
-/// panicking if the disk is full or the pipe is closed.
+/// panicking if the disk is full.
 pub(crate) fn print_line(text: impl Display) -> Result {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// Writes raw bytes to standard output and flushes it.
+/// Writes raw bytes to standard output and flushes it. Discards them if the pipe is closed.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result {
+    match print_update(bytes) {
+        Err(Failure::OutputClosed) => Ok(()),
+        printed => printed,
+    }
+}
+
+/// Like [`print_bytes`], but a closed pipe stops the command, which must only read.
+pub(crate) fn print_update(bytes: &[u8]) -> Result {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     Ok(out.flush()?)
@@ -165,23 +180,44 @@ pub(crate) fn terminal_text(bytes: &[u8]) -> String {
         for c in chunk.valid().chars() {
             match u8::try_from(c).ok().and_then(short_escape) {
                 Some(letter) => text.extend(['\\', letter as char]),
-                None if !is_plain(c) => {
-                    for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-                        push_hex(&mut text, byte);
-                    }
-                }
+                None if !is_plain(c) => push_hex(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
                 None => text.push(c),
             }
         }
-        for &byte in chunk.invalid() {
-            push_hex(&mut text, byte);
-        }
+        push_hex(&mut text, chunk.invalid());
     }
     text
 }
 
-fn push_hex(text: &mut String, byte: u8) {
-    write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
+/// Like [`terminal_text`], but keeps all text as it is, including its lines, tabs and backslashes.
+fn terminal_document(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        let mut chars = chunk.valid().chars().peekable();
+        while let Some(c) = chars.next() {
+            let is_safe = match c {
+                '\n' | '\t' => true,
+                // On its own, a carriage return lets later text overwrite the line.
+                '\r' => chars.peek() == Some(&'\n'),
+                // These characters reorder the text that follows them.
+                '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => false,
+                _ => !c.is_control(),
+            };
+            if is_safe {
+                text.push(c);
+            } else {
+                push_hex(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes());
+            }
+        }
+        push_hex(&mut text, chunk.invalid());
+    }
+    text
+}
+
+fn push_hex(text: &mut String, bytes: &[u8]) {
+    for byte in bytes {
+        write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
+    }
 }
 
 fn short_escape(byte: u8) -> Option<u8> {
@@ -228,6 +264,14 @@ mod tests {
         let shown = output.json(&Json::from(text));
         assert_eq!(shown, r#""é\u009b\u007f\u202e\udb40\udc41\u001b""#);
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
+    }
+
+    #[test]
+    fn a_single_value_keeps_its_text_on_a_terminal() {
+        let text = "{\"a\": \"b\\n\"}\r\n\t\u{feff}1\u{a0}kg 👩\u{200d}💻\n";
+        assert_eq!(terminal_document(text.as_bytes()), text);
+        assert_eq!(terminal_document(b"a\rb\x1b[2J\x08\xff"), r"a\x0db\x1b[2J\x08\xff");
+        assert_eq!(terminal_document("\u{9b}\u{202e}".as_bytes()), r"\xc2\x9b\xe2\x80\xae");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Opens user-specified output files.
 //!
 //! A new file appears only when it is complete ([`NewFile`]) and is readable only by its owner. An
-//! existing file is replaced only on request. For a symbolic link, the file it points to is
-//! replaced, not the link. Devices and pipes are written in place.
+//! existing file is replaced only on request, or if it is empty. For a symbolic link, the file it
+//! points to is replaced, not the link. Devices and pipes are written in place.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, Write};
@@ -34,18 +34,22 @@ enum Destination {
 
 impl Target {
     /// Resolves `name` and checks that it can be written. Call this before doing any other work.
-    /// Fails if the file exists, unless `overwrite` is set.
+    /// Fails if the file exists and has data, unless `overwrite` is set.
     pub(crate) fn open(name: &Path, overwrite: bool) -> Result<Target> {
         let target = |dest| Ok(Target { name: name.to_owned(), dest });
         let shown = name.display();
         if is_stdout(name) {
             return target(Destination::Stdout);
         }
-        let file_type = match fs::metadata(name) {
-            Ok(file_type) => Some(file_type.file_type()),
+        let metadata = match fs::metadata(name) {
+            Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_write(name, &error)),
         };
+        // `mktemp` creates the file whose name it prints.
+        let overwrite =
+            overwrite || metadata.as_ref().is_some_and(|it| it.is_file() && it.len() == 0);
+        let file_type = metadata.map(|metadata| metadata.file_type());
         let is_dir = file_type.is_some_and(|file_type| file_type.is_dir());
         if is_dir || name.as_os_str().as_bytes().ends_with(b"/") {
             return Err(Failure::usage(format!("{shown} is a directory: specify a file name")));

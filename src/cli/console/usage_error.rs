@@ -5,12 +5,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Command;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::failure::Failure;
+use super::output::terminal_text;
 
 /// Prints the help or the usage error for the arguments `words`, and returns the exit code.
 pub(crate) fn explain(error: clap::Error, words: &[OsString], definition: &Command) -> ExitCode {
+    let error = reject_implied_help(error, words);
     print(&correct(error, words, definition))
 }
 
@@ -20,6 +22,21 @@ pub(crate) fn print(error: &clap::Error) -> ExitCode {
         Err(failed) if !error.use_stderr() => Failure::from(failed).report(),
         _ => ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)),
     }
+}
+
+/// Replaces the help with a usage error if no argument asks for it. clap takes any argument that
+/// starts with `-h` for that flag, such as the value `-h db -p 5432`, and would exit with code 0.
+pub(crate) fn reject_implied_help(error: clap::Error, words: &[OsString]) -> clap::Error {
+    let flags = || words.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--");
+    if error.kind() != ErrorKind::DisplayHelp || flags().any(|it| it == "-h" || it == "--help") {
+        return error;
+    }
+    let Some(word) = flags().find(|word| word.starts_with("-h")) else { return error };
+    let tip = "to pass it as a value, write `--` before it; for help, use `--help`";
+    let mut error = clap::Error::new(ErrorKind::UnknownArgument);
+    error.insert(ContextKind::InvalidArg, ContextValue::String(terminal_text(word.as_bytes())));
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 fn correct(mut error: clap::Error, words: &[OsString], definition: &Command) -> clap::Error {

@@ -179,7 +179,7 @@ fn serve(args: NodeArgs) -> Result {
     let conflict = startup::host_conflict(&flags, &config.settings, args.host.as_deref());
     config.warnings.extend(conflict.map(|why| format!("ignoring a flag: {why}")));
     if args.print_config {
-        return print(&config.to_toml());
+        return print_line(config.to_toml());
     }
     if let Some(file) = args.report.clone() {
         return report(&config, &args.intent(), file);
@@ -344,7 +344,7 @@ fn check(config: &Config, intent: &Intent) -> Result {
     }
     for found in startup::check(&config.settings, intent) {
         match found {
-            Ok(good) => print(&format!("ok: {good}"))?,
+            Ok(good) => print_line(format!("ok: {good}"))?,
             Err(error) => {
                 is_ok = false;
                 stderr::error(&Failure::from(error));
@@ -375,14 +375,6 @@ fn report(config: &Config, intent: &Intent, file: PathBuf) -> Result {
     let report = about.report().into_iter();
     files.extend(report.map(|it| (it.name.to_owned(), it.content.into())));
     archive.write(&files, &Output::stdout(Format::Text))
-}
-
-fn print(text: &str) -> Result {
-    match print_line(text) {
-        // A closed pipe is not an error.
-        Err(Failure::OutputClosed) => Ok(()),
-        printed => printed,
-    }
 }
 
 /// Makes a panic in any thread or task abort the process. Otherwise the node could keep running

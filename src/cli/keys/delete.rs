@@ -47,6 +47,7 @@ async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Outpu
     let is_one = names.len() == 1;
     let mut removed = 0;
     let mut missing = false;
+    let mut printed = Ok(());
     for key in names.into_iter().map(OsString::into_vec) {
         let deleted = remove(&key, prev, client).await.map_err(|error| {
             let done =
@@ -61,9 +62,10 @@ async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Outpu
                 eprint_line(format_args!("not found: {}", terminal_text(&key)));
             }
         }
-        print(&key, deleted, is_one, prev, output)?;
+        // Continue after an output error, whose exit code says that the change succeeded.
+        printed = printed.and_then(|()| print(&key, deleted, is_one, prev, output));
     }
-    if missing { Err(Failure::NotFound) } else { Ok(()) }
+    if missing { Err(Failure::NotFound.despite(printed)) } else { printed }
 }
 
 async fn remove(key: &[u8], prev: bool, client: &Client) -> Result<Removed, Error> {

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::scan::json_row;
 use crate::cli::console::{
     ChildCommand, ClientFlags, Exit, Failure, Output, Result, Signals, eprint_line, json_bytes,
-    print_bytes, push_field, terminal_text,
+    print_update, push_field, terminal_text,
 };
 use crate::client::{Client, Error, Lock, Revision, Row, ScanMode, Sort, prefix};
 use crate::config::LEASE_TTL;
@@ -159,7 +159,7 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
             push_field(&mut line, &leader.value, output.terminal);
         }
         line.push(b'\n');
-        print_bytes(&line)?;
+        print_update(&line)?;
     }
 }
 

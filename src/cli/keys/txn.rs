@@ -38,7 +38,7 @@ pub(crate) struct TxnArgs {
     file: PathBuf,
     /// Show what the transaction would do, without changing anything
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) syntax: ValueSyntax,
     /// The transaction entered in the shell, if any.
@@ -77,18 +77,18 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
     }
     let done = client.transact(&txn).await?;
     let results = done.results.as_deref();
-    if output.is_json() {
+    let printed = if output.is_json() {
         let results = results.map(results_json);
         let json = json!({
             "revision": done.revision, "succeeded": done.succeeded, "results": results,
         });
-        print_line(output.json(&json))?;
+        print_line(output.json(&json))
     } else {
         let (case, steps) = branch_of(&txn, done.succeeded);
         let mut lines = format!("{case}\t{}\n", done.revision).into_bytes();
         write_results(&mut lines, steps, results, output);
-        print_bytes(&lines)?;
-    }
+        print_bytes(&lines)
+    };
     for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
         undo::suggest(range, done.revision, client, output);
     }
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
             "the transaction was applied, but its results are too large or no longer available",
         );
     }
-    if done.succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
+    if done.succeeded { printed } else { Err(Failure::ConditionFailed.despite(printed)) }
 }
 
 /// The ranges in which the operations have deleted keys.

@@ -10,6 +10,7 @@ test_native_and_etcd!(
     a_missing_key_is_reported_only_on_a_terminal,
     bulk_delete_and_undelete_prompt_for_confirmation,
     interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown,
+    a_single_value_keeps_its_text_on_a_terminal,
 );
 
 /// Runs a command on a terminal. Returns its output, including standard error, and its exit code.
@@ -66,6 +67,15 @@ async fn control_characters_are_escaped_on_a_terminal(mode: Bootstrap) {
     let piped = cluster.cli(&["ls", "--prefix", "plain"]).stdout;
     assert_eq!(piped, [b"plain\t", &value[..], b"\n"].concat());
     assert_eq!(cluster.cli(&["get", "plain"]).stdout, value);
+}
+
+async fn a_single_value_keeps_its_text_on_a_terminal(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let value = "-----BEGIN-----\n\t{\"path\": \"C:\\\\temp\\n\"}\n-----END-----\n";
+    cluster.client().await.put("text", value).await.unwrap();
+    for line in ["get text", "del text --prev"] {
+        assert_eq!(on_tty(&cluster, line), (value.to_owned(), 0), "{line}");
+    }
 }
 
 async fn a_missing_key_is_reported_only_on_a_terminal(mode: Bootstrap) {

@@ -49,6 +49,13 @@ fn an_existing_file_is_replaced_only_on_request_and_on_completion() {
 }
 
 #[test]
+fn an_empty_file_is_replaced_without_a_request() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    write(Target::open(file.path(), false).unwrap(), b"new").unwrap();
+    assert_eq!(fs::read(file.path()).unwrap(), b"new");
+}
+
+#[test]
 fn only_one_of_several_concurrent_writers_creates_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x");

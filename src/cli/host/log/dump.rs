@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value as Json, json};
 
 use super::{damage_json, read_only_disk};
-use crate::cli::console::{Failure, Output, Result, json_bytes, terminal_text};
+use crate::cli::console::{Failure, Output, Result, json_bytes, print_update, terminal_text};
 use crate::disk::ReadDisk;
 use crate::proto::command::{Command, Op, decode_entry};
 use crate::proto::migration::MigrationOp;
@@ -26,7 +26,8 @@ pub(super) fn run(dir: &Path, has_bodies: bool, output: &Output) -> Result {
     let mut written = Ok(());
     wal::dump(&ReadDisk::default(), &datadir::wal_dir(dir), &mut |item| {
         if written.is_ok() {
-            written = output.line(|| text_of(&item, bodies), || json_of(&item, bodies));
+            let line = output.render(|| text_of(&item, bodies), || json_of(&item, bodies));
+            written = print_update(format!("{line}\n").as_bytes());
         }
     })
     .map_err(Failure::refused)?;
