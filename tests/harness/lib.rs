@@ -27,6 +27,7 @@ pub mod rpc;
 pub mod s3;
 #[cfg(not(feature = "storage-only"))]
 mod servers;
+pub mod slow_link;
 pub mod suspend;
 pub mod tcp_proxy;
 pub mod values;

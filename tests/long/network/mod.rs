@@ -7,4 +7,5 @@ pub(crate) mod malformed_frames;
 mod protocol_versions;
 mod relayed_modes;
 mod reverse_links;
+mod slow_clients;
 mod tcp_fallback;
