@@ -15,7 +15,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::connection::{ConnectionLost, Link, Purpose};
 use super::dial_error::Target;
@@ -34,6 +34,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The number of redirects followed without a delay. Prevents a busy loop between two nodes.
 const REDIRECTS_MAX: u32 = 2;
+/// How long a follower may take before a request that took the shortcut is sent to the leader.
+const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The retry state of one request.
 #[derive(Debug, Default)]
@@ -125,6 +127,14 @@ pub(in crate::client) async fn send_with_retry(
     request: &Request<'_>,
     attempts: &mut Attempts,
 ) -> Result<NodeResponse, Error> {
+    if may_take_shortcut(request)
+        && let Some(follower) = routes.take_shortcut()
+        // On a longer path, the attempt would time out before a large value has arrived.
+        && follower.rtt() < SHORTCUT_TIMEOUT / 4
+        && let Some(response) = Box::pin(send_through(&follower, routes, request, attempts)).await?
+    {
+        return Ok(response);
+    }
     loop {
         let link = match request.to {
             Target::Node(id) if relay::supports(request.kind) => {
@@ -153,7 +163,8 @@ pub(in crate::client) async fn send_with_retry(
             continue;
         };
 
-        let kind = frame_kind(request.kind, attempts.use_forwarding || routes.is_pinned);
+        let forwards = attempts.use_forwarding || routes.is_pinned;
+        let kind = if forwards { forwarded(request.kind) } else { request.kind };
         match send(&link, kind, request, attempts).await {
             Ok(response) => {
                 let Response::Refused(refusal) = &response.first else {
@@ -183,13 +194,50 @@ pub(in crate::client) async fn send_with_retry(
     }
 }
 
-/// The kind of frame for a request, if a follower is to forward writes.
-fn frame_kind(kind: FrameKind, forwards: bool) -> FrameKind {
+/// The kind of frame with which any node accepts the request.
+fn forwarded(kind: FrameKind) -> FrameKind {
     match kind {
-        FrameKind::Write if forwards => FrameKind::WriteAnywhere,
-        FrameKind::Transact if forwards => FrameKind::TransactAnywhere,
+        FrameKind::Write => FrameKind::WriteAnywhere,
+        FrameKind::Transact => FrameKind::TransactAnywhere,
         kind => kind,
     }
+}
+
+/// Whether a follower serves the request as the leader would, and a second attempt is cheap.
+fn may_take_shortcut(request: &Request<'_>) -> bool {
+    matches!(
+        request.kind,
+        FrameKind::Get | FrameKind::Scan | FrameKind::Write | FrameKind::Transact
+    ) && request.to == Target::Leader
+        && request.bytes <= LARGE_BYTES
+}
+
+/// Makes one short attempt at a follower, which may be lagging or partitioned. Returns `None` if
+/// the request must be sent to the leader.
+async fn send_through(
+    follower: &Arc<Link>,
+    routes: &Arc<Routes>,
+    request: &Request<'_>,
+    attempts: &mut Attempts,
+) -> Result<Option<NodeResponse>, Error> {
+    let Admission::Granted(history) = request.admission(routes, follower).await? else {
+        return Ok(None);
+    };
+
+    let sent = send(follower, forwarded(request.kind), request, attempts);
+    let Ok(Ok(response)) = timeout(SHORTCUT_TIMEOUT, sent).await else {
+        attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
+        return Ok(None);
+    };
+    attempts.in_flight = false;
+
+    let Response::Refused(refusal) = &response.first else {
+        request.bind(history);
+        return Ok(Some(response));
+    };
+    let retry = on_refusal(routes, request.to, follower, refusal, attempts).await;
+    retry.inspect_err(|_| request.bind(history))?;
+    Ok(None)
 }
 
 /// Returns the connection to a proxy after a failed dial, because the other advertised addresses
@@ -373,7 +421,7 @@ async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
         }
         Err(_) => {
             let news = leader.wait_for(|now| now.is_some() && *now != known);
-            let _ = tokio::time::timeout(jitter(BACKOFF_MAX), news).await;
+            let _ = timeout(jitter(BACKOFF_MAX), news).await;
         }
     }
 }

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
@@ -311,7 +311,7 @@ impl Source {
         let Some(replies) = &mut self.replies else {
             return Err(interrupted("an earlier read failed"));
         };
-        match timeout(self.client.timeout, replies.next()).await {
+        match replies.next_within(self.client.timeout).await {
             Ok(Ok(Some(response))) => self.on_response(response),
             Ok(Ok(None)) => Err(interrupted("the response was truncated")),
             Ok(Err(failure)) => Err(interrupted(&failure.to_string())),
