@@ -37,8 +37,8 @@ pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;
 pub(super) use self::node_flags::NodeFlags;
 pub(super) use self::output::{
-    Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
-    print_line, print_update, push_field, terminal_text,
+    Format, JsonBytes, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys,
+    print_bytes, print_line, print_update, push_field, terminal_text,
 };
 pub(super) use self::progress::{retry_warnings, with_progress};
 pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals, block_stop_signals, terminate_by};

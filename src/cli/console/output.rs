@@ -16,12 +16,15 @@ use std::io::{self, IsTerminal, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Serialize, Serializer};
 use serde_json::{Value as Json, json};
 
 use super::failure::{Failure, Result};
 use crate::client::Value;
 use crate::text::is_plain;
 pub(crate) use crate::text::{counted, human_bytes};
+
+const SERIALIZABLE: &str = "the output has no map whose keys are not strings";
 
 /// The output format selected by `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -72,8 +75,8 @@ impl Output {
     }
 
     /// Serializes JSON. On a terminal, invisible characters are additionally escaped as `\uXXXX`.
-    pub(crate) fn json(&self, json: &Json) -> String {
-        let text = json.to_string();
+    pub(crate) fn json(&self, json: &impl Serialize) -> String {
+        let text = serde_json::to_string(json).expect(SERIALIZABLE);
         if !self.terminal {
             return text;
         }
@@ -88,6 +91,15 @@ impl Output {
             }
         }
         safe
+    }
+
+    /// Appends what [`Output::json`] returns to `line`.
+    pub(crate) fn push_json(&self, line: &mut Vec<u8>, json: &impl Serialize) {
+        if self.terminal {
+            line.extend_from_slice(self.json(json).as_bytes());
+        } else {
+            serde_json::to_writer(line, json).expect(SERIALIZABLE);
+        }
     }
 
     pub(crate) fn revision(&self, revision: u64) -> Result {
@@ -140,12 +152,21 @@ pub(crate) fn print_update(bytes: &[u8]) -> Result {
     Ok(out.flush()?)
 }
 
-/// Encodes bytes as JSON: a string if they are valid UTF-8, otherwise `{"b64": "…"}`.
-pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Json::from(text),
-        Err(_) => json!({"b64": STANDARD.encode(bytes)}),
+/// Bytes in JSON: a string if they are valid UTF-8, otherwise `{"b64": "…"}`.
+pub(crate) struct JsonBytes<'a>(pub(crate) &'a [u8]);
+
+impl Serialize for JsonBytes<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match std::str::from_utf8(self.0) {
+            Ok(text) => serializer.serialize_str(text),
+            Err(_) => serializer.collect_map([("b64", STANDARD.encode(self.0))]),
+        }
     }
+}
+
+/// Encodes bytes as [`JsonBytes`] does.
+pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
+    json!(JsonBytes(bytes))
 }
 
 /// Decodes the output of [`json_bytes`]. An error is a fragment such as "not valid base64: …".
@@ -165,10 +186,19 @@ pub(crate) fn push_field(line: &mut Vec<u8>, bytes: &[u8], terminal: bool) {
         line.extend_from_slice(terminal_text(bytes).as_bytes());
         return;
     }
-    for &byte in bytes {
-        match short_escape(byte) {
-            Some(letter) => line.extend_from_slice(&[b'\\', letter]),
-            None => line.push(byte),
+
+    // Most fields need no escape. Without an early exit, the compiler vectorizes this search.
+    let may_need_escape = |byte: u8| (byte == b'\\') | (byte <= b'\r');
+    if !bytes.iter().fold(false, |found, &byte| found | may_need_escape(byte)) {
+        line.extend_from_slice(bytes);
+        return;
+    }
+
+    for part in bytes.split_inclusive(|&byte| short_escape(byte).is_some()) {
+        line.extend_from_slice(part);
+        if let Some(letter) = part.last().copied().and_then(short_escape) {
+            line.pop();
+            line.extend_from_slice(&[b'\\', letter]);
         }
     }
 }
@@ -252,6 +282,13 @@ mod tests {
         let mut line = Vec::new();
         push_field(&mut line, b"a\tb\nc\\d\re\x1b\xff", false);
         assert_eq!(line, b"a\\tb\\nc\\\\d\\re\x1b\xff");
+
+        for byte in 0..=u8::MAX {
+            let escaped = short_escape(byte).map_or(vec![byte], |letter| vec![b'\\', letter]);
+            let mut line = Vec::new();
+            push_field(&mut line, &[byte, byte, b'x', byte], false);
+            assert_eq!(line, [&escaped[..], &escaped, b"x", &escaped].concat());
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
+use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -24,7 +25,7 @@ pub(super) use self::line::{Line, parse};
 use super::scan::unless_zero;
 use super::window::Window;
 use crate::cli::console::{
-    Failure, Leased, Output, Result, Signals, Target, json_bytes, keys, source, stderr,
+    Failure, JsonBytes, Leased, Output, Result, Signals, Target, keys, source, stderr,
     terminate_by, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
@@ -99,6 +100,15 @@ impl ImportArgs {
     }
 }
 
+/// One line of an export.
+#[derive(Serialize)]
+struct ExportedRow<'a> {
+    key: JsonBytes<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    value: JsonBytes<'a>,
+}
+
 /// Runs `quicraft export`. On failure no new file is created; lines already written to a pipe or
 /// device are valid.
 pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
@@ -111,11 +121,12 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
         if leased.skips(row.lease.is_some()) {
             return;
         }
-        let mut json = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
-        if row.lease.is_some() {
-            json["lease"] = row.lease.to_string().into();
-        }
-        line.extend_from_slice(output.json(&json).as_bytes());
+        let exported = ExportedRow {
+            key: JsonBytes(&row.key),
+            lease: row.lease.is_some().then(|| row.lease.to_string()),
+            value: JsonBytes(&row.value),
+        };
+        output.push_json(line, &exported);
         line.push(b'\n');
     });
     written.await.map_err(|failure| target.failure(failure))?;

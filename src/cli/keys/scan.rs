@@ -12,11 +12,12 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::local;
 use crate::cli::console::{
-    Format, Output, Result, Writer, json_bytes, print_bytes, push_field, write_rows,
+    Format, JsonBytes, Output, Result, Writer, print_bytes, push_field, write_rows,
 };
 use crate::client::{
     Client, Consistency, Filter, Keys, Row, ScanMode, ScanRequest, Sort, from_key, key, prefix,
@@ -199,32 +200,41 @@ pub(crate) fn print_rows(rows: &[Row], output: &Output) -> Result {
     print_bytes(&lines)
 }
 
-/// Converts a row, with its metadata, to JSON.
-pub(crate) fn json_row(row: &Row) -> Json {
-    let mut json = json_key(row);
-    json["value"] = json_bytes(&row.value);
-    json
+/// A row with its metadata. The fields are in the order of all other JSON output: alphabetical.
+#[derive(Serialize)]
+struct JsonRow<'a> {
+    created: u64,
+    key: JsonBytes<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonBytes<'a>>,
+    version: u64,
 }
 
-/// Converts a row's key and metadata to JSON, without the value.
-fn json_key(row: &Row) -> Json {
-    let mut json = json!({
-        "key": json_bytes(&row.key), "revision": row.revision, "created": row.create_revision,
-        "version": row.version,
-    });
-    if row.lease.is_some() {
-        json["lease"] = row.lease.to_string().into();
+impl JsonRow<'_> {
+    fn new(row: &Row, mode: ScanMode) -> JsonRow<'_> {
+        JsonRow {
+            created: row.create_revision,
+            key: JsonBytes(&row.key),
+            lease: row.lease.is_some().then(|| row.lease.to_string()),
+            revision: row.revision,
+            value: (mode == ScanMode::Rows).then_some(JsonBytes(&row.value)),
+            version: row.version,
+        }
     }
-    json
+}
+
+/// Converts a row, with its metadata, to JSON.
+pub(crate) fn json_row(row: &Row) -> Json {
+    json!(JsonRow::new(row, ScanMode::Rows))
 }
 
 /// Formats a row and appends it to `line`, with a trailing newline.
 pub(crate) fn write_row(line: &mut Vec<u8>, row: &Row, mode: ScanMode, output: &Output) {
     match output.format {
-        Format::Json => {
-            let json = if mode == ScanMode::Rows { json_row(row) } else { json_key(row) };
-            line.extend_from_slice(output.json(&json).as_bytes());
-        }
+        Format::Json => output.push_json(line, &JsonRow::new(row, mode)),
         Format::Text => {
             push_field(line, &row.key, output.terminal);
             if mode == ScanMode::Rows {
