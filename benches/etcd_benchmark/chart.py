@@ -11,16 +11,16 @@ from .results import Results, Row
 
 # Two panels per line.
 SCENARIOS = [
-    "native-put",
-    "native-put-serial",
-    "native-get",
-    "native-get-serial",
-    "native-scan",
+    "native-million-get",
+    "native-million-put",
+    "native-million-scan",
     "native-put-16k",
+    "native-get-serial",
+    "native-put-serial",
 ]
 STORES = ["Quicraft", "ZooKeeper", "etcd"]
 TITLE = "Requests per second on three nodes"
-SUBTITLE = "Medians; longer is better. Each panel has its own scale."
+SUBTITLE = "Medians at MTU {mtu}; longer is better. Each panel has its own scale."
 NOTE = "Quicraft uses its native protocol. ZooKeeper runs without TLS, and its reads may be stale."
 MARGIN, HEADER_HEIGHT, PANEL_WIDTH, PANEL_HEIGHT = 20, 86, 360, 112
 LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, LINE_HEIGHT = 80, 205, 17, 23
@@ -55,7 +55,7 @@ def svg(results: Results) -> str:
         f"<style>{STYLE}</style>",
         rectangle(0.5, 0.5, width - 1, height - 1, "background"),
         text(MARGIN, 32, TITLE, "title"),
-        text(MARGIN, 52, SUBTITLE, "note"),
+        text(MARGIN, 52, SUBTITLE.format(mtu=results.mtu), "note"),
     ]
     for index, (name, row) in enumerate(rows.items()):
         x = MARGIN + index % 2 * PANEL_WIDTH
@@ -76,7 +76,7 @@ def panel(scenario: str, row: Row, x: int, y: int) -> list[str]:
             length = round(BAR_WIDTH * rates[store] / max(rates.values()), 1)
             elements.append(rectangle(left, baseline + 4 - BAR_HEIGHT, length, BAR_HEIGHT, store))
             elements.append(text(left + length + 6, baseline, number(rates[store])))
-        elif (scenario, store) == ("native-scan", "ZooKeeper"):
+        elif (scenario, store) == ("native-million-scan", "ZooKeeper"):
             elements.append(text(left, baseline, "has no range scans", "note"))
         else:
             elements.append(text(left, baseline, "not measured", "note"))

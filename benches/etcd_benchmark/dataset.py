@@ -23,12 +23,16 @@ def key(number: int) -> bytes:
     return b"data/%011d" % number
 
 
+def batch_keys(value_bytes: int) -> int:
+    return max(1, min(BATCH_KEYS, BATCH_BYTES // value_bytes))
+
+
 class Dataset:
     def __init__(self, cluster: Cluster, connection: Connection, keys: int | None = None) -> None:
         self.cluster, self.connection, self.size = cluster, connection, cluster.setup.value_bytes
         self.keys = range(cluster.scaled(keys or cluster.setup.megabytes * 10**6 // self.size))
         self.megabytes = len(self.keys) * self.size / 1e6
-        self.batch = max(1, min(BATCH_KEYS, BATCH_BYTES // self.size))
+        self.batch = batch_keys(self.size)
         self.noise = random.Random(1).randbytes(OFFSETS + self.size)
         self.revision, self.failures, self.slowest_s = 0, 0, 0.0
 

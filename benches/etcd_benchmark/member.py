@@ -70,6 +70,13 @@ class Member:
         words = Path(f"/proc/{self.process.pid}/{file}").read_text().split()
         return int(words[words.index(f"{name}:") + 1])
 
+    def snapshot_index(self) -> int:
+        """The log index of the newest snapshot of Quicraft or etcd, or 0 if there is none."""
+        directories = "snapshots", "member/quicraft/snapshots", "member/snap"
+        paths = (path for it in directories for path in self.data.glob(f"{it}/*.snap"))
+        # Both stores end the name of a complete snapshot with 16 hexadecimal digits of its index.
+        return max((int(path.stem[-16:], 16) for path in paths), default=0)
+
     def disk_bytes(self) -> int:
         """Counts a file with several hard links once."""
         blocks = {}

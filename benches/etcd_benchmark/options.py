@@ -13,9 +13,13 @@ Runs scenarios against Quicraft and etcd in turn, and prints a Markdown table of
 Both stores get identical flags, and a new cluster for each measurement. CPU time is the sum over
 the members. The members inherit settings from the environment, such as QUICRAFT_SNAPSHOT_COPIES=1.
 
+All traffic is on loopback, in a network namespace with Ethernet's MTU.
+
 The native-* scenarios add the native protocol and ZooKeeper. `--only native` selects all of them.
 """
 DEFAULT_SYSTEMS = ["native", "etcd-port", "zookeeper", "etcd"]
+# QUIC's minimum, and the default of loopback.
+MTU_MIN, MTU_MAX = 1280, 65536
 
 
 @dataclasses.dataclass(frozen=True)
@@ -35,13 +39,19 @@ class Options(argparse.Namespace):
     only: list[str]
     quicraft: str
     old: list[tuple[str, str]]
-    etcd: str | None
-    benchmark: str | None
+    # Unless a flag selects one of these programs, the driver builds it if the scenarios need it.
+    etcd: str
+    etcdctl: str
+    benchmark: str
+    generator: str
+    zookeeper: str
+
     no_etcd: bool
     rounds: int
     work: Path
     logs: Path | None
     port: int
+    mtu: int
     no_tls: bool
     scale: float
     clients: int | None
@@ -54,9 +64,8 @@ class Options(argparse.Namespace):
     save: Path | None
     systems: list[str]
     seconds: float | None
+    sorted_load: bool
     native_client: str | None
-    generator: str | None
-    zookeeper: str | None
 
     @property
     def builds(self) -> dict[str, str]:
@@ -91,12 +100,15 @@ def parse(summaries: dict[str, str], default: list[str], native: list[str]) -> O
     options.only = [it for name in options.only for it in (native if name == "native" else [name])]
     if options.rounds < 1 or options.seconds is not None and options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
+    if not MTU_MIN <= options.mtu <= MTU_MAX:
+        parser.error(f"--mtu must be between {MTU_MIN} and {MTU_MAX}")
     if options.save and (options.save.is_dir() or not options.save.parent.is_dir()):
         parser.error("--save needs the name of a file in an existing directory")
     if set(options.only).issubset(native):
         unsupported = [name for name in vars(Setup()) if name != "value_bytes"]
     elif set(options.only).isdisjoint(native):
-        unsupported = ["systems", "seconds", "native_client", "generator", "zookeeper"]
+        unsupported = ["systems", "seconds", "sorted_load"]
+        unsupported += "native_client", "generator", "etcdctl", "zookeeper"
     else:
         parser.error("the native-* scenarios have different columns: run them separately")
     for name in unsupported:
@@ -129,6 +141,8 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add = parser.add_argument_group("cluster").add_argument
     add("--members", type=int)
     add("--port", type=int, default=21500, help="the first port; each member needs three")
+    mtu = f"of loopback; by default 1500, while {MTU_MAX} needs no network namespace"
+    add("--mtu", type=int, default=1500, metavar="BYTES", help=mtu)
     add("--no-tls", action="store_true", help="use http:// URLs instead of mutual TLS")
     add("--peer-rtt", type=float, metavar="MS", help="adds this round-trip time between members")
     add("--fsync-ms", type=int, help="adds this delay to each fsync; needs cc and Linux 5.19")
@@ -139,7 +153,8 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--scale", type=float, default=1, help="multiplies the size of each workload")
     add("--clients", type=int, help="replaces a workload's number of clients")
     add("--conns", type=int, help="the number of connections, for etcd's tool and native-*")
-    add("--keys", type=int, default=1_000_000, help="for restart, crash-points, native-million-*")
+    keys = "for restart, crash-points, native-million-* and native-commands"
+    add("--keys", type=int, default=1_000_000, help=keys)
     add("--megabytes", type=int, help="for slow-disk, large-store and takeover")
     add("--value-bytes", type=int, help="for native-*, and wherever --keys or --megabytes applies")
     add("--rate", type=int, default=500, help="writes per second for takeover and *-leader")
@@ -151,7 +166,9 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     systems = f"any of {', '.join(DEFAULT_SYSTEMS)} (the default) and old-etcd-port"
     add("--systems", nargs="+", choices=names, default=DEFAULT_SYSTEMS, metavar="ID", help=systems)
     add("--seconds", type=float, help="replaces the length of each measured period")
-    add("--native-client", type=program, help="use this binary's `bench` for all Quicraft builds")
+    add("--sorted-load", action="store_true", help="load native-commands' keys in key order")
+    add("--native-client", type=program, help="the client of all Quicraft builds")
     add("--generator", type=program, help="quicraft-peers; by default, built with Cargo")
+    add("--etcdctl", type=program, help="by default, built with Go")
     add("--zookeeper", metavar="CLASSPATH", help="by default, unpacked from Debian's packages")
     return parser

@@ -27,16 +27,18 @@ def children_cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-@functools.cache
 def build_generator() -> str:
     target = ROOT / "target/peers"
     run(["cargo", "build", "--locked", "--release", "--target-dir", target], ROOT / "benches/peers")
     return f"{target}/release/quicraft-peers"
 
 
-@functools.cache
 def build_etcd(name: str) -> str:
     return f"{run([ROOT / 'benches/build-etcd', name]).strip()}/{name}"
+
+
+def unpack_zookeeper() -> str:
+    return run([ROOT / "benches/unpack-zookeeper"]).strip()
 
 
 @functools.cache

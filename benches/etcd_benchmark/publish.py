@@ -28,6 +28,8 @@ def main() -> None:
     options = parser.parse_args()
     results, *updates = options.files
     for update in updates:
+        if update.mtu != results.mtu:
+            parser.error(f"cannot combine results with MTUs of {results.mtu} and {update.mtu}")
         results.versions |= update.versions
         results.rows |= update.rows
     stores = options.columns or list(results.versions)

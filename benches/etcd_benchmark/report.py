@@ -23,9 +23,10 @@ def print_progress(title: str, figures: Figures) -> None:
     print(f"{title}: {text}", file=sys.stderr)
 
 
-def print_header(versions: dict[str, str]) -> None:
+def print_header(versions: dict[str, str], mtu: int) -> None:
     for store, version in versions.items():
         print(f"- {store}: {version}")
+    print(f"- MTU: {mtu}")
     print(f"\n| Workload | Figure | {' | '.join(versions)} | Lead |")
     print("|---|---|" + "--:|" * (len(versions) + 1), flush=True)
 

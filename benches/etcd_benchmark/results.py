@@ -8,6 +8,7 @@ import shlex
 import sys
 from pathlib import Path
 
+from .network import loopback_mtu
 from .report import Figures
 
 
@@ -29,18 +30,20 @@ class Results:
     arguments: str
     versions: dict[str, str]
     rows: dict[str, Row]
+    mtu: int
 
     @staticmethod
     def start(versions: dict[str, str]) -> "Results":
         machine = f"{len(os.sched_getaffinity(0))} CPUs, Linux {platform.release()}"
         first_lines = {store: text.splitlines()[0] for store, text in versions.items()}
-        return Results(machine, shlex.join(sys.argv[1:]), first_lines, {})
+        return Results(machine, shlex.join(sys.argv[1:]), first_lines, {}, loopback_mtu())
 
     @staticmethod
     def load(path: Path) -> "Results":
         fields = json.loads(path.read_text())
         rows = {name: Row(**row) for name, row in fields["rows"].items()}
-        return Results(**fields | {"rows": rows})
+        # Files without an MTU were measured with the default of loopback.
+        return Results(**{"mtu": 65536} | fields | {"rows": rows})
 
     def add(self, scenario: str, title: str, store: str, figures: Figures) -> None:
         self.rows.setdefault(scenario, Row(title, {})).rounds.setdefault(store, []).append(figures)

@@ -8,7 +8,7 @@ from .results import Results, Row
 
 def markdown(results: Results, stores: list[str], has_ranges: bool = False) -> str:
     lines = [f"- {store}: {results.versions[store]}" for store in stores]
-    lines += f"- Machine: {results.machine}", ""
+    lines += f"- Machine: {results.machine}", f"- MTU: {results.mtu}", ""
     lines.append("Values are medians. In parentheses is the lead of the first column.")
     rows = results.rows.values()
     for figure in dict.fromkeys(figure for row in rows for figure in row.figures()):

@@ -23,6 +23,10 @@ MEMBERS = range(3)
 WARM_UP_S = 1
 # Members without background work use less CPU than this together.
 IDLE_CORES_MAX, IDLE_SAMPLE_S = 0.2, 0.25
+# A Quicraft node starts a snapshot after 3 idle seconds, unless few keys have changed since the
+# last one. These limits are somewhat higher than the node's.
+IDLE_SNAPSHOT_S = 4
+UNSAVED_KEYS_MAX, UNSAVED_SHARE_MAX = 50_000, 0.05
 
 
 class System(abc.ABC):
@@ -56,8 +60,7 @@ class System(abc.ABC):
         self.send(workload, WARM_UP_S)
 
     def measure(self, workload: Workload) -> Figures:
-        os.sync()
-        self.wait_until(self.is_idle)
+        self.quiesce()
         self.warm_up(workload)
         before = self.counters()
         report = self.send(workload, self.period(workload))
@@ -101,6 +104,24 @@ class System(abc.ABC):
 
     def cpu_seconds(self) -> float:
         return sum(member.cpu_seconds() for member in self.members)
+
+    def quiesce(self) -> None:
+        os.sync()
+        self.wait_until(self.is_idle)
+
+    def wait_for_eviction(self, keys: int, applied_index: Callable[[Member], float]) -> None:
+        """Leaves Quicraft idle after a load, until a snapshot has evicted the values from memory.
+        Otherwise, reads would be faster than in any store that has run for a while."""
+        unsaved_max = max(UNSAVED_KEYS_MAX, keys * UNSAVED_SHARE_MAX)
+        if keys <= unsaved_max:
+            return
+
+        def has_recent_snapshots() -> bool:
+            shares = (1 - it.snapshot_index() / applied_index(it) for it in self.members)
+            return max(shares) * keys <= unsaved_max
+
+        time.sleep(IDLE_SNAPSHOT_S)
+        self.wait_until(has_recent_snapshots)
 
     def is_idle(self) -> bool:
         before = self.cpu_seconds()

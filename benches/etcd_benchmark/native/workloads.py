@@ -28,8 +28,7 @@ class Workload:
         parts.append("1 client" if self.clients == 1 else f"{self.clients} clients")
         if self.lease_reads:
             parts.append("`lease_reads`")
-        if self.keys != SMALL:
-            parts.append(f"{self.keys:,} keys")
+        parts.append(f"{self.keys:,} keys")
         return ", ".join(parts)
 
     @property
@@ -59,13 +58,20 @@ class Workload:
             connections=options.conns or self.connections,
             seconds=options.seconds or self.seconds * options.scale,
             native_seconds=options.seconds or self.native_seconds * options.scale,
-            keys=max(SMALL, round(options.keys * options.scale)) if self.keys == LARGE else SMALL,
+            keys=large_store_keys(options) if self.keys == LARGE else SMALL,
             value_bytes=options.value_bytes or self.value_bytes,
         )
 
 
-# They run in this order. The large store is last, because ZooKeeper keeps its keys.
+def large_store_keys(options: Options) -> int:
+    return max(SMALL, round(options.keys * options.scale))
+
+
+# They run, and appear in the tables, in this order.
 WORKLOADS = {
+    "native-million-get": Workload("get", 256, seconds=10, keys=LARGE),
+    "native-million-scan": Workload("scan", 32, seconds=10, keys=LARGE),
+    "native-million-put": Workload("put", 256, seconds=20, native_seconds=60, keys=LARGE),
     "native-put": Workload("put", 256, seconds=20, native_seconds=60),
     "native-put-16-clients": Workload("put", 16, seconds=20),
     "native-put-serial": Workload("put", 1, seconds=5),
@@ -74,7 +80,4 @@ WORKLOADS = {
     "native-get": Workload("get", 256),
     "native-get-serial": Workload("get", 1),
     "native-get-lease": Workload("get", 1, lease_reads=True),
-    "native-million-scan": Workload("scan", 32, keys=LARGE),
-    "native-million-get": Workload("get", 256, keys=LARGE),
-    "native-million-put": Workload("put", 256, seconds=20, native_seconds=60, keys=LARGE),
 }

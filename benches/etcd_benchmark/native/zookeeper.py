@@ -1,19 +1,20 @@
 """ZooKeeper, under the load of `quicraft-peers bench`.
 
-One ensemble serves the whole run, so that its JVMs stay warm. ZooKeeper keeps no history, so a
-measurement does not change the size of its store.
+One ensemble serves all rounds, so that its JVMs stay warm. It is replaced only if a workload needs
+fewer keys. ZooKeeper keeps no history, so a measurement does not change the size of its store.
 """
 
 import contextlib
 import dataclasses
 import re
+import shutil
 import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 from ..member import Member
 from ..options import Options
-from ..programs import ROOT, build_generator, run
+from ..programs import run
 from .system import MEMBERS, WARM_UP_S, System
 from .workloads import Workload
 
@@ -37,10 +38,8 @@ class ZooKeeper(System):
 
     def __init__(self, options: Options, work: Path, cleanup: contextlib.ExitStack) -> None:
         super().__init__(options, work)
-        self.cleanup = cleanup
-        self.generator = options.generator or build_generator()
-        class_path = options.zookeeper or run([ROOT / "benches/unpack-zookeeper"]).strip()
-        self.java = ["java", "-cp", class_path]
+        self.ensemble = cleanup.enter_context(contextlib.ExitStack())
+        self.java = ["java", "-cp", options.zookeeper]
         self.contents = (0, 0)
         self.warm: set[Workload] = set()
 
@@ -53,19 +52,23 @@ class ZooKeeper(System):
 
     @contextlib.contextmanager
     def running(self, workload: Workload) -> Iterator[None]:
-        if not self.members:
-            self.start()
+        stored_keys, _ = self.contents
+        if not self.members or workload.keys < stored_keys:
+            self.replace_ensemble()
         self.preload(workload)
         yield
         # A snapshot in progress would slow down the next system.
         self.wait_until(self.is_idle)
         self.purge()
 
-    def start(self) -> None:
+    def replace_ensemble(self) -> None:
+        self.ensemble.close()
+        self.contents = (0, 0)
         self.members = [self.configure(i) for i in MEMBERS]
         for member in self.members:
+            self.ensemble.callback(shutil.rmtree, member.data)
             member.start(self.java)
-            self.cleanup.callback(member.kill)
+            self.ensemble.callback(member.kill)
         self.wait_until(self.has_leader)
         for workload in JVM_WARM_UP:
             self.preload(workload)
@@ -111,7 +114,8 @@ class ZooKeeper(System):
     def bench(self, workload: Workload) -> list[str]:
         self.wait_until(self.has_leader)
         leader = next(it for it in self.members if role(it) == "leader")
-        return [self.generator, *workload.arguments(), f"--port={leader.port}", "--zookeeper"]
+        flags = f"--port={leader.port}", "--zookeeper"
+        return [self.options.generator, *workload.arguments(), *flags]
 
     def client_command(self, workload: Workload, duration_ms: int) -> list[str]:
         return [*self.bench(workload), f"--duration-ms={duration_ms}"]

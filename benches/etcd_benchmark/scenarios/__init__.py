@@ -44,7 +44,7 @@ SCENARIOS = THROUGHPUT | {
     ),
     "crash-points": Scenario(
         "restarts after SIGKILL at ten points between two snapshots",
-        crash_points.measure,
+        crash_points.CrashPoints().measure,
         Setup(members=1, value_bytes=64),
     ),
     "slow-disk": Scenario(

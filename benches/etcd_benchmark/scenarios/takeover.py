@@ -15,7 +15,6 @@ from ..client import Connection
 from ..cluster import Cluster
 from ..dataset import Dataset
 from ..member import Member
-from ..programs import build_etcd
 from ..protobuf import decode, repeated
 from ..report import Figures
 from ..requests import EVENTS, revision, until
@@ -90,7 +89,7 @@ async def wait_for_read(cluster: Cluster, member: Member) -> None:
 
 async def roll_out(cluster: Cluster) -> float:
     """Returns the time at which the last member had restarted."""
-    etcd = cluster.options.etcd or build_etcd("etcd")
+    etcd = cluster.options.etcd
     for member in cluster.members:
         member.process.terminate()
         await until(lambda: member.process.poll() is not None)

@@ -3,7 +3,7 @@
 import re
 
 from ..cluster import Cluster
-from ..programs import build_etcd, children_cpu_seconds, run
+from ..programs import children_cpu_seconds, run
 from ..report import Figures
 
 PUT = "put --key-size=16 --key-space-size=1000"
@@ -26,7 +26,7 @@ def cpu_seconds(cluster: Cluster) -> tuple[float, float]:
 
 async def measure(role: str, total: int, arguments: str, cluster: Cluster) -> Figures:
     options, total = cluster.options, max(200, cluster.scaled(total))
-    command = [options.benchmark or build_etcd("benchmark"), *arguments.split(), "--precise"]
+    command = [options.benchmark, *arguments.split(), "--precise"]
     command += [f"--endpoints={cluster.member(role).url}"]
     counts = {"clients": options.clients, "conns": options.conns}
     command += [f"--{name}={count}" for name, count in counts.items() if count]

@@ -18,6 +18,7 @@ mod floor;
 mod http2;
 mod large;
 mod load;
+mod loopback;
 mod ports;
 mod protobuf;
 mod report;
@@ -114,6 +115,7 @@ fn systems(args: &Args) -> Result<Vec<System>> {
 fn describe(systems: &[System]) -> Result<String> {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let mut text = format!("- {} CPUs, Linux {kernel}", std::thread::available_parallelism()?);
+    text += &format!("- MTU: {}\n", loopback::mtu().context("cannot read the MTU")?);
     for system in systems.iter().filter(|system| !matches!(system.kind, Kind::Floor)) {
         let version = cluster::run(&system.program, Path::new("."), &["--version"])?;
         text += &format!("- {}: {}\n", system.name, version.lines().next().unwrap_or_default());
