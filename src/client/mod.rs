@@ -226,7 +226,7 @@ impl Client {
     }
 
     /// Returns a client that stays in the history of its first response, unless this client is
-    /// bound already. Its requests fail with [`Error::ClusterReplaced`] once that history has ended.
+    /// bound already. Its requests fail with [`Error::ClusterReplaced`] once that history ends.
     fn bound(&self) -> Client {
         Client { binding: Some(self.binding.clone().unwrap_or_default()), ..self.clone() }
     }

@@ -172,7 +172,7 @@ impl Call {
         Ok(view)
     }
 
-    /// Like a serializable [`Call::read_view`], but fails at once if the node has no readable state.
+    /// Like a serializable [`Call::read_view`], but fails at once if there is no readable state.
     pub(super) fn read_now(&self, accesses: &[Access<'_>]) -> Result<ReadView> {
         let view = self.service().read_now(&self.caller, accesses).map_err(errors::of_read)?;
         self.check_auth(&view.metadata)?;
