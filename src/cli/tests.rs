@@ -98,9 +98,9 @@ fn the_parser_of_one_command_agrees_with_the_complete_definition() {
     for words in lines {
         let parse_with = |parser: clap::Command| {
             let words = flags_after_command(words.clone(), &parser);
-            let (command, matches) = super::parse(&words, parser).unwrap();
-            let leaf = std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last();
-            format!("{command:?} {leaf:?}")
+            let (_, matches) = super::parse(&words, parser).unwrap();
+            // The top level lists the commands that its parser knows.
+            format!("{:?}", matches.subcommand())
         };
         assert_eq!(parse_with(parser(&words)), parse_with(definition.clone()), "{words:?}");
     }
