@@ -7,6 +7,7 @@
 
 mod checkpointer;
 mod file_check;
+mod notification;
 mod scrubber;
 mod spare_memory;
 
@@ -16,6 +17,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use self::checkpointer::{CheckpointError, Checkpointer, FileEvent, Positions};
+use self::notification::{Notification, SyncWork};
 use self::spare_memory::{SPARE_RETENTION, SpareMemory};
 use super::{CheckpointJob, CompactionJob, Node, SnapshotAt};
 use crate::lock::Mutex;
@@ -238,6 +240,7 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
     std::thread::Builder::new().name(name.to_owned()).spawn(body)
 }
 
+/// Runs the sync thread until its queue is closed or the WAL fails.
 fn run_sync(
     mut writer: Writer,
     queue: &WorkQueue<(Ordinal, Record)>,
@@ -246,64 +249,68 @@ fn run_sync(
     counts: &WalMetrics,
 ) {
     let mut idle_rounds = 0;
-    let mut is_disk_full = false;
+    let mut space = DiskSpace::Available;
     let mut written_ns = clock_ns();
+
     loop {
-        let is_settled = idle_rounds >= IDLE_ROUNDS && !is_disk_full;
-        let Some(work) = queue.take(if is_settled { IDLE * IDLE_ROUNDS } else { IDLE }) else {
-            break;
-        };
-        let has_work = !work.is_empty();
-        idle_rounds = if has_work { 0 } else { IDLE_ROUNDS.min(idle_rounds + 1) };
+        let is_settled = idle_rounds >= IDLE_ROUNDS && space == DiskSpace::Available;
+        let timeout = if is_settled { IDLE * IDLE_ROUNDS } else { IDLE };
+        let Some(records) = queue.take(timeout) else { break };
         let started_ns = clock_ns();
-        // No request waits for a commit index record, so it needs no notification.
-        let is_commit_record =
-            |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
-        let is_commit_only = has_work && work.iter().all(is_commit_record);
-        for (_, record) in &work {
+
+        let work = SyncWork::of(&records);
+        let is_idle = work == SyncWork::Idle;
+        idle_rounds = if is_idle { IDLE_ROUNDS.min(idle_rounds + 1) } else { 0 };
+        for (_, record) in &records {
             if let Record::Entries(batch) = record {
                 counts.entry_bytes.add(batch.byte_len() as u64);
             }
         }
+
         let is_probe_due = Duration::from_nanos(started_ns - written_ns) >= PROBE_INTERVAL;
-        if is_probe_due && !has_work {
+        if is_idle && is_probe_due {
             writer.request_probe();
         }
+
         // Time the call even without work: `idle` writes `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
-        let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
+        let result = if is_idle { writer.idle() } else { writer.write_and_sync(records).map(Some) };
         counts.started_ns.set(0);
         let ended_ns = clock_ns();
-        if has_work || is_probe_due {
+
+        if !is_idle || is_probe_due {
             written_ns = ended_ns;
         }
-        if has_work && !is_commit_only {
+        if work == SyncWork::Records {
             counts.sync.observe(ended_ns.saturating_sub(started_ns), 1);
         }
-        match result {
-            Ok(Some(persisted)) => {
-                let was_disk_full = is_disk_full;
-                is_disk_full = persisted.space != DiskSpace::Available;
-                let is_measurement = !has_work && !was_disk_full && !is_disk_full;
-                let mut reports = reports.lock();
-                reports.persisted.push(persisted);
-                if is_commit_only || is_measurement {
-                    continue;
-                }
-                reports.persisted_ns = ended_ns;
-                if reports.is_sync_silent && has_work {
-                    continue;
-                }
-            }
+
+        let persisted = match result {
+            Ok(Some(persisted)) => persisted,
             Ok(None) => continue,
             Err(error) => {
                 reports.lock().failure = Some(error);
                 notifier();
                 return;
             }
+        };
+
+        // Decide and report under one lock, so that `Threads::await_sync` cannot miss an fsync.
+        let mut reports = reports.lock();
+        let notification =
+            Notification::decide(work, space, persisted.space, reports.is_sync_silent);
+        space = persisted.space;
+        reports.persisted.push(persisted);
+        if notification != Notification::Unneeded {
+            reports.persisted_ns = ended_ns;
         }
-        notifier();
+        drop(reports);
+
+        if notification == Notification::Required {
+            notifier();
+        }
     }
+
     if let Err(error) = writer.idle() {
         tracing::error!(%error, "the WAL could not be closed cleanly");
     }
