@@ -10,6 +10,18 @@ use super::progress::Progress;
 use super::role::{Candidate, Leader, LeaderLease, ReadIndexState, Role, Transfer};
 use super::{Body, DataId, EntryMeta, Index, MemberKey, Message, NodeId, Payload, Raft, Term};
 
+/// The way in which a node campaigns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CampaignType {
+    /// Asks whether the node could win an election, without changing any term (thesis 9.6).
+    PreVote,
+    /// An election in the next term, after a successful pre-vote.
+    Election,
+    /// An election that the leader requested, in which voters disregard a recent leader and their
+    /// lease promises (thesis 3.10, 4.2.3).
+    Transfer,
+}
+
 impl Raft {
     /// Whether a leader was heard from too recently for an election to start (thesis 4.2.3, 6.2).
     pub(super) fn has_recent_leader(&self) -> bool {
@@ -57,7 +69,7 @@ impl Raft {
             return;
         }
         if self.durability.is_hard_state_durable() && (is_early || !self.backoff.is_waiting()) {
-            self.campaign(true, false);
+            self.campaign(CampaignType::PreVote);
         }
     }
 
@@ -70,10 +82,14 @@ impl Raft {
             && self.hard.voted_for.is_none()
     }
 
-    /// Starts an election, or a pre-vote if `pre`. `transfer` means that the leader requested it.
-    pub(super) fn campaign(&mut self, pre: bool, transfer: bool) {
+    /// Becomes a candidate, and requests the votes of its peers.
+    fn campaign(&mut self, campaign_type: CampaignType) {
+        let pre = campaign_type == CampaignType::PreVote;
+        let transfer = campaign_type == CampaignType::Transfer;
+
         self.refuse_reads();
         self.reset_election_timer();
+
         let own = self.config.id;
         if !pre {
             self.hard.term = self.hard.term.next();
@@ -81,6 +97,7 @@ impl Raft {
             self.save_hard_state();
         }
         let term = if pre { self.hard.term.next() } else { self.hard.term };
+
         let votes = match &mut self.role {
             Role::Candidate(last) if pre && last.pre => std::mem::take(&mut last.votes),
             Role::Candidate(last) if pre => std::mem::take(&mut last.granted),
@@ -92,6 +109,7 @@ impl Raft {
             refused: BTreeSet::new(),
             votes,
         }));
+
         let body = Body::RequestVote {
             pre,
             last_log_index: self.log.last_index(),
@@ -210,7 +228,7 @@ impl Raft {
         let membership = self.log.membership();
         let votes = candidate.granted.keys().copied().collect();
         if membership.has_quorum(&votes) && required.is_subset(&votes) {
-            if pre { self.campaign(false, false) } else { self.become_leader() }
+            if pre { self.campaign(CampaignType::Election) } else { self.become_leader() }
         } else if membership.is_lost(&candidate.refused)
             || !required.is_disjoint(&candidate.refused)
         {
@@ -309,7 +327,7 @@ impl Raft {
     pub(super) fn on_timeout_now(&mut self, term: Term) {
         let is_voter = self.log.membership().is_voter(self.config.id) && !self.is_superseded();
         if matches!(self.role, Role::Follower(_)) && term == self.hard.term && is_voter {
-            self.campaign(false, true);
+            self.campaign(CampaignType::Transfer);
         }
     }
 }
