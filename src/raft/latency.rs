@@ -84,10 +84,12 @@ impl Raft {
         let last = self.log.last_index();
         let voters = &self.log.membership().voters;
         let Role::Leader(leader) = &mut self.role else { return None };
+
         let measured = leader.syncs.on_tick(durable, last);
         let waiting = leader.syncs.waiting_ticks;
         let is_blocked = std::mem::take(&mut leader.is_disk_blocking);
         let persistence = if is_blocked { PERSISTENCE_IF_BLOCKED } else { PERSISTENTLY_FASTER };
+
         let mut fastest = None;
         for (&id, peer) in &mut leader.peers {
             if peer.silent_ticks == u32::MAX {
@@ -96,26 +98,33 @@ impl Raft {
             }
             if peer.silent_ticks >= timeout || peer.state == State::Snapshot {
                 // The time that a follower needs to return and catch up is not a disk latency.
-                (peer.acks.index, peer.acks.waiting_ticks) = (last, None);
+                peer.acks.index = last;
+                peer.acks.waiting_ticks = None;
                 peer.faster_ticks = 0;
                 continue;
             }
+
             peer.acks.on_tick(peer.match_index, last);
             let latency = peer.acks.latency_ticks();
             let slow = timeout.max(latency.saturating_mul(CLEARLY_FASTER));
-            peer.faster_ticks = match measured {
-                Some(ticks) if ticks < slow => 0,
-                _ => peer.faster_ticks.saturating_add(u32::from(waiting.is_some())),
-            };
+            if measured.is_some_and(|ticks| ticks < slow) {
+                peer.faster_ticks = 0;
+            } else if waiting.is_some() {
+                peer.faster_ticks = peer.faster_ticks.saturating_add(1);
+            }
+
             let is_faster = waiting.is_some_and(|ticks| ticks >= slow)
                 && peer.faster_ticks >= slow.saturating_mul(persistence);
             let may_lead = voters.contains(&id) && !self.restrictions.contains_key(&id);
             if is_faster && may_lead && peer.match_index > durable {
                 // If the transfer fails, the next attempt needs new measurements.
                 peer.faster_ticks = 0;
-                fastest = Some(fastest.unwrap_or((latency, id)).min((latency, id)));
+                if fastest.is_none_or(|best| (latency, id) < best) {
+                    fastest = Some((latency, id));
+                }
             }
         }
+
         fastest.map(|(_, id)| id)
     }
 }

@@ -295,38 +295,52 @@ impl Membership {
                 MemberKey::Name => Err(ChangeRefused::NoUrls(id)),
                 MemberKey::PeerUrls => self.with_urls(id, urls),
             },
-            Change::Promote(id) => {
-                if self.voters.contains(&id) {
-                    return Err(ChangeRefused::IsVoter(id));
-                }
-                let mut next = self.clone();
-                let learner = next.learners.remove(&id).ok_or(ChangeRefused::Unknown(id))?;
-                next.outgoing = self.voters.clone();
-                next.voters.insert(id);
-                if let Some(old) = learner.replaces {
-                    next.voters.remove(&old);
-                }
-                Ok((id, next))
-            }
-            Change::Remove(id) => {
-                let mut next = self.clone();
-                if self.fenced.len() >= FENCED_MAX {
-                    return Err(ChangeRefused::FenceFull);
-                }
-                if next.learners.remove(&id).is_some() {
-                    next.prune_removed(key);
-                    return Ok((id, next));
-                }
-                if !next.voters.remove(&id) {
-                    return Err(ChangeRefused::Unknown(id));
-                }
-                if next.voters.is_empty() {
-                    return Err(ChangeRefused::LastVoter(id));
-                }
-                next.outgoing = self.voters.clone();
-                Ok((id, next))
-            }
+            Change::Promote(id) => self.with_promotion(id),
+            Change::Remove(id) => self.with_removal(id, key),
         }
+    }
+
+    /// Enters the joint configuration in which a learner is a voter, instead of any voter that it
+    /// replaces.
+    fn with_promotion(&self, id: NodeId) -> Result<(NodeId, Membership), ChangeRefused> {
+        if self.voters.contains(&id) {
+            return Err(ChangeRefused::IsVoter(id));
+        }
+
+        let mut next = self.clone();
+        let learner = next.learners.remove(&id).ok_or(ChangeRefused::Unknown(id))?;
+        next.outgoing = self.voters.clone();
+        next.voters.insert(id);
+        if let Some(old) = learner.replaces {
+            next.voters.remove(&old);
+        }
+        Ok((id, next))
+    }
+
+    /// Removes a learner immediately, or enters the joint configuration that removes a voter.
+    fn with_removal(
+        &self,
+        id: NodeId,
+        key: MemberKey,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        let mut next = self.clone();
+        if self.fenced.len() >= FENCED_MAX {
+            return Err(ChangeRefused::FenceFull);
+        }
+
+        if next.learners.remove(&id).is_some() {
+            next.prune_removed(key);
+            return Ok((id, next));
+        }
+
+        if !next.voters.remove(&id) {
+            return Err(ChangeRefused::Unknown(id));
+        }
+        if next.voters.is_empty() {
+            return Err(ChangeRefused::LastVoter(id));
+        }
+        next.outgoing = self.voters.clone();
+        Ok((id, next))
     }
 
     pub(super) fn with_learner(
@@ -339,10 +353,13 @@ impl Membership {
     ) -> Result<(NodeId, Membership), ChangeRefused> {
         let mut next = self.clone();
         let mut learner = Learner { replaces: None, manual };
+
+        // A fenced name may be added again, but its node cannot join on its own.
         if data.is_some() && self.fenced.contains(&contact.name) {
             return Err(ChangeRefused::Fenced { name: contact.name.clone() });
         }
         next.fenced.remove(&contact.name);
+
         for (&id, known) in &self.contacts {
             let bound = self.data.get(&id);
             if known.name != contact.name {
@@ -350,7 +367,9 @@ impl Membership {
             } else if bound.is_none_or(|&bound| Some(bound) == data) {
                 // An operator already added the node, or this request is a retry.
                 next.contacts.insert(id, contact.clone());
-                next.data.extend(data.map(|data| (id, data)));
+                if let Some(data) = data {
+                    next.data.insert(id, data);
+                }
                 return Ok((id, next));
             } else if namesake == Namesake::Reject {
                 return Err(ChangeRefused::NameTaken { name: known.name.clone(), id });
@@ -358,14 +377,18 @@ impl Membership {
                 learner.replaces = Some(id);
             }
         }
+
         if next.members().len() >= MEMBERS_MAX {
             return Err(ChangeRefused::Full);
         }
+
         let id = NodeId(self.last_id + 1);
         next.last_id = id.0;
         next.learners.insert(id, learner);
         next.contacts.insert(id, contact.clone());
-        next.data.extend(data.map(|data| (id, data)));
+        if let Some(data) = data {
+            next.data.insert(id, data);
+        }
         next.prune_removed(key);
         Ok((id, next))
     }

@@ -163,19 +163,24 @@ impl Raft {
         assert!(config.heartbeat_ticks >= 1, "the heartbeat interval is zero");
         assert!(config.election_ticks > config.heartbeat_ticks, "election timeout is too short");
         assert!(config.append_entries_max >= 1, "a message must fit at least one entry");
+
         let (base, base_term) = restored.base;
         let mut log = Log::new(base, base_term, restored.membership);
         for meta in entries {
             log.append(meta);
         }
+
         let mut hard = restored.hard_state;
         hard.commit_index = hard.commit_index.clamp(base, log.last_index());
+
         // The snapshot's term may exceed the persisted term after a crash, so adopt it. This node
         // cannot have voted in that term, because voting would have persisted the term.
         let is_behind = hard.term < log.last_term();
         if is_behind {
-            (hard.term, hard.voted_for) = (log.last_term(), None);
+            hard.term = log.last_term();
+            hard.voted_for = None;
         }
+
         let durability = Durability::new(log.last_index());
         let random_state = config.seed ^ config.id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut raft = Raft {
@@ -198,6 +203,7 @@ impl Raft {
         if is_behind {
             raft.save_hard_state();
         }
+
         raft.reset_election_timer();
         let members = raft.log.membership();
         raft.promise_ticks = raft.restored_promise_ticks(restored.promised_ms, members);
@@ -205,6 +211,7 @@ impl Raft {
             // A sole voter campaigns immediately, since no other node can become leader.
             raft.election_timeout = 1;
         }
+
         raft.check_invariants();
         raft
     }

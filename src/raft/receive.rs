@@ -45,9 +45,11 @@ impl Raft {
     fn dispatch_message(&mut self, message: Message) {
         let from = message.from;
         let term = message.term;
+
         match message.body {
             Body::RequestVote { .. } => self.on_request_vote(&message),
             Body::VoteReply { pre, granted } => self.on_vote_reply(&message, pre, granted),
+
             Body::AppendEntries { .. } => {
                 if self.follow(term, from) {
                     self.on_append_entries(message);
@@ -63,6 +65,7 @@ impl Raft {
                     self.on_heartbeat(from, commit_index, round);
                 }
             }
+
             Body::Appended { match_index } => self.on_appended(from, match_index),
             Body::AppendRejected { prev_log_index, hint_index, hint_term } => {
                 self.on_append_rejected(from, prev_log_index, (hint_index, hint_term));
@@ -71,11 +74,14 @@ impl Raft {
             Body::Promised { round, promise_ms } => {
                 self.on_heartbeat_reply(from, round, promise_ms);
             }
+
             Body::TimeoutNow => self.on_timeout_now(term),
+
             Body::ReadIndex { id: PROBE_ID } => self.on_probe(from),
             Body::ReadIndexReply { id: PROBE_ID, .. } => self.on_probe_response(from),
             Body::ReadIndex { id } => self.on_read_index(from, id),
             Body::ReadIndexReply { id, index } => self.on_read_index_reply(from, id, index),
+
             Body::Verify { index, term: entry_term } => {
                 if self.follow(term, from) {
                     self.on_verify(from, index, entry_term);
@@ -88,6 +94,7 @@ impl Raft {
                 }
             }
             Body::Verified { index } => self.on_verified_entry(from, index),
+
             Body::CommitNotices { wanted } => self.on_notices_requested(from, wanted),
         }
     }
