@@ -255,49 +255,67 @@ impl MarkFile {
         change(&mut mark);
         if mark == self.mark {
             if self.is_hint_dirty {
-                if let (Some(file), Some(at)) = (&self.file, self.committed) {
-                    match write_hint(&**file, at) {
-                        Err(disk::Error::NoSpace { .. }) => return Ok(true),
-                        written => written?,
-                    }
-                }
-                let synced = match self.file.take() {
-                    Some(file) => file.sync().map(|()| file),
-                    None => replace_file(disk, dir, &mark, self.committed),
-                };
-                match synced {
-                    // The disk is full. The next update retries with a new mark file.
-                    Err(disk::Error::NoSpace { .. }) => {}
-                    synced => (self.file, self.is_hint_dirty) = (Some(synced?), false),
-                }
+                self.sync_hint(disk, dir)?;
             }
             return Ok(true);
         }
         mark.generation += 1;
-        // Rewrite the commit hint, since its earlier write may have failed on a full disk.
-        let hint = self.committed.filter(|_| self.is_hint_dirty);
+
         let mut is_hint_written = true;
         let overwritten = self.file.take().map(|file| {
             file.write_at(mark.slot_offset() as u64, &mark.encode())?;
-            match hint.map_or(Ok(()), |at| write_hint(&*file, at)) {
-                Err(disk::Error::NoSpace { .. }) => is_hint_written = false,
-                written => written?,
+            // Rewrite the commit hint, since its earlier write may have failed on a full disk.
+            if self.is_hint_dirty
+                && let Some(at) = self.committed
+            {
+                match write_hint(&*file, at) {
+                    Err(disk::Error::NoSpace { .. }) => is_hint_written = false,
+                    written => written?,
+                }
             }
             file.sync()?;
             Ok(file)
         });
+
         let written = match overwritten {
             None | Some(Err(disk::Error::NoSpace { .. })) => {
                 replace_file(disk, dir, &mark, self.committed)
             }
             Some(written) => written,
         };
-        match written {
+        let file = match written {
             Err(disk::Error::NoSpace { .. }) => return Ok(false),
-            written => (self.file, self.mark) = (Some(written?), mark),
-        }
+            written => written?,
+        };
+
+        self.file = Some(file);
+        self.mark = mark;
         self.is_hint_dirty = !is_hint_written;
         Ok(true)
+    }
+
+    /// Writes and fsyncs only the commit hint. If the disk is full, the hint stays dirty.
+    fn sync_hint(&mut self, disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
+        if let (Some(file), Some(at)) = (&self.file, self.committed) {
+            match write_hint(&**file, at) {
+                Err(disk::Error::NoSpace { .. }) => return Ok(()),
+                written => written?,
+            }
+        }
+
+        let synced = match self.file.take() {
+            Some(file) => file.sync().map(|()| file),
+            None => replace_file(disk, dir, &self.mark, self.committed),
+        };
+        let file = match synced {
+            // The disk is full. The next update retries with a new mark file.
+            Err(disk::Error::NoSpace { .. }) => return Ok(()),
+            synced => synced?,
+        };
+
+        self.file = Some(file);
+        self.is_hint_dirty = false;
+        Ok(())
     }
 }
 

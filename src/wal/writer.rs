@@ -370,8 +370,10 @@ impl Writer {
             Record::Reset { index, term } => {
                 let at = (index, term);
                 let Some(location) = self.write(Kind::Reset, 0, at, &[])? else { return Ok(false) };
-                (self.last, self.obsolete_before) = (at, location.segment);
+                self.last = at;
+                self.obsolete_before = location.segment;
                 self.snapshot = self.snapshot.max(Some(at));
+                // Request a purge: at any index, it removes the segments that are now obsolete.
                 self.unsynced.purge_below = self.unsynced.purge_below.max(Some(Index(0)));
             }
             Record::Purge { below } => {
@@ -381,6 +383,7 @@ impl Writer {
             // The commit hint is written after all other records, and never waits for space.
             Record::Committed { .. } => {}
         }
+
         Ok(true)
     }
 
@@ -662,16 +665,22 @@ impl Writer {
         let seq = self.next_seq;
         let salt = mix(self.options.salt_seed ^ mix(u64::from(seq)) ^ mix(!self.incarnation));
         let codec = Codec::new(salt);
+
+        // Repeat the durable state, so that the earlier segments can be purged.
         let LogState { hard, snapshot, last, crc } = self.unsynced.synced;
         let vote = encode_vote(hard);
         let mut preamble = vec![(Kind::Hard, 0, (hard.commit_index, hard.term), &vote[..])];
-        preamble.extend(snapshot.map(|snapshot| (Kind::SnapMark, 0, snapshot, &[][..])));
+        if let Some(snapshot) = snapshot {
+            preamble.push((Kind::SnapMark, 0, snapshot, &[][..]));
+        }
         preamble.push((Kind::Position, 0, last, &[][..]));
         let repeated = preamble.len();
+
         let carried = std::mem::take(&mut self.unsynced.carried);
         preamble.extend(carried.iter().map(|TailRecord { head, body, .. }| {
             (head.kind, head.flags, (head.index, head.term), &body[..])
         }));
+
         let header = SegmentHeader {
             prev_crc: crc,
             identity: self.log_dir.identity,
@@ -683,8 +692,10 @@ impl Writer {
             initial_ordinal: self.durable + preamble.len() as u64,
         };
         let mut buffer = header.encode();
+
         let mut locations = Vec::new();
-        (self.last_ordinal, self.last_crc) = (self.durable, crc);
+        self.last_ordinal = self.durable;
+        self.last_crc = crc;
         for (kind, flags, at, body) in preamble {
             let offset = buffer.len() as u64;
             self.last_crc =
@@ -694,6 +705,8 @@ impl Writer {
         }
         let mut blocks = AlignedBuffer::default();
         blocks.extend(&buffer);
+
+        // The segment gets its name only after these records are durable.
         let suffix = if self.is_repairing { REPAIR_SUFFIX } else { SEGMENT };
         let path = segment::path(&self.log_dir.dir, seq, suffix);
         let written = blank.file.write_durable(0, blocks.padded());
@@ -701,24 +714,28 @@ impl Writer {
             Err(disk::Error::NoSpace { .. }) => {
                 // Best effort: recovery also removes temporary files.
                 let _ = self.log_dir.disk.remove(&blank.path);
-                (self.last_ordinal, self.last_crc) = (self.durable, crc);
+                self.last_ordinal = self.durable;
+                self.last_crc = crc;
                 self.unsynced.carried = carried;
                 return Ok(None);
             }
             done => done?,
         }
         self.log_dir.disk.sync_dir(&self.log_dir.dir)?;
+
         blocks.keep_last(BUFFER_BYTES_RETAINED);
         self.durable = self.last_ordinal;
         self.next_seq += 1;
         let map = blank.map.clone();
         self.opened.push(SegmentMap { seq, path: path.into(), codec: codec.clone(), map });
-        let index_max = carried.iter().filter(|record| record.head.kind == Kind::Entry);
-        let index_max = index_max.map(|record| record.head.index).max().unwrap_or_default();
+
+        let entries = carried.iter().filter(|record| record.head.kind == Kind::Entry);
+        let index_max = entries.map(|record| record.head.index).max().unwrap_or_default();
         self.segments.push_back(SegmentInfo { seq, index_max });
         if carried.iter().any(|record| record.head.kind == Kind::Reset) {
             self.obsolete_before = seq;
         }
+
         self.active = Some(ActiveSegment::new(seq, codec, blank, buffer.len(), blocks));
         Ok(Some(carried.into_iter().zip(locations.split_off(repeated)).collect()))
     }
