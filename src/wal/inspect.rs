@@ -112,9 +112,11 @@ fn dump_segment(segment: &Segment, is_last: bool, visit: &mut dyn FnMut(Item)) {
         incarnation: header.incarnation,
         first_ordinal: header.first_ordinal,
     });
+
     let mut offset = SEGMENT_HEADER_BYTES;
     while offset < segment.bytes.len() && !segment.is_blank_from(offset) {
         let Some((head, masked)) = segment.record(offset) else {
+            // Report the corruption, and resume at the next record header.
             let next = segment.headers_after(offset + BLOCK_BYTES, 0).next();
             let end = next.map_or(segment.bytes.len(), |(next, _)| next);
             let reason = format!("no valid record up to offset {end}");
@@ -122,6 +124,7 @@ fn dump_segment(segment: &Segment, is_last: bool, visit: &mut dyn FnMut(Item)) {
             offset = end;
             continue;
         };
+
         let body = segment.codec.unmask(masked, head.body_bytes as usize);
         let index = head.index;
         let term = head.term;
@@ -137,11 +140,13 @@ fn dump_segment(segment: &Segment, is_last: bool, visit: &mut dyn FnMut(Item)) {
             (Kind::Reset, _) => RecordContent::Other("reset to", index, term),
             (Kind::Position, _) => RecordContent::Other("position", index, term),
         };
+
         let ordinal = head.ordinal;
         let durable = head.durable;
         visit(Item::Record { offset: offset as u64, ordinal, durable, content });
         offset += head.record_bytes();
     }
+
     if is_last && offset < segment.bytes.len() && segment.is_truncated_at(offset) {
         visit(Item::Corruption(Corruption::new(&segment.path, offset, "the file was truncated")));
     }

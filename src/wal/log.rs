@@ -272,12 +272,14 @@ impl Log {
         if first < self.first_index() {
             return Err(Error::Purged { index: first, first: self.first_index() });
         }
+
         let memory_first = self
             .resident
             .front()
             .map_or(self.last_index().next(), |front| front.batch.first_index());
         let mut batches = Vec::new();
         let mut left = bytes_max;
+
         if first < memory_first {
             let stop = last.min(memory_first.previous());
             let batch = self.read_disk(first, stop, bytes_max)?;
@@ -288,17 +290,20 @@ impl Log {
                 return Ok(batches);
             }
         }
+
         let skip = self.resident.partition_point(|cached| cached.batch.last_index() < first);
         for cached in self.resident.iter().skip(skip) {
             if cached.batch.first_index() > last {
                 break;
             }
+
             let from = first.max(cached.batch.first_index());
             let wanted = cached.batch.slice(from, last.min(cached.batch.last_index()));
             let part = wanted.take_bytes(left);
             if part.byte_len() > left && !batches.is_empty() {
                 break;
             }
+
             left = left.saturating_sub(part.byte_len());
             let is_partial = part.len() < wanted.len();
             batches.push(part);
@@ -306,6 +311,7 @@ impl Log {
                 break;
             }
         }
+
         Ok(batches)
     }
 

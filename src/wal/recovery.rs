@@ -135,15 +135,21 @@ fn open_writer(
     let hard = last_hard(&scan);
     let is_new = scan.segments.is_empty();
     let mut notes: Vec<String> = stray.into_iter().chain(scan.torn.take()).collect();
-    notes.extend(mark.is_none().then(|| lost_mark_message(dir)));
-    let new_mark =
-        || MarkFile::create(&**disk, dir, Mark::from_log(*identity, hard, &scan.segment_infos));
-    let mark = mark.map_or_else(new_mark, Ok)?;
+
+    let mark = match mark {
+        Some(mark) => mark,
+        None => {
+            notes.push(lost_mark_message(dir));
+            MarkFile::create(&**disk, dir, Mark::from_log(*identity, hard, &scan.segment_infos))?
+        }
+    };
+
     truncate_unused(&**disk, &scan);
     scan.drop_empty_last();
     let Scan {
         mut replay, segments, segment_infos: extents, ordinal, crc, tail, incarnation, ..
     } = scan;
+
     let next_seq = extents.back().map_or(mark.mark().first_seq, |last| last.seq + 1);
     replay.hard.commit_index = replay.committed(mark.committed());
     let state = LogState {
@@ -162,22 +168,29 @@ fn open_writer(
         is_repairing: false,
     };
     let mut writer = Writer::new(log_dir.clone(), options, mark, lock, from)?;
+
+    // The tail is not known to be durable, so it is rewritten before it is replayed.
     for (record, location) in writer.start(tail, hard)? {
         let offset = record.location.offset as usize;
         let path = segment_path(dir, record.location.segment);
         let fits = replay.apply(&record.head, &record.body, location);
         fits.map_err(|reason| Error::Corrupt(Corruption::new(&path, offset, reason)))?;
     }
+
     let hard = HardState { commit_index: replay.committed(writer.mark.committed()), ..hard };
     let terms = replay.terms();
-    (writer.last, writer.hard) = (terms.last(), hard);
-    (writer.snapshot, writer.obsolete_before) = (replay.snapshot, replay.obsolete_before);
+    writer.last = terms.last();
+    writer.hard = hard;
+    writer.snapshot = replay.snapshot;
+    writer.obsolete_before = replay.obsolete_before;
     writer.mark_durable();
+
     let entries = replay.entries().map(|(meta, _)| meta).collect();
     let locations = replay.entries().map(|(_, location)| location).collect();
     let snapshot = replay.snapshot.map_or(Index(0), |snapshot| snapshot.0);
     let mut log = Log::new(terms, snapshot, locations, segments, options.cache_bytes);
     log.on_persisted(writer.report());
+
     let recovered = RecoveredState {
         is_new,
         hard_state: hard,

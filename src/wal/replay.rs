@@ -144,6 +144,7 @@ impl Replay {
                 let index = head.index;
                 let term = head.term;
                 let meta = EntryMeta { index, term, kind, body_bytes: head.body_bytes };
+
                 self.slots.push_back(Slot::Intact(meta, location));
                 self.anchor((index, term));
             }
@@ -161,6 +162,7 @@ impl Replay {
                 self.snapshot = self.snapshot.max(Some(at));
                 self.obsolete_before = location.segment;
             }
+            // The preamble of each segment repeats the position from which it continues.
             Kind::Position if self.has_position => {
                 let at = (head.index, head.term);
                 if self.lost_records == 0 && self.last_position() != (at.0, Some(at.1)) {
@@ -173,6 +175,7 @@ impl Replay {
                 self.restart((head.index, head.term), has_lost_start);
             }
         }
+
         Ok(())
     }
 
