@@ -69,16 +69,19 @@ impl Node {
         store_bytes_max: u64,
         output: &mut Output,
     ) -> Option<Bytes> {
-        let (applied, last) = (self.store.applied_index(), backlog.last);
+        let applied = self.store.applied_index();
+        let last = backlog.last;
         let entries = backlog.batches.iter().flat_map(Batch::borrowed);
         let entries = entries.skip_while(|(entry, _)| entry.index <= applied);
         let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
+
         let mut batch = Vec::with_capacity(PREFETCH_ENTRIES);
         let levels = self.settings.levels;
         'apply: while entries.peek().is_some() {
             let next = entries.by_ref().take(PREFETCH_ENTRIES);
             batch.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
             self.store.warm_up(batch.iter().filter_map(|(_, decoded)| decoded.command()));
+
             for (index, decoded) in batch.drain(..) {
                 let outcome = match decoded {
                     DecodedEntry::Unknown => {
@@ -92,43 +95,47 @@ impl Node {
                     DecodedEntry::Command(owner, command @ Command::Clock { .. }, stamp) => {
                         let outcome = self.store.apply_stamped(index, owner, &command, stamp);
                         self.on_clock(index);
-                        let own = StateHash { index, hash: self.store.state_hash() };
-                        let members = self.raft.membership();
-                        let found = self.comparison.on_applied(own, self.raft.id(), members);
-                        output.divergences.extend(found);
-                        output.state_hash = Some(own);
+                        self.compare_state_hash(index, output);
                         outcome
                     }
                     DecodedEntry::Command(owner, command, stamp) => {
-                        let ready = backlog.prepared.take().map(Some).map(Ok);
-                        let Ok(mut prepared) =
-                            ready.unwrap_or_else(|| self.store.try_prepare(&command))
-                        else {
+                        let prepared = match backlog.prepared.take() {
+                            Some(prepared) => Ok(Some(prepared)),
+                            None => self.store.try_prepare(&command),
+                        };
+                        let Ok(mut prepared) = prepared else {
                             let mut encoded = Vec::new();
                             proto::encode(&command, &mut encoded);
                             return Some(encoded.into());
                         };
-                        self.store.apply_prepared(
-                            index,
-                            owner,
-                            &command,
-                            stamp,
-                            prepared.as_deref_mut(),
-                        )
+
+                        let prepared = prepared.as_deref_mut();
+                        self.store.apply_prepared(index, owner, &command, stamp, prepared)
                     }
                     DecodedEntry::Nothing => {
                         self.store.advance(index);
                         Outcome::Done
                     }
                 };
+
                 self.complete_proposal(index, outcome, &mut output.responses);
                 if self.store.bytes() > store_bytes_max {
                     break 'apply;
                 }
             }
         }
+
         output.has_more_work = self.store.applied_index() < self.raft.hard_state().commit_index;
         None
+    }
+
+    /// Outputs the state hash after the entry at `index`, and any divergence that it reveals.
+    fn compare_state_hash(&mut self, index: Index, output: &mut Output) {
+        let own = StateHash { index, hash: self.store.state_hash() };
+        let members = self.raft.membership();
+        let found = self.comparison.on_applied(own, self.raft.id(), members);
+        output.divergences.extend(found);
+        output.state_hash = Some(own);
     }
 
     /// Updates log time (the replicated clock) after applying the clock entry at `index`. A leader

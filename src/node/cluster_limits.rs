@@ -121,35 +121,51 @@ impl Node {
             }
             self.on_level_announced(id, level);
         }
+
         // A new connection may lead to a restarted peer, which has no reports.
-        let due_ticks =
-            if std::mem::take(&mut input.has_connected) { 0 } else { self.limits.sent.1 };
-        self.limits.sent.1 = due_ticks.saturating_sub(input.ticks);
+        if std::mem::take(&mut input.has_connected) {
+            self.limits.sent.1 = 0;
+        }
+        self.limits.sent.1 = self.limits.sent.1.saturating_sub(input.ticks);
+
         let state = Some((self.term(), self.raft.role(), self.raft.membership_changes()));
-        if std::mem::replace(&mut self.limits.computed_for, state) == state && !has_news {
+        if self.limits.computed_for == state && !has_news {
             return;
         }
+        self.limits.computed_for = state;
+
         let roster = self.raft.roster();
         self.limits.reports.retain(|&id, (_, age)| {
             *age = age.saturating_add(input.ticks);
             roster.membership_of(id).is_some()
         });
         self.limits.reports.extend(input.resources.drain(..).map(|(id, it)| (id, (it, 0))));
+
         self.maintenance.update_disk_space(&self.usage());
         self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
         self.limits.key_peaks.record(self.store.applied_index(), self.store.counted_bytes_with(0));
+
         self.update_store_limit();
-        self.limits.limited_ticks =
-            self.limits.store.map_or(0, |_| self.limits.limited_ticks.saturating_add(input.ticks));
+        if self.limits.store.is_some() {
+            self.limits.limited_ticks = self.limits.limited_ticks.saturating_add(input.ticks);
+        } else {
+            self.limits.limited_ticks = 0;
+        }
+
         self.limits.disk = self.quorum_headroom(|id| self.is_running(id), |id| self.headroom(id));
         let is_throttled = |id: &NodeId| self.headroom(*id) == THROTTLED && self.is_running(*id);
         self.limits.is_throttled = self.raft.membership().voters.iter().any(is_throttled);
+
         let followers = self.raft.followers();
         let after_lag = self.headroom_after_lag(&followers);
-        let stays_zero = after_lag == Some(0) && self.limits.disk_after_lag == Some(0);
-        self.limits.no_headroom_ticks =
-            if stays_zero { self.limits.no_headroom_ticks.saturating_add(input.ticks) } else { 0 };
+        if after_lag == Some(0) && self.limits.disk_after_lag == Some(0) {
+            self.limits.no_headroom_ticks =
+                self.limits.no_headroom_ticks.saturating_add(input.ticks);
+        } else {
+            self.limits.no_headroom_ticks = 0;
+        }
         self.limits.disk_after_lag = after_lag;
+
         self.restrict(&followers, output);
     }
 

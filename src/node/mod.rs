@@ -158,15 +158,19 @@ impl Node {
         self.log_time.set_now(input.clock_ms);
         self.lessor.set_now(input.clock_ms);
         self.commit_demand.advance(input);
+
+        // Idle ticks precede all other input, so they never shorten a timeout that it restarts.
         let idle_ticks = std::mem::take(&mut input.idle_ticks);
         for _ in 0..idle_ticks {
             self.step(Event::Tick, None, output);
         }
+
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
         self.update_limits(input, output);
         self.report_resources(output);
+
         // Install snapshots first: the leader's next `AppendEntries` assumes they are installed.
         for received in input.snapshots_received.drain(..) {
             self.on_snapshot_received(received, output);
@@ -181,9 +185,13 @@ impl Node {
                 self.leader_transfer.transferee_term = self.term();
             }
         }
+
         self.take_peer_events(input, output);
-        self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
+        if let Some(hold) = input.archive_hold.take() {
+            self.archive_hold = hold;
+        }
         self.take_maintenance_input(input, output);
+
         let ticks = std::mem::take(&mut input.ticks);
         self.value_reads.advance(ticks);
         for _ in idle_ticks..ticks {
@@ -193,12 +201,15 @@ impl Node {
             self.follow_addresses(ticks, output);
             self.maybe_purge(output);
         }
+
         self.maybe_transfer_leadership(input.clock_ms, output);
         if std::mem::take(&mut input.transfer) {
             self.step(Event::Transfer(None), None, output);
         }
+
         self.take_requests(input, output);
         self.start_value_reads(output);
+
         output.log_work.extend(self.log.take_pending());
         self.publish_commit_index(ticks, output);
         output.log_work.extend(self.log.take_pending());
