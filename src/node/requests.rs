@@ -122,10 +122,11 @@ impl Node {
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
         let mut reads = Vec::new();
-        let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
+
         // No request changes the store before it is applied.
         let usage = &self.usage();
         let mut writes = self.resume_writes(usage, input);
+
         for Request { responder, body } in input.requests.drain(..) {
             let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
                 continue;
@@ -134,47 +135,16 @@ impl Node {
                 responder.refuse(refusal);
                 continue;
             }
-            match body {
-                RequestBody::Write { client, command }
-                | RequestBody::WriteAnywhere { client, command } => {
-                    let write = ClientWrite { responder, client, command };
-                    writes.extend(self.admit_write(usage, write, Stage::New));
-                }
-                RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
-                    self.manage(responder, manage, output);
-                }
-                RequestBody::Fetch(want) => responder.respond(Response::Fetched(self.fetch(&want))),
-                RequestBody::FetchRange(want) => {
-                    let export = self.store.reader().export(&want.keys);
-                    responder.respond(Response::Exported(export.map(Box::new)));
-                }
-                RequestBody::FetchSnapshot(want) if want.at_least > self.store.applied_index() => {
-                    responder.refuse(Refusal::BUSY);
-                }
-                RequestBody::FetchSnapshot(want) => {
-                    self.waiters.snapshots.push((responder, want.at_least));
-                }
-                RequestBody::Committed { after, bytes_max } => {
-                    responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
-                }
-                RequestBody::LocalLeases { after } => responder.respond(self.local_leases(after)),
-                RequestBody::Lease { .. } if self.remote_leader().is_some() => {
-                    responder.refuse(self.not_leader());
-                }
-                RequestBody::Lease { request, client } => {
-                    read(responder, ReadKind::Lease(request, client));
-                }
-                RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
-                RequestBody::Read => read(responder, ReadKind::ReadView),
-                RequestBody::Probe => read(responder, ReadKind::Probe),
-                RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
-                RequestBody::Defragment => self.defragment(responder),
-            }
+
+            let request = Request { responder, body };
+            self.dispatch_request(usage, request, &mut writes, &mut reads, output);
         }
         writes.extend(self.take_renewals());
+
         if self.raft.role() == RoleKind::Leader && self.can_takeover_be_cancelled() {
             self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
         }
+
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due(usage)
             || self.raise_level_command(false).is_some()
@@ -183,7 +153,62 @@ impl Node {
             self.propose(writes, input.now_ms, output);
         }
         self.restrictions.proposed(self.raft.last_index());
+
         self.start_reads(reads, output);
+    }
+
+    /// Handles an authorized request, or adds it to this turn's `writes` or `reads`.
+    fn dispatch_request(
+        &mut self,
+        usage: &Usage,
+        Request { responder, body }: Request,
+        writes: &mut Vec<PendingWrite>,
+        reads: &mut Vec<WaitingRead>,
+        output: &mut Output,
+    ) {
+        let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
+
+        match body {
+            RequestBody::Write { client, command }
+            | RequestBody::WriteAnywhere { client, command } => {
+                let write = ClientWrite { responder, client, command };
+                if let Some(write) = self.admit_write(usage, write, Stage::New) {
+                    writes.push(write);
+                }
+            }
+            RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
+                self.manage(responder, manage, output);
+            }
+
+            RequestBody::Fetch(want) => responder.respond(Response::Fetched(self.fetch(&want))),
+            RequestBody::FetchRange(want) => {
+                let export = self.store.reader().export(&want.keys);
+                responder.respond(Response::Exported(export.map(Box::new)));
+            }
+            RequestBody::FetchSnapshot(want) if want.at_least > self.store.applied_index() => {
+                responder.refuse(Refusal::BUSY);
+            }
+            RequestBody::FetchSnapshot(want) => {
+                self.waiters.snapshots.push((responder, want.at_least));
+            }
+            RequestBody::Committed { after, bytes_max } => {
+                responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
+            }
+            RequestBody::LocalLeases { after } => responder.respond(self.local_leases(after)),
+
+            RequestBody::Lease { .. } if self.remote_leader().is_some() => {
+                responder.refuse(self.not_leader());
+            }
+            RequestBody::Lease { request, client } => {
+                read(responder, ReadKind::Lease(request, client));
+            }
+            RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
+            RequestBody::Read => read(responder, ReadKind::ReadView),
+            RequestBody::Probe => read(responder, ReadKind::Probe),
+            RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
+
+            RequestBody::Defragment => self.defragment(responder),
+        }
     }
 
     /// Whether a majority may still lack the entry that confirms a takeover, and can return to
@@ -310,9 +335,12 @@ impl Node {
             self.refuse_writes(writes, &Refusal::BUSY);
             return;
         }
+
         let term = self.raft.hard_state().term;
         let mut own = self.internal_commands(wall_ms);
-        own.extend(self.raise_level_command(!writes.is_empty()));
+        if let Some(command) = self.raise_level_command(!writes.is_empty()) {
+            own.push(command);
+        }
         if self.lessor.is_due() && !self.is_stalled_by_read() && !self.can_takeover_be_cancelled() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
             let granted = granted.copied().collect();
@@ -321,28 +349,15 @@ impl Node {
         if own.is_empty() && writes.is_empty() {
             return;
         }
+
         let (sizes, batch) = self.encode_entries(&own, &writes, wall_ms);
         let effects = self.step(Event::Propose(sizes), Some(batch), output);
-        match effects.proposal.expect("a Propose event yields a result immediately") {
-            Ok(first) => {
-                for command in &own {
-                    match *command {
-                        Command::Clock { now_ms } => self.log_time.set(now_ms),
-                        Command::Compact { below } => self.on_compaction_proposed(below),
-                        Command::RaiseLevel { to } => self.raised = (term, to),
-                        _ => self.lessor.proposed(command, true),
-                    }
-                }
-                output.writes = writes.len() as u64;
-                let first = first.plus(own.len() as u64);
-                let indexes = (0..).map(|count| first.plus(count));
-                self.proposals.extend(indexes.zip(writes).map(|(index, write)| {
-                    let PendingWrite { responder, growth, grants, .. } = write;
-                    Proposal { index, responder, growth, grants }
-                }));
-            }
+        let first = match effects.proposal.expect("a Propose event yields a result immediately") {
+            Ok(first) => first,
             Err(refused) => {
-                own.iter().for_each(|command| self.lessor.proposed(command, false));
+                for command in &own {
+                    self.lessor.proposed(command, false);
+                }
                 let refusal = match refused {
                     Refused::NotLeader(leader) => {
                         Refusal::NotLeader { leader: leader.map(|NodeId(id)| id) }
@@ -350,8 +365,27 @@ impl Node {
                     Refused::Busy => Refusal::BUSY,
                 };
                 self.refuse_writes(writes, &refusal);
+                return;
+            }
+        };
+
+        // Record the internal commands, so that they are not proposed twice.
+        for command in &own {
+            match *command {
+                Command::Clock { now_ms } => self.log_time.set(now_ms),
+                Command::Compact { below } => self.on_compaction_proposed(below),
+                Command::RaiseLevel { to } => self.raised = (term, to),
+                _ => self.lessor.proposed(command, true),
             }
         }
+
+        output.writes = writes.len() as u64;
+        let first_write = first.plus(own.len() as u64);
+        let indexes = (0..).map(|count| first_write.plus(count));
+        self.proposals.extend(indexes.zip(writes).map(|(index, write)| {
+            let PendingWrite { responder, growth, grants, .. } = write;
+            Proposal { index, responder, growth, grants }
+        }));
     }
 
     /// Encodes the leader's own commands and the writes as entries. Also returns their sizes.
@@ -425,12 +459,15 @@ impl Node {
         if command.is_internal() {
             return Err(invalid("this command is internal to the cluster"));
         }
+
         self.authorize(client, || accesses::of_command(&command))?;
         self.check_level(&command)?;
+
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
             return Ok(Verdict::Admit(Growth::default(), Vec::new()));
         };
         self.authorize_leases(client, op)?;
+
         // Another node may not have applied the end of the migration yet.
         if self.store.metadata().is_migrating()
             && op.conflicts_with_migration()
@@ -438,6 +475,7 @@ impl Node {
         {
             return Err(invalid(&MigrationRefusal::ReadOnly.to_string()));
         }
+
         let grants = match op {
             Op::GrantLease { id, .. } => vec![*id],
             Op::Transact(txn) => txn.own_leases().collect(),
@@ -445,19 +483,24 @@ impl Node {
         };
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
+
+        // Read evicted values first, so that applying the write does not wait for the disk.
         if self.raft.role() == RoleKind::Leader
             && stage == Stage::New
             && !self.store.has_cached_values(op)
         {
             return Ok(Verdict::ReadValues);
         }
+
         let growth = self.check_capacity(usage, need)?;
+        // The memory that the entries of earlier terms need is unknown until they are applied.
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
             return Err(Refusal::BUSY);
         }
         if matches!(op, Op::Transact(_)) {
             self.maintenance.check_deletion(usage, self.growth, need.deleted_keys)?;
         }
+
         if need.adds {
             let own_bytes = growth.store_bytes - need.deleted_keys * DELETION_BYTES;
             let must_wait = !self.delayed.is_empty()
@@ -468,6 +511,7 @@ impl Node {
             }
             self.maintenance.check_memory(usage, self.growth, own_bytes, growth.saved_bytes)?;
         }
+
         self.restrictions.record(&command, self.store.metadata());
         Ok(Verdict::Admit(growth, grants))
     }
@@ -535,15 +579,18 @@ impl Node {
     fn need_of_txn(&self, txn: &Txn<'_>) -> Result<RequiredCapacity, Refusal> {
         let checked = txn.check(self.settings.txn_operations_max);
         checked.map_err(|error| invalid(&error.to_string()))?;
+
         let rows = self.store.reader();
         // Overlapping ranges cannot delete more keys than the store has.
         let mut uncounted = usize::try_from(self.store.keys()).unwrap_or(usize::MAX);
         let left = self.store.nodes().saturating_mul(VISITS_MAX).saturating_add(VISITS_MIN);
         let mut left = usize::try_from(left).unwrap_or(usize::MAX);
+
         let mut visit = |keys: &KeyRange<'_>| {
             if keys.to == End::One {
                 return Ok(1);
             }
+
             let mut scan = rows.scan(Range::of(keys), self.store.revision());
             let mut found = 0;
             // Deleted keys that the scan passes also count toward the limit on visited keys.
@@ -556,9 +603,11 @@ impl Node {
                 Ok(found)
             }
         };
+
         // Reserve capacity for both branches of every `If`, since either may run.
-        txn.steps.iter().try_fold(RequiredCapacity::of_removing(0), |need, step| {
-            Ok(need.and(match step {
+        let mut need = RequiredCapacity::of_removing(0);
+        for step in &txn.steps {
+            let step_need = match step {
                 Step::Put { key, value, lease, .. } => {
                     if let NewLease::Own { id, ttl_s } = *lease {
                         check_lease(id, ttl_s)?;
@@ -571,12 +620,16 @@ impl Node {
                     RequiredCapacity::of_removing((found + self.proposals.len()) as u64)
                 }
                 Step::If { compares, .. } => {
-                    compares.iter().try_for_each(|compare| visit(&compare.keys).map(drop))?;
+                    for compare in compares {
+                        visit(&compare.keys)?;
+                    }
                     RequiredCapacity::default()
                 }
                 Step::Select(_) => RequiredCapacity::default(),
-            }))
-        })
+            };
+            need = need.and(step_need);
+        }
+        Ok(need)
     }
 
     fn need_of_put(&self, key: &[u8], value: NewValue<'_>) -> Result<RequiredCapacity, Refusal> {
