@@ -17,6 +17,7 @@ use serde_bytes::ByteBuf;
 use super::authorization::leases::LeaseAccess;
 use super::{Node, Responder, Response, Responses};
 use crate::auth::Verb;
+use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
@@ -268,44 +269,15 @@ impl Node {
         if !self.lessor.is_leader || self.raft.role() != RoleKind::Leader {
             return responder.refuse(self.not_leader());
         }
-        let authorize = |verb, lease: Option<&Lease>| {
-            access.zip(lease).map_or(Ok(()), |(who, lease)| who.authorize(verb, lease))
-        };
-        let authorized = match request {
-            LeaseRequest::KeepAlive { id } => authorize(Verb::Write, self.store.lease(id)),
-            LeaseRequest::Keys { id, .. } => authorize(Verb::Read, self.store.lease(id)),
-            LeaseRequest::Show { id } => {
-                access.zip(self.store.lease(id)).map_or(Ok(()), |(who, it)| who.authorize_ttl(it))
-            }
-            _ => Ok(()),
-        };
-        if let Err(refusal) = authorized {
+        if let Some(access) = access
+            && let Err(refusal) = self.authorize_lease_request(access, &request)
+        {
             return responder.refuse(refusal);
         }
+
         let reply = match request {
-            LeaseRequest::KeepAlive { id } => {
-                return match self.lessor.renew(id, &self.store) {
-                    Renewal::Done { ttl_s } => {
-                        let granted = Outcome::LeaseGranted { ttl_s };
-                        responses.push(responder, Response::Applied(granted));
-                    }
-                    Renewal::Unknown => {
-                        responses.push(responder, Response::Applied(Outcome::LeaseUnknown))
-                    }
-                    Renewal::Logged => self.renewals.push((responder, id)),
-                };
-            }
-            LeaseRequest::Show { id } => {
-                let lease = self.store.lease(id);
-                let mut shown = lease.and_then(|lease| self.lease_info(id, lease));
-                // A client that may not list the keys does not learn their number either.
-                if let Some(info) = &mut shown
-                    && authorize(Verb::Read, lease).is_err()
-                {
-                    info.keys = 0;
-                }
-                shown.map_or(LeaseReply::Unknown, LeaseReply::Lease)
-            }
+            LeaseRequest::KeepAlive { id } => return self.keep_alive(responder, id, responses),
+            LeaseRequest::Show { id } => self.show_lease(id, access),
             LeaseRequest::Keys { id, after } => match self.store.lease(id) {
                 Some(lease) => page_of_keys(lease, &after),
                 None => LeaseReply::Unknown,
@@ -321,20 +293,65 @@ impl Node {
                 Ok(reply) => reply,
                 Err(refusal) => return responder.refuse(refusal),
             },
-            LeaseRequest::Ago { ms } => {
-                let now_ms = self.log_time.now();
-                let start_ms = self.store.history_start_ms();
-                let then_ms = now_ms.saturating_sub(ms);
-                let is_readable = start_ms.is_some_and(|start_ms| then_ms >= start_ms);
-                LeaseReply::Then {
-                    revision: is_readable.then(|| self.store.revision_at(then_ms).0),
-                    oldest: self.store.oldest().0,
-                    oldest_ago_ms: now_ms.saturating_sub(start_ms.unwrap_or(now_ms)),
-                    now_ms,
-                }
-            }
+            LeaseRequest::Ago { ms } => self.revision_ago(ms),
         };
         responses.push(responder, Response::Lease(reply));
+    }
+
+    /// Checks a client's access to the lease that it requests. An unknown lease needs no access.
+    fn authorize_lease_request(
+        &self,
+        access: &LeaseAccess,
+        request: &LeaseRequest,
+    ) -> Result<(), Refusal> {
+        match *request {
+            LeaseRequest::KeepAlive { id } if let Some(lease) = self.store.lease(id) => {
+                access.authorize(Verb::Write, lease)
+            }
+            LeaseRequest::Keys { id, .. } if let Some(lease) = self.store.lease(id) => {
+                access.authorize(Verb::Read, lease)
+            }
+            LeaseRequest::Show { id } if let Some(lease) = self.store.lease(id) => {
+                access.authorize_ttl(lease)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Renews a lease. A renewal that needs a log entry gets its response when that is applied.
+    fn keep_alive(&mut self, responder: Responder, id: LeaseId, responses: &mut Responses) {
+        let outcome = match self.lessor.renew(id, &self.store) {
+            Renewal::Done { ttl_s } => Outcome::LeaseGranted { ttl_s },
+            Renewal::Unknown => Outcome::LeaseUnknown,
+            Renewal::Logged => return self.renewals.push((responder, id)),
+        };
+        responses.push(responder, Response::Applied(outcome));
+    }
+
+    fn show_lease(&self, id: LeaseId, access: Option<&LeaseAccess>) -> LeaseReply {
+        let Some(lease) = self.store.lease(id) else { return LeaseReply::Unknown };
+        let Some(mut info) = self.lease_info(id, lease) else { return LeaseReply::Unknown };
+
+        // A client that may not list the keys does not learn their number either.
+        if access.is_some_and(|access| access.authorize(Verb::Read, lease).is_err()) {
+            info.keys = 0;
+        }
+        LeaseReply::Lease(info)
+    }
+
+    /// The revision that was current `ms` ago in log time, if the history reaches back that far.
+    fn revision_ago(&self, ms: u64) -> LeaseReply {
+        let now_ms = self.log_time.now();
+        let start_ms = self.store.history_start_ms();
+        let then_ms = now_ms.saturating_sub(ms);
+        let is_readable = start_ms.is_some_and(|start_ms| then_ms >= start_ms);
+
+        LeaseReply::Then {
+            revision: if is_readable { Some(self.store.revision_at(then_ms).0) } else { None },
+            oldest: self.store.oldest().0,
+            oldest_ago_ms: now_ms.saturating_sub(start_ms.unwrap_or(now_ms)),
+            now_ms,
+        }
     }
 
     /// One page of the leases, each with the remaining time that was replicated last.
