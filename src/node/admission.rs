@@ -345,6 +345,7 @@ impl Admission {
         if self.is_wiped(hello) {
             return Err(PeerRejection::Outgrown);
         }
+
         if let (Some(own), Some(theirs)) = (self.bootstrap(), &hello.bootstrap)
             && own != theirs
         {
@@ -357,6 +358,7 @@ impl Admission {
             let own = own.to_string();
             return Err(PeerRejection::BootstrapMismatch { theirs, own });
         }
+
         let is_other_directory = hello.to_data.is_some_and(|data| data != self.data);
         if self.is_fenced(name) {
             // A peer that binds this member ID to another directory belongs to another cluster.
@@ -364,9 +366,11 @@ impl Admission {
             let is_gone = state == PeerState::Removed && !is_foreign;
             return Err(if is_gone { PeerRejection::Removed } else { PeerRejection::Fenced });
         }
+
         if hello.to == NodeId(0) {
             return Ok(PeerState::Unknown);
         }
+
         // The logs of both clusters may have different entries with the same index and term.
         if self.has_split_from(hello, state) {
             return Err(PeerRejection::Foreign);
@@ -374,6 +378,7 @@ impl Admission {
         if hello.to != self.own || hello.from == self.own || is_other_directory {
             return Err(PeerRejection::Misdirected);
         }
+
         match state {
             PeerState::Removed => Err(PeerRejection::Removed),
             PeerState::Unknown if self.is_outgrown_by(hello) => Err(PeerRejection::Outgrown),
@@ -385,14 +390,16 @@ impl Admission {
             | PeerState::InitialMember => {
                 let membership = self.roster().membership_of(hello.from);
                 let known = membership.and_then(|membership| membership.name_of(hello.from));
-                let is_named = known.is_none_or(|known| known == name);
+                if known.is_some_and(|known| known != name) {
+                    return Err(PeerRejection::Unknown);
+                }
+
                 let supported = hello.level;
                 let level = self.level;
-                match is_named {
-                    true if supported < level => Err(PeerRejection::TooOld { supported, level }),
-                    true => Ok(state),
-                    false => Err(PeerRejection::Unknown),
+                if supported < level {
+                    return Err(PeerRejection::TooOld { supported, level });
                 }
+                Ok(state)
             }
         }
     }

@@ -123,6 +123,7 @@ impl Restriction {
         else {
             return None;
         };
+
         match op {
             MetadataOp::RevokeCertificates { owner, revocation } => {
                 let before_ms = revocation.before_ms;

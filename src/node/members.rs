@@ -142,10 +142,11 @@ impl Node {
             responder.refuse(self.not_leader());
             return;
         }
+
         let (change, goal) = match manage {
             Manage::Add { name, peer_address, client_address, data, stays: manual, rejoins } => {
                 let contact = Contact { name, peer_address, client_address };
-                let data = (data != 0).then_some(DataId(data));
+                let data = if data == 0 { None } else { Some(DataId(data)) };
                 let change = match (data, self.raft.member_key()) {
                     _ if rejoins => Change::Replace { contact, data, manual },
                     (None, _) => Change::Reserve { contact, manual },
@@ -164,6 +165,7 @@ impl Node {
                 return;
             }
         };
+
         if let Change::Promote(id) | Change::Remove(id) = change
             && goal.is_reached(id, self.committed_membership())
         {
@@ -171,6 +173,7 @@ impl Node {
             responder.respond(Response::Managed(id));
             return;
         }
+
         let members = self.raft.membership().members().into_iter();
         let contacts = members.filter_map(|id| Some((id, self.contact(id)?.clone()))).collect();
         let effects = self.step(Event::ChangeMembers { change, contacts }, None, output);
