@@ -278,6 +278,7 @@ fn ready(
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let mut notes = std::mem::take(&mut recovered.notes);
     notes.extend(found.corrupt.iter().map(ToString::to_string));
+
     let (store, newest, snapshot_membership) = match found.loaded {
         Some((store, meta)) => {
             let membership = snapshot_membership(&options, &meta)?;
@@ -286,11 +287,13 @@ fn ready(
         None => (Store::new(options.store)?, None, Membership::default()),
     };
     let covered = newest.as_ref().map_or(Index(0), |at| at.index);
+
     let (log_base, base_term) = recovered.base;
     let mut memberships = memberships(&options.dir, &log, &recovered)?;
     let mut entries = recovered.entries;
     let after = entries.iter().skip((covered.0 - log_base.0) as usize);
     let log_bytes = after.map(|meta| u64::from(meta.body_bytes)).sum();
+
     let mut base = (log_base, base_term);
     let term_at = |index: Index| match index.0 - log_base.0 {
         0 => Some(base_term),
@@ -301,16 +304,20 @@ fn ready(
     {
         // The snapshot was installed, but a power failure lost the WAL's record of it.
         log.reset(at.index, at.term);
-        writer.write_and_sync(log.take_pending()).map(|persisted| log.on_persisted(persisted))?;
+        let persisted = writer.write_and_sync(log.take_pending())?;
+        log.on_persisted(persisted);
         entries.clear();
         base = (at.index, at.term);
     }
+
     // Quarantine corrupt snapshots only now that a valid one is loaded. Left in place, they could
     // count as one of the retained snapshots or be sent to peers.
     snapshots.quarantine(&found.corrupt)?;
+
     let mut hard_state = recovered.hard_state;
     hard_state.commit_index = hard_state.commit_index.max(covered);
     check_terms(&options.dir, hard_state.term, &entries)?;
+
     let next_read = first_read(options.raft.seed);
     let membership = MembershipAt { index: base.0, membership: snapshot_membership };
     let entries = entries.into_iter().map(|meta| EntryMeta {
@@ -324,15 +331,18 @@ fn ready(
             }
         },
     });
+
     let promise = open_promise(&mut options, &mut notes)?;
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
-    let newest_bytes = newest.as_ref().map_or(0, |_| store.bytes());
+
+    let newest_bytes = if newest.is_some() { store.bytes() } else { 0 };
     let disk_usage = DiskUsage::new(writer.free_bytes(), newest_bytes, snapshots.remainder());
     let settings = options.settings;
     let planner =
         Maintenance::new(settings.clone(), disk_usage, newest, log_bytes, &store.measures());
+
     let node = assemble(settings, raft, log, store, planner, next_read);
     Ok(Opened { node, writer, notes, promise })
 }

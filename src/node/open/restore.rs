@@ -126,33 +126,39 @@ pub fn restore_in_term(
     if skipped >= INDEX_MAX - index.0.max(revision.0) {
         return Err(Error::TooManySkipped { index, skipped });
     }
+
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let has_snapshots = snapshots.list().is_ok_and(|all| !all.is_empty());
     if has_snapshots && !extends && !datadir::has_wal(&*options.disk, &options.dir)? {
         // The snapshots of a node that has lost its WAL may be the last copy of its data.
         return Err(Error::NotEmpty(options.dir.clone()));
     }
+
     // The node sizes its segments and its ballast file when it starts, in the space that is left.
     let mut small = options.clone();
     small.log.segment_bytes = options.log.segment_bytes.min(1 << 20);
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(&small)?;
-    let (cluster, membership) = (options.identity.cluster, membership.encode());
+
+    let cluster = options.identity.cluster;
+    let membership = membership.encode();
     let meta = |index| SnapshotMeta { cluster, index, term, membership };
     let written = state.write(&snapshots, meta, rebase, pace, extends);
-    let written = written.inspect_err(|_| {
+    if written.is_err() {
         // Ignore errors: a blank WAL counts as empty too.
         if options.disk.remove_dir(&datadir::snapshots_dir(&options.dir)).is_ok() {
             let _ = options.disk.remove_dir(&datadir::wal_dir(&options.dir));
         }
-    });
+    }
     let SnapshotInfo { index, term, revision, .. } = written?;
     if extends {
         snapshots.retain(1)?;
     }
+
     // Clients wait for a takeover. The running node makes any copies that are missing here.
     if !pace.is_loaded_next && snapshots.update_main_copy(index, pace).is_ok() {
         while let Ok(Some(_)) = snapshots.copy_key_file(index, pace) {}
     }
+
     log.reset(index, term);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: index });
     writer.write_and_sync(log.take_pending())?;

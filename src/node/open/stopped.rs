@@ -58,6 +58,8 @@ impl StoppedNode {
         let covered = snapshot.as_ref().map(|meta| (meta.index, meta.term));
         let (snapshot_index, mut applied_term) = covered.unwrap_or_default();
         let snapshot_version = DataVersion::of(&store);
+
+        // Apply the committed entries after the snapshot, and set the later entries aside.
         let mut uncommitted = VecDeque::new();
         let report = wal::read(disk, &datadir::wal_dir(dir), covered, |report, meta, body| {
             if meta.index > report.hard_state.commit_index.max(snapshot_index) {
@@ -79,6 +81,7 @@ impl StoppedNode {
         let all: Vec<_> = all.filter_map(|(index, body)| recorded::decode(*index, body)).collect();
         let committed = all.iter().rposition(|at| at.index <= store.applied_index());
         let memberships = all.into_iter().skip(committed.unwrap_or(0)).map(|at| at.membership);
+
         let mut node = StoppedNode {
             id: report.identity.node,
             store,
@@ -89,12 +92,10 @@ impl StoppedNode {
             uncommitted,
             dir: dir.to_owned(),
         };
+
         // The only voter is a quorum, so all of its entries are committed.
-        if node
-            .memberships
-            .last()
-            .is_some_and(|it| it.voters.iter().eq([&node.id]) && !it.is_joint())
-        {
+        let newest = node.memberships.last();
+        if newest.is_some_and(|it| it.voters.iter().eq([&node.id]) && !it.is_joint()) {
             while node.apply_next()? {}
             node.memberships.drain(..node.memberships.len() - 1);
         }
