@@ -207,6 +207,26 @@ impl Store {
         prepared: Option<&mut PreparedWrite>,
     ) -> Outcome {
         assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
+
+        let outcome = self.execute(index, owner, command, stamp, prepared);
+
+        self.state_hash = state::state_hash::next(self.state_hash, index, owner, command, outcome);
+        if let Some(stamp) = stamp {
+            self.state_hash = state::state_hash::with_stamp(self.state_hash, stamp);
+        }
+        self.applied = index;
+        outcome
+    }
+
+    /// Executes a command, without advancing the state hash or the applied index.
+    fn execute(
+        &mut self,
+        index: Index,
+        owner: Principal,
+        command: &Command<'_>,
+        stamp: Option<EntryStamp<'_>>,
+        prepared: Option<&mut PreparedWrite>,
+    ) -> Outcome {
         let mut writing = WriteContext {
             space: &mut self.space,
             leases: &mut self.leases,
@@ -219,7 +239,8 @@ impl Store {
             owner,
             prepared,
         };
-        let outcome = match *command {
+
+        match *command {
             Command::Clock { now_ms } => {
                 self.sessions.clock(now_ms);
                 self.once.clock(self.sessions.time_ms());
@@ -237,11 +258,15 @@ impl Store {
                 Outcome::Done
             }
             Command::ExpireLeases { ref ids } => {
-                ids.iter().for_each(|&id| writing.expire_lease(id));
+                for &id in ids {
+                    writing.expire_lease(id);
+                }
                 Outcome::Done
             }
             Command::CheckpointLeases { ref left_ms } => {
-                left_ms.iter().for_each(|&(id, left_ms)| self.leases.checkpoint_ttl(id, left_ms));
+                for &(id, left_ms) in left_ms {
+                    self.leases.checkpoint_ttl(id, left_ms);
+                }
                 Outcome::Done
             }
             Command::RenewLease { id } => self.leases.renew(id),
@@ -260,18 +285,18 @@ impl Store {
                 }
             }
             Command::WriteOnce { id, since_index, ref op } => {
-                let stale = writing.has_replaced_dictionary(op).then_some(Outcome::SessionFull);
-                self.once.begin(owner, id, since_index).or(stale).unwrap_or_else(|| {
-                    let outcome = writing.apply(op);
-                    self.once.record(index.0, self.sessions.time_ms(), owner, id, outcome);
-                    outcome
-                })
+                let is_stale = writing.has_replaced_dictionary(op);
+                match self.once.begin(owner, id, since_index) {
+                    Some(outcome) => outcome,
+                    None if is_stale => Outcome::SessionFull,
+                    None => {
+                        let outcome = writing.apply(op);
+                        self.once.record(index.0, self.sessions.time_ms(), owner, id, outcome);
+                        outcome
+                    }
+                }
             }
-        };
-        self.state_hash = state::state_hash::next(self.state_hash, index, owner, command, outcome);
-        self.state_hash = stamp.into_iter().fold(self.state_hash, state::state_hash::with_stamp);
-        self.applied = index;
-        outcome
+        }
     }
 
     /// Prefetches the data for a batch of commands into the CPU caches, so that their cache misses

@@ -58,6 +58,7 @@ pub(crate) fn next(
             [tag + 4, id, since_index, content]
         }
     };
+
     let [result, detail, flag] = match outcome {
         Outcome::Written { revision, existed } => [1, revision, u64::from(existed)],
         Outcome::SessionOpened(id) => [2, id.0, 0],
@@ -81,6 +82,7 @@ pub(crate) fn next(
         Outcome::MigrationRefused(refusal) => [19, refusal as u64, 0],
         Outcome::UsersRefused(refusal) => [18, refusal as u64, 0],
     };
+
     let outcome = hash::mix(result << 1 | flag, detail);
     [kind, owner.0, a, b, c, outcome].into_iter().fold(hash::mix(state, index.0), hash::mix)
 }

@@ -62,6 +62,7 @@ impl WriteContext<'_> {
         if self.metadata.is_migrating() && op.conflicts_with_migration() {
             return Outcome::MigrationRefused(MigrationRefusal::ReadOnly);
         }
+
         match *op {
             Op::Put { key, value } => self.put(key, NewValue::Set(value), NewLease::None),
             Op::PutCompressed { key, value } => {
@@ -83,8 +84,9 @@ impl WriteContext<'_> {
             Op::Transact(ref txn) => self.transact(txn),
             Op::GrantLease { id, ttl_s } => {
                 let outcome = self.leases.grant(id, ttl_s, self.lease_owner(), self.level);
-                self.counts.granted_leases +=
-                    u64::from(matches!(outcome, Outcome::LeaseGranted { .. }));
+                if matches!(outcome, Outcome::LeaseGranted { .. }) {
+                    self.counts.granted_leases += 1;
+                }
                 outcome
             }
             Op::RevokeLease { id } => {
@@ -94,14 +96,11 @@ impl WriteContext<'_> {
                     Outcome::LeaseUnknown
                 }
             }
-            Op::RevokeUnused { id } => match self.leases.get(id).map(|lease| lease.keys.is_empty())
-            {
-                Some(is_unused) => {
-                    let existed = is_unused && self.remove_lease(id);
-                    Outcome::Written { revision: self.revision.0, existed }
-                }
-                None => Outcome::LeaseUnknown,
-            },
+            Op::RevokeUnused { id } => {
+                let Some(lease) = self.leases.get(id) else { return Outcome::LeaseUnknown };
+                let existed = if lease.keys.is_empty() { self.remove_lease(id) } else { false };
+                Outcome::Written { revision: self.revision.0, existed }
+            }
             Op::Compact { revision } => self.compact(Revision(revision)),
             Op::Migrate { runner, ref op } => self.migrate(runner, op),
             Op::Users(ref op) => Arc::make_mut(self.metadata).apply_at(self.level, op),
@@ -237,19 +236,28 @@ impl WriteContext<'_> {
         if txn.check(TXN_OPERATIONS_CEILING).is_err() {
             return Outcome::TxnInvalid;
         }
+
         let reader = self.space.reader();
         let prepared = self.prepared.as_mut().and_then(|it| it.path.take());
-        let path = prepared
-            .map_or_else(|| TxnPath::find(txn, &reader, *self.revision), Ok)
-            .expect("the values were readable just before the write: check the disk");
+        let path = match prepared {
+            Some(path) => path,
+            None => TxnPath::find(txn, &reader, *self.revision)
+                .expect("the values were readable just before the write: check the disk"),
+        };
         let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
+
         // As in etcd, an invalid put is reported before errors in other steps.
         let is_put = |step: &&Step<'_>| matches!(step, Step::Put { .. });
-        let mut checked = steps().filter(is_put).chain(steps().filter(|step| !is_put(step)));
-        if let Err(refused) = checked.try_for_each(|step| self.check_step(step)) {
-            return refused;
+        for step in steps().filter(is_put).chain(steps().filter(|step| !is_put(step))) {
+            if let Err(refused) = self.check_step(step) {
+                return refused;
+            }
         }
-        self.counts.transactions += u64::from(txn.steps.len() > 1);
+
+        if txn.steps.len() > 1 {
+            self.counts.transactions += 1;
+        }
+
         let mut has_changed = false;
         for group in path.steps.chunks(WARM_UP_STEPS_MAX) {
             let steps = group.iter().map(|&at| &txn.steps[at]);
@@ -259,6 +267,7 @@ impl WriteContext<'_> {
                     Step::Delete { .. } | Step::If { .. } | Step::Select(_) => None,
                 }));
             }
+
             for step in steps {
                 match *step {
                     Step::Put { key, value, lease, .. } => {
@@ -270,6 +279,7 @@ impl WriteContext<'_> {
                 }
             }
         }
+
         self.finish(has_changed);
         let revision = self.revision.0;
         Outcome::Transacted { revision, succeeded: path.succeeded, has_changed }
