@@ -42,21 +42,26 @@ impl HistoryCursor {
     ) -> Vec<Change<'r>> {
         let limit = limit.min(PAGE_CHANGES_MAX) as usize;
         let mut page = Vec::new();
-        let (mut bytes, mut steps) = (0, 0);
+        let mut bytes = 0;
+        let mut steps = 0;
+
         let oldest = reader.oldest().0;
         if self.revision < oldest {
             return page;
         }
+
         let (first, revisions) = self.search(reader, keys, oldest);
         for (count, revision) in revisions.into_iter().rev().enumerate() {
             self.revision = revision.0;
             if count == PAGE_REVISIONS_MAX {
                 return page;
             }
+
             for change in reader.changes_within(revision..=revision).after(self.consumed) {
                 if page.len() == limit || bytes >= PAGE_BYTES || steps == STEPS_MAX {
                     return page;
                 }
+
                 if keys.contains(change.key()) {
                     let own = change.key().len() + change.value().map_or(0, |it| it.value.len());
                     // A large value is alone in its page, so that the page fits into a frame.
@@ -66,11 +71,13 @@ impl HistoryCursor {
                     bytes += own;
                     page.push(change);
                 }
+
                 steps += 1;
                 self.consumed += 1;
             }
             self.consumed = 0;
         }
+
         self.revision = first - 1;
         page
     }

@@ -39,7 +39,8 @@ impl Reader {
         let at = at.0.max(oldest).min(self.revision().0);
         let mut ahead = Prefetch::new();
         let mut node = self.shards().seek(&from.key, false)?;
-        let mut resumed = from.revision.filter(|_| node.key() == from.key);
+        let mut resumed = if node.key() == from.key { from.revision } else { None };
+
         loop {
             let key = node.key();
             if !key.starts_with(prefix) {
@@ -50,6 +51,7 @@ impl Reader {
             }
             steps -= 1;
             ahead.visit(node);
+
             let (mut size, first_old) = match resumed.take() {
                 Some(revision) => (Size::default(), node.version_at(revision)),
                 None => newest_size(key, node.version_at(at), oldest),
@@ -61,10 +63,14 @@ impl Reader {
             if rest.is_some() {
                 return Some(SizeCursor { key: key.to_vec(), revision: rest });
             }
-            node = node.next().or_else(|| {
-                ahead = Prefetch::new();
-                self.shards().first_after_shard(node)
-            })?;
+
+            node = match node.next() {
+                Some(next) => next,
+                None => {
+                    ahead = Prefetch::new();
+                    self.shards().first_after_shard(node)?
+                }
+            };
         }
     }
 }

@@ -334,18 +334,24 @@ pub(crate) fn push(
     assert!(len as usize <= VALUE_BYTES_CEILING, "a value of {len} bytes is too long");
     let first = header.version == 1 && header.create_revision == header.revision;
     let short = header.tombstone || first;
+
     let arena = writer.arena();
     let before = Node { arena, at: node }.newest_offset();
-    let jump = (!before.is_null()).then(|| {
+    let jump = if before.is_null() {
+        None
+    } else {
         let before = Version { arena, at: before };
-        (before.jump_of_next().at, before.depth() + 1)
-    });
+        Some((before.jump_of_next().at, before.depth() + 1))
+    };
+
     let flags = if header.tombstone { TOMBSTONE } else { 0 }
         | if first { FIRST } else { 0 }
         | if header.lease != 0 { LEASE } else { 0 }
         | if header.compression.is_some() { COMPRESSED_BASE } else { 0 }
         | if jump.is_some() { JUMP } else { 0 }
         | if matches!(content, Content::InExtent(..)) { IN_EXTENT } else { 0 };
+
+    // Each optional field follows the previous one, as the module documentation specifies.
     let mut words = [0; VERSION_WORDS + 1 + VERSION_WORDS_LONG + 3];
     words[..VERSION_WORDS].copy_from_slice(&[header.revision, word_of([before.0, len | flags])]);
     let mut count = VERSION_WORDS;
@@ -367,6 +373,7 @@ pub(crate) fn push(
         words[count] = u64::from(dictionary) << 32 | u64::from(plain_bytes);
         count += 1;
     }
+
     let value = match content {
         Content::Bytes(value) => value,
         Content::InExtent(at, _) => {
@@ -375,6 +382,7 @@ pub(crate) fn push(
             [&[][..]; 2]
         }
     };
+
     let at = writer.alloc(&words[..count], value)?;
     records::set_newest(writer, node, at);
     Some(at)

@@ -117,6 +117,7 @@ impl<'a> Rows<'a> {
             ScanMode::Rows | ScanMode::Keys if is_ordered && select.filter == Filter::ANY => limit,
             ScanMode::Rows | ScanMode::Keys => usize::MAX,
         };
+
         let mut chosen = Rows::default();
         for row in rows.by_ref().take(visited) {
             chosen.count += 1;
@@ -127,7 +128,9 @@ impl<'a> Rows<'a> {
                 chosen.more = true;
                 break;
             }
+
             chosen.rows.push(row);
+            // Sort and truncate periodically, which bounds the memory of a limited read.
             if !is_ordered && chosen.rows.len() >= limit.saturating_mul(2).max(SORTED_MIN) {
                 chosen.order(select, limit).ok()?;
             }
@@ -135,18 +138,28 @@ impl<'a> Rows<'a> {
                 return None;
             }
         }
+
         // Count the remaining rows without materializing them.
         let others = rows.count();
         chosen.count += others as u64;
-        chosen.more |= others > 0 && select.mode != ScanMode::Count;
+        if others > 0 && select.mode != ScanMode::Count {
+            chosen.more = true;
+        }
+
         if !is_ordered {
             chosen.order(select, limit).ok()?;
             chosen.rows.shrink_to_fit();
         }
         if select.mode == ScanMode::Keys {
-            chosen.rows.iter_mut().for_each(|row| row.value = Value::default());
+            for row in &mut chosen.rows {
+                row.value = Value::default();
+            }
         }
-        charge_budget(&chosen.rows, budget).then_some(chosen)
+
+        if !charge_budget(&chosen.rows, budget) {
+            return None;
+        }
+        Some(chosen)
     }
 
     /// Sorts the rows and truncates them to the limit.

@@ -220,19 +220,23 @@ impl Reader {
         if before < self.retained_from() {
             return None;
         }
+
         let path = TxnPath::find(txn, self, before).ok()?;
         let mut conditions = path.conditions.iter();
         let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         let all: Arc<[KeyRange<'t>]> = steps().filter_map(written_keys).collect();
+
+        // Each step sees the writes of the steps before it: the first `count` of `all`.
         let mut count = 0;
-        let view = |step: &Step<'t>| {
+        let mut views = Vec::new();
+        for step in steps() {
             let earlier = |at| EarlierWrites { all: Arc::clone(&all), count, at };
             let view = match *step {
                 Step::If { .. } => {
                     StepView::If(*conditions.next().expect("each `If` step has a result"))
                 }
                 Step::Put { key, previous, .. } => {
-                    StepView::Put(previous.then(|| self.row(key, before)).flatten())
+                    StepView::Put(if previous { self.row(key, before) } else { None })
                 }
                 Step::Delete { keys, previous } => {
                     StepView::Deleted(self.range(keys, before).after(earlier(None)), previous)
@@ -246,10 +250,13 @@ impl Reader {
                     StepView::Rows(view, select)
                 }
             };
-            count += usize::from(written_keys(step).is_some());
-            Some(view)
-        };
-        steps().map(view).collect()
+            views.push(view);
+
+            if written_keys(step).is_some() {
+                count += 1;
+            }
+        }
+        Some(views)
     }
 }
 
