@@ -48,6 +48,7 @@ impl Enrollment {
                     let is_of_kind = it.role.is_none() == owner.is_node;
                     !(is_of_kind && (is_for(it.name.as_ref()) || is_for(joiner)))
                 });
+
                 add_revocation(Arc::make_mut(&mut self.revocations), owner, *revocation)
             }
             MetadataOp::CreateJoinToken { digest, join_token } => {

@@ -244,6 +244,7 @@ impl ClusterMetadata {
                 self.tokens.clear();
                 return Ok(std::mem::take(&mut self.has_auth));
             }
+
             MetadataOp::AddUser { name, password } => {
                 let capacity = check_capacity(self.users.len(), USERS_MAX);
                 let user = User { password: password.clone(), roles: BTreeSet::new() };
@@ -265,6 +266,7 @@ impl ClusterMetadata {
                     return Err(UsersRefusal::RoleNotGranted);
                 }
             }
+
             MetadataOp::AddRole { name } => {
                 let capacity = check_capacity(self.roles.len(), ROLES_MAX);
                 add(&mut self.roles, name, Vec::new(), capacity, UsersRefusal::RoleExists)?;
@@ -272,7 +274,9 @@ impl ClusterMetadata {
             MetadataOp::DeleteRole { name } => {
                 self.check_lockout(name == ROOT)?;
                 self.roles.remove(name).ok_or(UsersRefusal::RoleUnknown)?;
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
+                for user in self.users.values_mut() {
+                    user.roles.remove(name);
+                }
             }
             MetadataOp::GrantPermission { role, permission } => self.grant(role, permission)?,
             MetadataOp::RevokePermission { role, keys } => {
@@ -280,6 +284,7 @@ impl ClusterMetadata {
                 let index = permissions.binary_search_by(|it| it.keys.cmp(keys));
                 permissions.remove(index.map_err(|_| UsersRefusal::PermissionNotGranted)?);
             }
+
             MetadataOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
             MetadataOp::RecordCertificates { records, now_ms } => {
                 Arc::make_mut(&mut self.certificates).record(records, *now_ms)?;
@@ -293,12 +298,14 @@ impl ClusterMetadata {
             MetadataOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
             MetadataOp::ChangeClient(change) => self.change_client(change)?,
             MetadataOp::AddToken { user, digest } => self.add_token(user, *digest)?,
+
             MetadataOp::RevokeCertificates { .. }
             | MetadataOp::CreateJoinToken { .. }
             | MetadataOp::CreateJoinTokenBy { .. }
             | MetadataOp::RevokeJoinToken { .. }
             | MetadataOp::CreateConfinedToken { .. } => self.enrollment.change(op)?,
         }
+
         Ok(op.changes_permissions())
     }
 

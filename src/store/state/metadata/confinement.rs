@@ -147,6 +147,7 @@ impl ClusterMetadata {
         if name == ROOT || client.names().any(|name| name.len() > CLIENT_NAME_BYTES_MAX) {
             return Err(UsersRefusal::Invalid);
         }
+
         let mut ranges = self.roles.get(name).cloned().unwrap_or_default();
         match change {
             AccessChange::Reset => {
@@ -160,6 +161,7 @@ impl ClusterMetadata {
         if ranges.iter().any(|range| range.keys.range().is_empty()) {
             return Err(UsersRefusal::Invalid);
         }
+
         let records = &self.confinements;
         let is_recorded = records.contains(name) || records.resets.contains_key(name);
         if ranges.len() > PERMISSIONS_MAX
@@ -169,11 +171,14 @@ impl ClusterMetadata {
         {
             return Err(UsersRefusal::Full);
         }
+
+        // All checks have passed. The ranges are stored as a role with the client's name.
         self.roles.insert(name.clone(), ranges);
         self.users.entry(name.clone()).or_default().roles.insert(name.clone());
         let records = Arc::make_mut(&mut self.confinements);
         records.resets.remove(name);
         records.confined.extend(client.names().map(|it| (it.clone(), name.clone())));
+
         if let AccessChange::Deny(denied) = change {
             // Otherwise, an unused join token would grant the ranges again.
             for pending in self.enrollment.grants.values_mut().filter(|it| it.name == *name) {
