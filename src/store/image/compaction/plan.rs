@@ -134,14 +134,17 @@ impl Store {
         let writers = &self.space.writers()[range.clone()];
         let sum = |number: fn(&ShardWriter) -> u64| writers.iter().map(number).sum::<u64>();
         let bytes = sum(ShardWriter::bytes);
+
         let arena_copy: u64 = writers.iter().map(|writer| self.arena_copy_bytes(writer)).sum();
         let free = self.compaction_headroom().saturating_sub(arena_copy);
+
         let values = sum(|writer| writer.values().bytes());
         let sizing = self.sizing();
         let may_copy_all = sizing == Sizing::Total && (split_bytes.is_some() || writers.len() > 1);
         // Copying less than one extent would never free a sparse one.
         let value_bytes_max = (free / 2).max(EXTENT_BYTES as u64);
         let value_copy = if may_copy_all { values } else { values.min(value_bytes_max) };
+
         let is_only = range.len() == self.shards() && split_bytes.is_none();
         Compaction {
             source: Source {

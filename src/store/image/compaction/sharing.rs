@@ -127,6 +127,7 @@ impl Sharing {
                 ExtentUsage { number, old, bytes: old.bytes(), readable, permille, disk_bytes }
             })
             .collect();
+
         let permille_max = match effort {
             Effort::Low => SPARSE_PERMILLE,
             Effort::Normal => FULL_PERMILLE,
@@ -135,6 +136,8 @@ impl Sharing {
             Effort::Reclaim { space_is_needed: false } if are_used_extents_dense(&extents) => 0,
             Effort::Reclaim { space_is_needed: false } => GARBAGE_PERMILLE,
         };
+
+        // Corrupt extents come first, and then the sparsest, until the budget is spent.
         extents.sort_by_key(|it| (!it.old.extent.is_corrupt(), it.permille));
         let mut left = effort.copied_bytes(extents.iter().map(|extent| extent.bytes).sum());
         let mut numbers = vec![None; extents.len()];
@@ -144,17 +147,20 @@ impl Sharing {
             let is_wanted =
                 (is_corrupt || permille <= permille_max) && !unreadable.contains(&number);
             let has_memory = is_corrupt || readable <= left.min(budget.memory_bytes);
+
             if is_wanted && has_memory && disk_bytes <= budget.disk_bytes {
                 left = left.saturating_sub(readable);
                 budget.spend(&extent);
                 continue;
             }
+
             if is_wanted {
                 budget.defer(&extent);
             }
             let dead = bytes.saturating_sub(readable);
             numbers[number] = writer.share(old.clone(), dead, permille > FULL_PERMILLE);
         }
+
         Sharing { numbers }
     }
 

@@ -100,6 +100,7 @@ impl Sections {
         let index = header.meta.index.0;
         let sessions = Sessions::decode(self.get(Tag::SESSIONS)?, index)?;
         let once = DedupTable::decode(self.get(Tag::ONCE)?, index)?;
+
         let mut leases = match self.get(Tag::LEASES) {
             Some(leases) => Leases::decode(leases, self.get(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
@@ -107,10 +108,15 @@ impl Sections {
         if let Some(owners) = self.get(Tag::LEASE_OWNERS) {
             leases.decode_owners(owners)?;
         }
+
         let metadata = self.decode_metadata()?;
-        let level = self.get(Tag::LEVEL).map_or(Some(Level::FIRST), super::decode_level)?;
+        let level = match self.get(Tag::LEVEL) {
+            Some(section) => super::decode_level(section)?,
+            None => Level::FIRST,
+        };
         let history = self.get(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;
+
         let last_stamp = match self.get(Tag::STAMPS) {
             Some(section) => authors::restore(section, header.revision, &mut space.stamps)?,
             None => LastStamp::default(),
@@ -120,6 +126,7 @@ impl Sections {
         }
         space.use_extents(level >= level::EXTENTS);
         space.publish(header.revision);
+
         Some(Store {
             space,
             sessions,

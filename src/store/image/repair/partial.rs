@@ -265,6 +265,8 @@ impl PartialStore {
         if txn.is_read_only() || txn.check(TXN_OPERATIONS_CEILING).is_err() {
             return Some(Resolved { op: op.clone(), is_assumed: false });
         }
+
+        // If a comparison needs a lost key, assume that the only branch that writes was taken.
         let compares_lost = |step: &Step<'_>| match step {
             Step::If { compares, .. } => compares.iter().any(|it| !self.keys.covers(&it.keys)),
             Step::Put { .. } | Step::Delete { .. } | Step::Select(_) => false,
@@ -273,31 +275,40 @@ impl PartialStore {
             let op = Op::Transact(only_writing_branch(&txn)?);
             return Some(Resolved { is_assumed: true, ..self.resolve(&op)? });
         }
+
         let reader = self.store.reader();
         let path = reader.txn_path(&txn, self.store.revision()).ok()?.steps;
         let steps = || path.iter().map(|&at| &txn.steps[at]);
         let is_known = |keys: &KeyRange<'_>| {
             self.keys.covers(keys) || keys.to == End::One && reader.node(keys.from).is_some()
         };
+
         let mut is_assumed = false;
         for step in steps() {
             match *step {
                 // The appended value may exceed the size limit.
                 Step::Put { key, value: NewValue::Append(_), .. } => {
-                    is_assumed |= self.keys.lacks(&KeyRange::key(key));
+                    if self.keys.lacks(&KeyRange::key(key)) {
+                        is_assumed = true;
+                    }
                 }
                 Step::Put { key, value, lease, .. } => {
                     let needs_key = matches!(value, NewValue::Keep) || lease == NewLease::Keep;
-                    (!needs_key || is_known(&KeyRange::key(key))).then_some(())?;
+                    if needs_key && !is_known(&KeyRange::key(key)) {
+                        return None;
+                    }
                 }
                 // The number of deleted keys determines the sub-revisions of the other changes.
                 Step::Delete { keys, .. } if !is_known(&keys) => {
-                    steps().filter_map(written_keys).all(|it| self.keys.lacks(&it)).then_some(())?;
+                    if !steps().filter_map(written_keys).all(|it| self.keys.lacks(&it)) {
+                        return None;
+                    }
                     is_assumed = true;
                 }
                 Step::Delete { .. } | Step::If { .. } | Step::Select(_) => {}
             }
         }
+
         Some(Resolved { op: op.clone(), is_assumed })
     }
 
