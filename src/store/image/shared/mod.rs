@@ -218,6 +218,8 @@ impl Dir {
         if files.is_empty() {
             return Ok(());
         }
+
+        // Quarantined snapshots and copies of main files also keep the files that they reference.
         let mut needed = BTreeSet::new();
         let snapshots = self.list()?.into_iter().map(|(_, path)| (path, true));
         let spare =
@@ -232,12 +234,14 @@ impl Dir {
                 Err(_) => None,
             };
             let Some(list) = named else { continue };
+
             let set = list.set;
             let is_superseded = is_needed && age > 0;
             let has_second_copies = !is_superseded && self.has_second_copies(&path);
             if !is_superseded && self.fits(Purpose::ExistingCopies, 0) {
                 needed.extend(list.key_files().map(|file| file.name(set.other())));
             }
+
             for file_id in list.files {
                 // If the file is missing, keep its copy in the other file set as the fallback.
                 let name = file_id.name(set);
@@ -245,11 +249,16 @@ impl Dir {
                     needed.insert(file_id.name(set.other()));
                 }
                 needed.insert(name);
-                newest.extend((age == 0).then_some((file_id, set)));
+                if age == 0 {
+                    newest.push((file_id, set));
+                }
             }
         }
+
+        // The removal of an unused file is deferred while the file is pinned.
         files.retain(|name| !needed.contains(*name));
         pins.set_deferred(files.extract_if(.., |it| pinned.contains_key(*it)).cloned().collect());
+
         // A second copy may be the last intact one.
         for (file_id, set) in newest {
             let second = file_id.name(set.other());
@@ -257,7 +266,10 @@ impl Dir {
                 files.remove(&second);
             }
         }
-        files.iter().try_for_each(|name| self.unlink(name))?;
+
+        for name in &files {
+            self.unlink(name)?;
+        }
         if files.is_empty() { Ok(()) } else { self.sync() }
     }
 }

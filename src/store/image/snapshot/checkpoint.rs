@@ -150,6 +150,7 @@ impl Checkpoint {
         let can_share = dir.pins.is_some();
         let is_chunked =
             can_share && level >= level::CHUNKS && (has_values || keys_bytes > chunk_bytes.into());
+
         let header = Header {
             meta: meta.clone(),
             state_hash: self.state_hash,
@@ -159,6 +160,7 @@ impl Checkpoint {
             sections: Vec::new(),
             has_shared_files: is_chunked || can_share && level >= level::VALUE_FILES && has_values,
         };
+
         let mut sections = state.encode();
         let savings: Vec<u64> = frozen.shards.iter().map(|it| it.saved_bytes).collect();
         let used: Vec<_> = frozen.shards.iter().map(|it| it.dictionaries).collect();
@@ -175,11 +177,13 @@ impl Checkpoint {
         if !main.header.has_shared_files {
             return main.write_alone(file, &frozen);
         }
+
         let reusable = reusable_files(&frozen, chunk_bytes);
         let set = file.group.dir.next_set(meta.index, self.copies)?;
         let mut writer =
             SharedWriter::new(&file.group, set, "checkpoint.values", level, &reusable)?;
         writer.verify_all = self.verify_all;
+
         let mut files = Vec::new();
         // Write the keys first: until then, each write to the store must save the old bytes.
         if is_chunked {
@@ -190,10 +194,12 @@ impl Checkpoint {
             main.sections.add(Tag::CHUNKS, &chunks::ChunkLayout { chunk_bytes, arenas });
             main.arenas = &[];
         }
+
         let (extents, references) = extents::plan(&frozen, self.cache_bytes);
         main.sections.add_encoded(Tag::REFERENCES, references.as_ref().map(encode));
         let evicts = extents.iter().any(extents::PlannedExtent::leaves_memory);
         main.sections.add_if(evicts && self.copies == Copies::Two, Tag::SECOND_COPIES, &true);
+
         let fragmented_bytes = frozen.fragmented_bytes();
         let list = FileList { set, fragmented_bytes, chunk_files: files.len(), files };
         main.write_with_extents(file, &mut writer, list, extents)

@@ -245,15 +245,21 @@ impl Dir {
     ) -> Result<SnapshotInfo, Error> {
         let (mut input, mut header, state) = read_rebased(from, path, rebase)?;
         header.meta = meta(header.meta);
+
         let pace = Pace { is_loaded_next: true, ..Pace::default() };
         let file = TemporaryFile::create(self, &super::name(header.meta.index), pace)?;
         let mut output = Encoder::create(file, &header)?;
-        state.blocks().try_for_each(|block| output.block(block))?;
+        for block in state.blocks() {
+            output.block(block)?;
+        }
+
         // A node would have to load all values that are embedded in the snapshot file.
         let has_separate_files = self.pins.is_some()
             && header.has_shared_files
             && header.shared_bytes() > EMBEDDED_BYTES_MAX
             && from.level(path)? >= level::PARITY;
+
+        // Copy the sections after the rewritten state. `EXTENTS` lists the files of `VALUES`.
         let mut extents = Vec::new();
         for section in &header.sections[state.0.len()..] {
             match section.tag {
@@ -289,6 +295,7 @@ impl Dir {
                 })?,
             }
         }
+
         input.end()?;
         super::finish(output, &header)
     }
