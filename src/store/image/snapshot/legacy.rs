@@ -54,11 +54,13 @@ impl LegacySnapshot {
         if !(RESTORE_VERSION_MIN..FORMAT_VERSION).contains(&version) {
             return Ok(None);
         }
+
         let header_bytes = PREFIX_BYTES + input.membership_bytes(&prefix)?;
         let header = input.rest_of_header(prefix, header_bytes)?;
         let cluster = *header[16..].first_chunk().expect("the header contains the cluster ID");
         let [index, term, nodes, state_bytes, image_bytes] =
             [32, 40, 64, 88, 96].map(|offset| number(&header, offset, 8));
+
         // This check also makes it safe to allocate buffers based on the section lengths.
         let sections = [state_bytes, image_bytes].into_iter().try_fold(0_u64, |sum, bytes| {
             sum.checked_add(bytes)?.checked_add(bytes.div_ceil(BLOCK_BYTES as u64) * 4)
@@ -68,14 +70,17 @@ impl LegacySnapshot {
         if length != Some(input.source.len) || index >= INDEX_MAX {
             return Err(input.source.corrupt(88, "the file length does not match the header"));
         }
+
         let state = input.read_section(state_bytes)?;
         let image = Image(input.read_section(image_bytes)?);
         input.end()?;
+
         let invalid = |what| input.source.corrupt(header_bytes as u64 + 4, what);
         let sessions = sessions(&state, version, index);
         let sessions = sessions.ok_or_else(|| invalid("invalid session table"))?;
         let mut rows = image.rows(nodes).ok_or_else(|| invalid("invalid arena image"))?;
         rows.sort_unstable_by_key(|row| row.revision);
+
         // Reuse the hash seed, so that all nodes of the new cluster build an identical store.
         let seed =
             image.word(ROOT, 0).ok_or_else(|| invalid("the arena image has no root record"))?;
@@ -84,6 +89,7 @@ impl LegacySnapshot {
         for row in &rows {
             import.put(row).map_err(|error| invalid(error.0))?;
         }
+
         let mut store = import.finish(Revision(index));
         store.sessions = sessions;
         store.applied = Index(index);

@@ -159,6 +159,7 @@ impl LoadedSnapshot {
         if count(Tag::EXTENTS) != count(Tag::VALUES) || is_inconsistent {
             return Err(self.invalid());
         }
+
         let mut arenas = Vec::<ArenaWriter>::new();
         let mut values = Values::default();
         for section in &sections {
@@ -179,6 +180,7 @@ impl LoadedSnapshot {
                     if needed > all {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }
+
                     if is_chunked {
                         self.shards = self.read_chunked_shards(on_corruption)?;
                     } else {
@@ -189,6 +191,7 @@ impl LoadedSnapshot {
             }
         }
         self.input.end()?;
+
         if !is_chunked {
             self.shards = self.require(self.unchunked_shards(arenas, &values))?;
         }
@@ -217,6 +220,8 @@ impl LoadedSnapshot {
             self.require(self.sections.decode(Tag::CHUNKS))?;
         let shards: Option<Vec<ShardStats>> = self.sections.decode(Tag::SHARDS);
         let shards = self.require(shards.filter(|shards| shards.len() == arenas.len()))?;
+
+        // The files of the chunks come first, and the remaining files hold the extents.
         let mut files = &files[..];
         let chunks = arenas.iter().map(|arena| arena.take(chunk_bytes, &mut files));
         let chunks: Vec<_> = self.require(chunks.collect())?;
@@ -225,6 +230,7 @@ impl LoadedSnapshot {
         if count != extents.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
             return Err(self.invalid());
         }
+
         let mut extents = extents.into_iter();
         let mut loaded = Vec::new();
         for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
@@ -232,6 +238,7 @@ impl LoadedSnapshot {
             let mut arena_writer = self.reserve(arena.bytes, arenas.len())?;
             let baseline =
                 chunks::restore(&chunks, chunk_bytes, arena_writer.restore(arena.bytes)?);
+
             let writer = match baseline {
                 Ok(baseline) => {
                     let mut writer = self.require(shard_writer(arena_writer, shard, &own))?;
@@ -244,10 +251,12 @@ impl LoadedSnapshot {
                 Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
                 Err(error) => return Err(error),
             };
+
             // The first shard has no lower bound, whatever key the snapshot records for it.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
             loaded.push(LoadedShard { from, counts: shard.counts(), writer });
         }
+
         Ok(loaded)
     }
 
