@@ -23,7 +23,8 @@ thread_local! {
 /// Runs `scenario` once for each of `seeds` schedules. It must start its threads with [`spawn`],
 /// join them, and draw random numbers only from [`random`].
 pub(crate) fn explore(seeds: u64, scenario: fn()) {
-    let first = std::env::var("INTERLEAVING_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let first = std::env::var("INTERLEAVING_SEED")
+        .map_or(0, |seed| seed.parse().expect("INTERLEAVING_SEED must be a number"));
     for seed in first..first + seeds {
         let mut config = Config::new();
         config.stack_size = 2 << 20;

@@ -267,9 +267,8 @@ impl World {
             self.schedule_at(until, Event::Turn { node: at, epoch });
             return Ok(());
         }
-        let now_ms = self.oracle.clock.now_us / 1000;
         let wall_ms = self.hosts[at].wall_ms;
-        let now_ms = self.hosts[at].monotonic_ms(now_ms);
+        let now_ms = self.hosts[at].monotonic_ms(self.oracle.clock.now_us / 1000);
         let Some(process) = self.hosts[at].alive(epoch) else { return Ok(()) };
         process.start_turn(wall_ms, now_ms, self.options.protocol.uncommitted_bytes_max);
         let mut output = Output::default();

@@ -177,7 +177,7 @@ impl PooledFile {
 impl Drop for PooledFile {
     fn drop(&mut self) {
         // Do not wait for the readers of another file in this slot.
-        if !self.slot().try_read().is_some_and(|slot| self.descriptor(&slot).is_none()) {
+        if self.slot().try_read().is_none_or(|slot| self.descriptor(&slot).is_some()) {
             self.slot().write().take_if(|(id, _)| *id == self.id);
         }
         let name = self.name.lock();
