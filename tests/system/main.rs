@@ -146,9 +146,9 @@ fn run_and_report(name: &str, script: &Script, programs: &Programs) -> bool {
     let run = || run_in_lab(dir.path(), script, programs).map_err(|error| error.to_string());
     let result = thread::scope(|scope| scope.spawn(run).join());
     match result.unwrap_or(Err("the test panicked".to_owned())) {
-        Ok(changes) => {
+        Ok(summary) => {
             let (steps, elapsed) = (script.steps.len(), started.elapsed());
-            println!("{name} passed: {steps} steps and {changes} changes in {elapsed:.0?}");
+            println!("{name} passed: {steps} steps in {elapsed:.0?}, {summary}");
             true
         }
         Err(violation) => {
@@ -166,7 +166,7 @@ fn run_and_report(name: &str, script: &Script, programs: &Programs) -> bool {
     }
 }
 
-fn run_in_lab(dir: &Path, script: &Script, programs: &Programs) -> Result<usize> {
+fn run_in_lab(dir: &Path, script: &Script, programs: &Programs) -> Result<String> {
     let lab = Lab::enter(dir)
         .map_err(|error| format!("this test needs root, TUN and loop devices: {error}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

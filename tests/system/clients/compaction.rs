@@ -39,7 +39,8 @@ impl Clients {
         loop {
             let revision = self.latest();
             sleep(INTERVAL).await;
-            if !is_suspended() {
+            // On a slow machine, this compaction would cancel every late watch before it starts.
+            if !is_suspended() && !self.is_watching_late() {
                 self.compact(connection, revision).await?;
             }
         }

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::Clients;
 use super::grpc::Connection;
-use super::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use super::messages::{PERMISSION_DENIED, PutRequest, PutResponse, RangeRequest, RangeResponse};
 use crate::Result;
 use crate::plan::script::Prefix;
 
@@ -32,13 +32,13 @@ impl Clients {
         let first_bound = self.access.borrow().len() - 1;
         let is_permitted = |result: Result| match result {
             Ok(()) => {
-                if !self.access.borrow()[first_bound..].iter().any(|it| it.allows(prefix)) {
+                if !self.may_have_had_access(prefix, first_bound) {
                     let violation = format!("the confined client has access to {prefix}");
                     self.report(connection.machine, Err(violation.into()));
                 }
                 Ok(true)
             }
-            Err(error) if error.to_string() == "etcdserver: permission denied" => Ok(false),
+            Err(error) if error.to_string() == PERMISSION_DENIED => Ok(false),
             Err(error) => Err(error),
         };
         let key = Bytes::from(format!("{prefix}key"));
@@ -48,5 +48,10 @@ impl Clients {
         let put = PutRequest { key, ..Default::default() };
         let writes = is_permitted(connection.call::<PutResponse>("KV/Put", put).await.map(drop))?;
         Ok(reads && writes)
+    }
+
+    /// Whether the bound of this index, or a later one, allows a prefix.
+    pub(super) fn may_have_had_access(&self, prefix: Prefix, first_bound: usize) -> bool {
+        self.access.borrow()[first_bound..].iter().any(|it| it.allows(prefix))
     }
 }

@@ -46,6 +46,24 @@ impl Cursor {
         Ok(())
     }
 
+    /// Checks a revision up to which the watch claims to have reported all changes.
+    pub(super) fn on_progress(&mut self, clients: &Clients, revision: Revision) -> Result {
+        let position = self.position;
+        ensure!(revision >= position, "a watch reported progress {revision} after {position}");
+        self.position = revision;
+        self.check_gaps(clients)
+    }
+
+    /// Checks that a compaction, which has retained the revisions from `oldest`, cancels the watch.
+    pub(super) fn check_compaction(&self, clients: &Clients, oldest: Revision) -> Result {
+        let (prefix, next) = (self.prefix, self.position + 1);
+        ensure!(
+            next < oldest && clients.may_be_compacted(oldest - 1),
+            "the watch of {prefix} from {next} was canceled as compacted at {oldest}"
+        );
+        Ok(())
+    }
+
     /// Whether a known change has not been received yet.
     pub(super) fn is_behind(&self, clients: &Clients) -> bool {
         let history = clients.history.borrow();

@@ -3,8 +3,13 @@
 use bytes::Bytes;
 pub(crate) use quicraft::api::etcd::messages::etcdserverpb::*;
 pub(crate) use quicraft::api::etcd::messages::mvccpb::{Event, KeyValue};
+use quicraft::client::{Change, Row};
 
 use super::history::Revision;
+
+/// The watch ID of a response for the whole stream, such as a rejection or its progress.
+pub(super) const ALL_WATCHES: i64 = -1;
+pub(super) const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 
 pub(super) fn revision(header: Option<ResponseHeader>) -> Revision {
     header.unwrap_or_default().revision
@@ -19,6 +24,33 @@ pub(super) fn watch_request(prefix: &str, options: WatchCreateRequest) -> WatchR
     let (key, range_end) = key_range(prefix);
     let create = WatchCreateRequest { key, range_end, ..options };
     WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) }
+}
+
+pub(super) fn progress_request() -> WatchRequest {
+    let progress = watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {});
+    WatchRequest { request_union: Some(progress) }
+}
+
+/// Converts a change of a native watch. As in etcd's events, the row of a delete has version 0.
+pub(super) fn event_of(change: Change) -> Event {
+    let convert = |row: Row| KeyValue {
+        key: row.key,
+        create_revision: row.create_revision as Revision,
+        mod_revision: row.revision as Revision,
+        version: row.version as i64,
+        value: row.value,
+        ..Default::default()
+    };
+    let deleted = KeyValue {
+        key: change.key,
+        mod_revision: change.revision as Revision,
+        ..Default::default()
+    };
+    Event {
+        kv: Some(change.now.map_or(deleted, convert)),
+        prev_kv: change.before.map(convert),
+        ..Default::default()
+    }
 }
 
 pub(super) fn operations(

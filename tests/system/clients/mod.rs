@@ -6,30 +6,34 @@
 pub(crate) mod cache;
 pub(crate) mod compaction;
 mod confined;
+pub(crate) mod counts;
 mod cursor;
 pub(crate) mod grpc;
 pub(crate) mod history;
 mod keys;
+mod late_watches;
 pub(crate) mod leases;
 pub(crate) mod messages;
+pub(crate) mod revoked;
 pub(crate) mod stalled;
 mod transactions;
 pub(crate) mod watch;
 pub(crate) mod workload;
 pub(crate) mod writes;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::compaction::Compactions;
+use self::counts::{Counts, Port};
 use self::grpc::{Connection, Identity};
 use self::history::History;
 use self::leases::Leases;
@@ -54,7 +58,12 @@ pub(crate) struct Clients {
     /// Each bound on the confined client's access so far. The last one applies now.
     pub(crate) access: RefCell<Vec<Access>>,
     pub(crate) tolerance: Cell<Tolerance>,
+    /// Whether any member may run etcd during the current step.
+    pub(crate) has_etcd_members: Cell<bool>,
+    counts: [RefCell<Counts>; 2],
     temporary_keys: Cell<usize>,
+    /// Locked during a round of late watches.
+    next_inserted_key: Mutex<usize>,
     violations: mpsc::Sender<String>,
 }
 
@@ -72,7 +81,10 @@ impl Clients {
             leases: RefCell::new(Leases::new(state.setup.leases)),
             access: RefCell::new(vec![Access::default()]),
             tolerance: Cell::new(Tolerance::new(state)),
+            has_etcd_members: Cell::new(!state.on_etcd.is_empty()),
+            counts: Default::default(),
             temporary_keys: Cell::new(0),
+            next_inserted_key: Mutex::new(0),
             violations,
         }))
     }
@@ -84,6 +96,10 @@ impl Clients {
     /// The prefixes that together cover all keys of the history.
     pub(crate) fn prefixes(&self) -> BTreeSet<String> {
         self.history.borrow().prefixes()
+    }
+
+    pub(crate) fn counts(&self, port: Port) -> RefMut<'_, Counts> {
+        self.counts[port as usize].borrow_mut()
     }
 
     /// Checks a response against the history.

@@ -14,9 +14,6 @@ use super::workload::{HOT, QUIET_KEY};
 use crate::plan::machine_set::MachineId;
 use crate::{Result, ensure};
 
-/// The watch ID of a response for the whole stream, such as a rejection.
-const ALL_WATCHES: i64 = -1;
-
 pub(crate) struct WatchStream {
     /// The member that has responded on the current stream.
     pub(crate) machine: Cell<Option<MachineId>>,
@@ -133,12 +130,12 @@ impl Watch {
         if cursor.epoch < clients.history.borrow().epoch() {
             return Ok(());
         }
-        let next = cursor.position + 1;
-        let what =
-            format!("the watch of {prefix} from {next} was canceled as compacted at {oldest}");
-        ensure!(next < oldest && clients.may_be_compacted(oldest - 1), "{what}");
+        cursor.check_compaction(clients, oldest)?;
         let was_idle = !self.is_resuming && !cursor.is_behind(clients);
-        ensure!(!was_idle || delivered < Some(oldest), "{what}, although it was up to date");
+        ensure!(
+            !was_idle || delivered < Some(oldest),
+            "the watch of {prefix} was up to date, but canceled as compacted at {oldest}"
+        );
         Ok(())
     }
 }

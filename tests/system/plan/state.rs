@@ -160,6 +160,11 @@ impl State {
         }
     }
 
+    /// The isolated members that must still respond to serializable reads.
+    pub(crate) fn serving_stale_reads(&self) -> MachineSet {
+        (self.under(Isolated) & self.connected) - self.with_bad_disk() - self.corrupt
+    }
+
     /// Whether Quicraft's commands must succeed. They address the members by name.
     fn accepts_commands(&self) -> bool {
         !self.serving().is_empty() && self.on_etcd.is_empty() && self.resolves_names()

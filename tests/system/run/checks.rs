@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{Replicated, Run};
+use crate::clients::counts::Counts;
 use crate::clients::grpc::Connection;
 use crate::clients::leases::{abandon_lease, check_expiry, check_lasting_lease};
 use crate::clients::stalled::STALLED_WATCHERS;
@@ -61,6 +62,7 @@ impl Run {
             let full = self.state.with_bad_disk() - self.state.under(Condition::HungDisk);
             self.check_watches(id, impaired - full).await?;
             self.check_native_client().await?;
+            self.check_readers(serving - self.state.corrupt).await?;
         }
         for id in serving.iter() {
             let durable = self.replicated[id.0].applied;
@@ -166,9 +168,26 @@ impl Run {
         .await
     }
 
+    /// Completes a round of late watches while all members serve. Fails unless, on each port, some
+    /// watch of the run has caught up and another has been canceled.
+    pub(super) async fn check_late_watches(&self) -> Result {
+        let id = self.state.members.iter().next().unwrap();
+        self.at(id, "serves watches that start behind", async |connection| {
+            self.clients.watch_late(connection, self.native.as_ref()).await?;
+            for &port in self.ports() {
+                let Counts { caught_up, compacted, .. } = *self.clients.counts(port);
+                ensure!(caught_up > 0, "no watch has caught up on {port}");
+                ensure!(compacted > 0, "no watch was canceled for a compaction on {port}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
     pub(super) async fn verify(&mut self) -> Result {
         let members = self.state.members;
         self.check(members).await?;
+        self.check_late_watches().await?;
         try_join_all(members.iter().map(|id| self.verify_data(id))).await?;
         try_join_all(members.iter().map(|id| self.verify_resource_usage(id))).await?;
         self.deployment.retry(members, "status --check").await.map(drop)

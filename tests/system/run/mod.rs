@@ -2,6 +2,7 @@
 
 mod bulk;
 mod checks;
+mod permissions;
 mod recovery;
 mod rollout;
 mod stalls;
@@ -20,9 +21,11 @@ use tokio::task::JoinSet;
 
 use crate::clients::cache::Cache;
 use crate::clients::compaction::Compactions;
+use crate::clients::counts::Port;
 use crate::clients::grpc::{Connection, REQUEST_TIMEOUT, Responses};
 use crate::clients::history::{RecoveryPoint, Revision};
 use crate::clients::leases::grant_lasting_lease;
+use crate::clients::revoked::RevokedReader;
 use crate::clients::watch::WatchStream;
 use crate::clients::workload::HOT;
 use crate::clients::{ADMIN, Clients};
@@ -36,8 +39,8 @@ use crate::{Programs, Result, ensure, eventually};
 /// The file in a run's directory that lists the steps so far, as a script.
 pub(crate) const TRANSCRIPT: &str = "script.txt";
 
-/// Returns the number of changes that were checked, or the first violation.
-pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result<usize> {
+/// Returns a summary of what was checked, or the first violation.
+pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result<String> {
     let mut transcript = File::create(lab.dir.join(TRANSCRIPT))?;
     write!(transcript, "{}", Script { setup: script.setup, steps: Vec::new() })?;
     let deployment = Deployment::create(lab, programs, script.setup).await?;
@@ -66,6 +69,7 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         compactor: JoinSet::new(),
         idle_clients: JoinSet::new(),
         unread_lists: Vec::new(),
+        revoked_readers: Vec::new(),
         backups: Vec::new(),
         replicated: Default::default(),
         transcript,
@@ -77,7 +81,7 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
     }
     match violations.try_recv() {
         Ok(violation) => Err(violation.into()),
-        Err(_) => Ok(clients.history.borrow().changes()),
+        Err(_) => Ok(run.summary()),
     }
 }
 
@@ -94,11 +98,13 @@ struct Run {
     /// The cache of a second native client, which outlives each cluster.
     cache: Option<Rc<Cache>>,
     cache_watch: JoinSet<()>,
-    /// The writers, the lease client and the confined client.
+    /// The writers, the late watches, the lease client and the confined client.
     workload: JoinSet<()>,
     compactor: JoinSet<()>,
     idle_clients: JoinSet<()>,
     unread_lists: Vec<Responses>,
+    /// Each one runs from a denial until its member passes a check.
+    revoked_readers: Vec<RevokedReader>,
     /// The restore arguments and the contents of each backup.
     backups: Vec<(String, RecoveryPoint)>,
     replicated: [Replicated; MACHINES],
@@ -119,6 +125,10 @@ impl Run {
         self.at(self.endpoint(), "grants a lease", grant_lasting_lease).await?;
         self.load(0).await?;
         self.perform(Step::Check).await?;
+        // Later, a member that lacks space may compact the history before any late watch starts.
+        if self.state.on_etcd.is_empty() {
+            self.check_late_watches().await?;
+        }
         for &step in steps {
             let now = humantime::format_rfc3339_millis(SystemTime::now());
             writeln!(self.transcript, "{:32}# {now}", step.to_string())?;
@@ -131,6 +141,18 @@ impl Run {
             self.cache_watch.try_join_next().transpose()?;
         }
         Ok(())
+    }
+
+    fn summary(&self) -> String {
+        let mut summary = format!("{} changes", self.clients.history.borrow().changes());
+        for &port in self.ports() {
+            summary += &format!("\n  on {port}: {}", self.clients.counts(port));
+        }
+        summary
+    }
+
+    fn ports(&self) -> &'static [Port] {
+        if self.state.has_etcd_flags() { &[Port::Etcd] } else { &[Port::Etcd, Port::Native] }
     }
 
     /// Starts compacting the history of an epoch, whose first revision is `first`.
@@ -172,6 +194,10 @@ impl Run {
         }
         clients.spawn(tasks, &clients.admin, MachineId(1), Clients::keep_leases);
         clients.spawn(tasks, &clients.confined, MachineId(2), Clients::try_access_and_pause);
+        let native = self.native.clone();
+        clients.spawn(tasks, &clients.admin, MachineId(0), async move |clients, connection| {
+            clients.pause_and_watch_late(connection, native.as_ref()).await
+        });
         if let Some(native) = self.native.clone() {
             let clients = clients.clone();
             tasks.spawn_local(async move {

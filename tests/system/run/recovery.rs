@@ -69,6 +69,7 @@ impl Run {
     async fn abandon_cluster(&mut self, kept: MachineSet) {
         self.workload.shutdown().await;
         self.compactor.shutdown().await;
+        self.revoked_readers.clear();
         if let Some(native) = self.native.take() {
             native.close().await;
         }

@@ -7,11 +7,10 @@ use std::{fs, future};
 use tokio::time::sleep;
 
 use super::Run;
-use crate::clients::CONFINED;
 use crate::clients::workload::HOT;
 use crate::lab::machine::{DATA, FEW_DESCRIPTORS};
 use crate::plan::machine_set::{MachineId, MachineSet};
-use crate::plan::script::{Condition, Prefix, Procedure, Shutdown, Step};
+use crate::plan::script::{Condition, Procedure, Shutdown, Step};
 use crate::plan::state::State;
 use crate::{Result, ensure, eventually, wait};
 
@@ -20,6 +19,8 @@ impl Run {
         let (next, serving) = (self.state.after(step), self.state.serving());
         self.clients.access.borrow_mut().push(self.state.access.union(&next.access));
         self.clients.tolerance.update(|it| it.during(step, &self.state));
+        self.clients.has_etcd_members.set(!(self.state.on_etcd | next.on_etcd).is_empty());
+        self.retain_readers(&next);
         wait::IS_SLOW_STEP.set(self.state.is_slow(step));
         match step {
             Step::Start(set) => self.start(set).await,
@@ -30,8 +31,7 @@ impl Run {
             Step::Transfer(id) => {
                 drop(self.deployment.retry(serving, &format!("transfer {id}")).await?)
             }
-            Step::Grant(prefix) => self.change_access(prefix, true).await?,
-            Step::Deny(prefix) => self.change_access(prefix, false).await?,
+            Step::Grant(prefix) | Step::Deny(prefix) => self.change_access(prefix, &next).await?,
             Step::Load => self.load(self.state.loads).await?,
             Step::Fill => self.fill(&next).await?,
             Step::Compact => self.compact().await?,
@@ -132,20 +132,6 @@ impl Run {
         .await?;
         self.deployment.lab[id].kill();
         Ok(())
-    }
-
-    async fn change_access(&self, prefix: Prefix, is_granted: bool) -> Result {
-        let verb = if is_granted { "grant" } else { "deny" };
-        let words = format!("client {verb} {CONFINED} --prefix {prefix}");
-        // A forced cluster may lack an earlier grant, and `client deny` then fails.
-        eventually(&format!("`quicraft {words}` takes effect"), async || {
-            let result = self.deployment.quicraft(self.state.serving(), &words).await;
-            let connection = self.clients.confined.connect(self.endpoint()).await?;
-            let has_access = self.clients.has_access(&connection, prefix).await?;
-            ensure!(has_access == is_granted, "the access is unchanged after {result:?}");
-            if is_granted { result.map(drop) } else { Ok(()) }
-        })
-        .await
     }
 
     pub(super) async fn compact(&self) -> Result {
