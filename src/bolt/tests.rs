@@ -60,6 +60,7 @@ fn a_large_bucket_is_read_back() {
 #[test]
 fn every_branch_has_two_children_at_least() {
     // Four 1000-byte keys fill a branch page.
+    let mut branches = 0;
     for count in 0..100_u8 {
         let rows = (0..count).map(|number| (vec![number; 1000], vec![0; 3000])).collect();
         let bytes = file(&Buckets::from([(b"a".to_vec(), rows)]));
@@ -67,8 +68,10 @@ fn every_branch_has_two_children_at_least() {
         let pages = headers.filter(|(index, header)| header.id == *index as u64);
         for (index, header) in pages.filter(|(_, header)| header.kind == BRANCH) {
             assert!(header.count >= 2, "{count} rows: page {index} has {}", header.count);
+            branches += 1;
         }
     }
+    assert!(branches > 0, "no file has a branch page");
 }
 
 fn row() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {

@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn process_usage_is_plausible() {
-        let Some(usage) = process_usage() else { return };
+        let usage = process_usage().expect("cannot read /proc");
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
         assert!(
             usage.open_files >= 3 && usage.virtual_bytes > usage.load.resident_bytes,

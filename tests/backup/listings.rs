@@ -100,7 +100,9 @@ fn an_unfinished_document_is_not_the_end_of_a_listing() {
 fn pruning_keeps_a_backup_whose_manifest_or_snapshot_is_not_listed() {
     let (s3, target, cluster) = long_archive();
     let keys = s3.keys();
-    for key in keys.iter().filter(|key| key.contains("/backups/")) {
+    let backup_keys = Vec::from_iter(keys.iter().filter(|key| key.contains("/backups/")));
+    assert!(!backup_keys.is_empty(), "{keys:?}");
+    for key in backup_keys {
         s3.set_listing_quirks(&[Hides(key.clone().leak())]);
         target.prune(&cluster.timeline, Retention::default(), LATER_MS).unwrap();
         assert_eq!(s3.keys(), keys, "{key}");

@@ -24,6 +24,7 @@ mod site;
 mod slow_transfers;
 mod small_followers;
 mod wal_modes;
+mod wal_traffic;
 
 use std::fs;
 use std::pin::Pin;
@@ -52,6 +53,7 @@ const LOG_IO: [(&str, &str); 2] =
 fn main() -> ExitCode {
     let mut trials = vec![memory::trial(), large_store::trial()];
     trials.extend(blocked_udp::trials());
+    trials.extend(wal_traffic::trials());
     trials.extend(root_trials());
     trials.extend(procedures::trials());
     let mut add =

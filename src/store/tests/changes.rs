@@ -165,8 +165,9 @@ fn changes_of_one_revision_stay_in_their_order_and_versions_keep_their_lease() {
         let change = collect_changes(reader.changes(Revision(3)).unwrap());
         assert!(change.iter().map(|change| &change.1[..]).eq(keys.into_iter().chain(keys)));
         let rows = reader.scan(Range::ALL, reader.revision());
+        let rows: Vec<_> = rows.map(|row| (row.value.to_vec(), row.version, row.lease)).collect();
         let rows: Vec<_> =
-            rows.map(|row| (&*row.value.to_vec().leak(), row.version, row.lease)).collect();
+            rows.iter().map(|(value, version, lease)| (&value[..], *version, *lease)).collect();
         assert_eq!(
             rows,
             [(&b"a"[..], 3, 0), (b"b", 3, 0), (b"m", 3, 0), (b"n", 3, 7), (b"z", 3, 5)]

@@ -137,7 +137,9 @@ fn another_version_does_not_replace_a_lost_value() {
     inject(&node, 0, Fault::Delete);
     restart(&mut node, UNCACHED);
     let reader = node.client.store.reader();
-    for value in reader.lost_values() {
+    let lost = Vec::from_iter(reader.lost_values());
+    assert!(!lost.is_empty(), "the fault lost no value");
+    for value in lost {
         peer.client.store.reader().export(&value.want).unwrap().send(|it| !value.supply(it));
         assert_eq!(value.is_supplied(), value.want.from != [0; 8]);
     }

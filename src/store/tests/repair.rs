@@ -117,7 +117,9 @@ fn a_file_is_repaired_even_if_its_replacement_has_the_same_hash() {
     let (info, _) = fixture.save();
     fixture.dir.retain(1).unwrap();
     fixture.dir.remove_second_copies().unwrap();
-    for name in fixture.key_files() {
+    let key_files = fixture.key_files();
+    assert!(!key_files.is_empty());
+    for name in key_files {
         if !fixture.names().contains(&name) {
             continue;
         }

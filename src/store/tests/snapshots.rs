@@ -119,9 +119,9 @@ fn a_checkpoint_is_unaffected_by_later_writes() {
     let reader = loaded.reader();
     let rows: Vec<_> = reader
         .scan(Range::ALL, reader.revision())
-        .map(|row| (row.key, &*row.value.to_vec().leak()))
+        .map(|row| (row.key, row.value.to_vec()))
         .collect();
-    assert_eq!(rows, [(&b"deleted later"[..], &b"old"[..]), (b"kept", b"old")]);
+    assert_eq!(rows, [(&b"deleted later"[..], b"old".to_vec()), (b"kept", b"old".to_vec())]);
 }
 
 #[test]

@@ -8,7 +8,6 @@ mod ordinary;
 mod repair;
 mod rig;
 mod skipping;
-mod traffic;
 mod truncated;
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The WAL test fixture. `tests/wal` includes this file too.
+//! The WAL test fixture. `tests/wal` and `tests/privileged` include this file too.
 
 use super::*;
 

@@ -170,8 +170,11 @@ mod tests {
         let open = [(); 8].map(bind);
         std::thread::scope(|scope| {
             let closer = scope.spawn(|| (0..10_000).for_each(|_| drop([(); 2].map(bind))));
-            for socket in open.iter().cycle().take_while(|_| !closer.is_finished()) {
+            for socket in open.iter().cycle() {
                 assert!(!sockets(socket.local_addr().unwrap()).is_empty());
+                if closer.is_finished() {
+                    break;
+                }
             }
         });
     }
