@@ -1,11 +1,12 @@
-//! Records the interfaces and sample data of a release in `tests/released/NAME`:
+//! Records the interfaces of a release in `tests/released/NAME`, and the data samples whose format
+//! has changed:
 //!
 //! ```sh
-//! ETCD=/path/to/etcd TEST_BINARY=$PWD/target/release/quicraft cargo test --test freeze -- NAME
+//! TEST_BINARY=$PWD/target/release/quicraft cargo test --test freeze -- NAME [SAMPLE]...
 //! ```
 //!
-//! The binary writes the data, and the source tree supplies the interfaces, so both must belong to
-//! the release. Afterwards, `FULL_TESTS=1 cargo test --test released` checks the recorded files.
+//! The binary supplies the data and the responses, and the source tree the other interfaces, so
+//! both must belong to the release. `--help` lists the samples.
 
 #![allow(clippy::unwrap_used, reason = "this program fails by panicking")]
 #![allow(dead_code, reason = "the modules other than `record` also serve the tests")]
@@ -20,20 +21,35 @@ mod record;
 mod renames;
 mod surface;
 
+use std::fs;
 use std::path::Path;
-use std::{env, fs};
+
+use clap::Parser;
 
 use crate::layout::{DIGESTS, ROOT, digest_line};
 
+/// Records the interfaces of a release in tests/released.
+#[derive(Parser)]
+struct Arguments {
+    /// The version of the release
+    name: String,
+    /// The data samples to record as well: those that contain a changed format
+    samples: Vec<record::Sample>,
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let name = env::args().nth(1).filter(|name| !name.starts_with('-'));
-    let release = Path::new(ROOT).join(name.expect("usage: cargo test --test freeze -- NAME"));
+    let arguments = Arguments::parse();
+    let release = Path::new(ROOT).join(arguments.name);
     assert!(!release.exists(), "{} is already recorded", release.display());
-    let etcd = harness::etcd_binary();
+
     // A failure must not leave an incomplete release in the source tree.
     let staging = tempfile::tempdir().unwrap();
-    record::all(staging.path(), Path::new(&etcd)).await;
+    record::interfaces(staging.path()).await;
+    for sample in arguments.samples {
+        record::sample(staging.path(), sample).await;
+    }
+
     node::copy(staging.path(), &release);
     fs::write(DIGESTS, fs::read_to_string(DIGESTS).unwrap() + &digest_line(&release)).unwrap();
 }

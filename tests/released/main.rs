@@ -1,6 +1,7 @@
 //! Checks that the current build is compatible with the data and the interfaces of each release.
 //!
-//! `tests/released` has one directory per release, which is never modified:
+//! `tests/released` has one directory per release, which is never modified. Every release records
+//! its interfaces (the last three rows), but only the data samples whose format it changed:
 //!
 //! | file | content |
 //! |---|---|
@@ -247,7 +248,7 @@ fn no_file_of_a_release_was_changed() {
     let digests = fs::read_to_string(DIGESTS).unwrap();
     let recorded: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
     let dirs = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
-    let dirs = dirs.filter(|dir| dir.join("expected.jsonl").exists());
+    let dirs = dirs.filter(|dir| dir.is_dir() && !dir.ends_with("record"));
     let current = dirs.map(|release| digest_line(&release)).collect();
     assert_eq!(
         recorded, current,

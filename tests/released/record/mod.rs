@@ -1,4 +1,4 @@
-//! Writes the samples of a release. Each submodule has a test module of the same name.
+//! Writes the interfaces and the data samples of a release. Each submodule has a test module of the same name.
 
 mod compressed;
 mod drop_in;
@@ -11,6 +11,7 @@ mod standby;
 use std::fs;
 use std::path::Path;
 
+use harness::etcd_binary;
 use serde_json::{Value as Json, json};
 
 use crate::data::{Expected, login, populated_node, replay, rows};
@@ -19,20 +20,49 @@ use crate::members::save_etcd_snapshot;
 use crate::node::{Node, copy};
 use crate::surface;
 
-/// Writes all samples to the directory `release`. `etcd` is the path of etcd's binary.
-pub(crate) async fn all(release: &Path, etcd: &Path) {
-    level_12::freeze(release).await;
-    second_copies::freeze(release).await;
-    restored::freeze(release).await;
-    freeze_node(release).await;
-    copy(Path::new(PROTOCOL), &release.join("protocol.txt"));
-    programs::freeze(release);
-    drop_in::freeze(release, etcd).await;
-    standby::freeze(release, etcd).await;
-    compressed::freeze(release).await;
+/// A group of stored files that is recorded as a whole.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub(crate) enum Sample {
+    /// A node with every kind of data, its certificates, its backups and its audit log
+    Node,
+    /// A node with dictionaries and evicted values, and backups with a pack
+    Compressed,
+    /// A node with dropped dictionaries and a large transaction, and its backups
+    #[value(name = "level-12")]
+    Level12,
+    /// Nodes with each kind of second copy of a snapshot file
+    SecondCopies,
+    /// Restored nodes and their backups
+    Restored,
+    /// The data directories of `quicraft etcd`; needs `ETCD`
+    DropIn,
+    /// The directories of standbys; needs `ETCD`
+    Standby,
 }
 
-/// Records a node with every kind of data, its backups and its interfaces.
+/// Writes `surface.txt`, `protocol.txt` and the changed examples to the directory `release`.
+pub(crate) async fn interfaces(release: &Path) {
+    let surface = surface::lines(&populated_node().await);
+    let surface: String = surface.iter().map(|line| format!("{line}\n")).collect();
+    fs::write(release.join("surface.txt"), surface).unwrap();
+    copy(Path::new(PROTOCOL), &release.join("protocol.txt"));
+    programs::freeze(release);
+}
+
+/// Writes a data sample to the directory `release`.
+pub(crate) async fn sample(release: &Path, sample: Sample) {
+    match sample {
+        Sample::Node => freeze_node(release).await,
+        Sample::Compressed => compressed::freeze(release).await,
+        Sample::Level12 => level_12::freeze(release).await,
+        Sample::SecondCopies => second_copies::freeze(release).await,
+        Sample::Restored => restored::freeze(release).await,
+        Sample::DropIn => drop_in::freeze(release, Path::new(&etcd_binary())).await,
+        Sample::Standby => standby::freeze(release, Path::new(&etcd_binary())).await,
+    }
+}
+
+/// Records a node with every kind of data, and its backups.
 async fn freeze_node(release: &Path) {
     let mut node = populated_node().await;
     // The first use of the queries causes background writes, which must precede the recording.
@@ -54,10 +84,6 @@ async fn freeze_node(release: &Path) {
     let expected = [cli_responses(&node, &[EXPORT]), etcd_responses(&node)].concat();
     write_lines(&sample.join("expected.jsonl"), &expected);
     save_etcd_snapshot(node.etcd, &login(&node), &sample.join("snapshot.db"));
-
-    let surface = surface::lines(&populated_node().await);
-    let surface: String = surface.iter().map(|line| format!("{line}\n")).collect();
-    fs::write(release.join("surface.txt"), surface).unwrap();
 }
 
 /// Kills a node, and saves its files, its state hash and the output of `commands` as a sample.
