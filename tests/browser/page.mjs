@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 
-const { QUICRAFT, CHROMIUM, TOOLS, ASSETS } = process.env;
+const { QUICRAFT, CHROMIUM, ETCDCTL, TOOLS, ASSETS } = process.env;
 const tools = createRequire(`${TOOLS}/`);
 const { chromium } = tools("playwright-core");
 
@@ -147,7 +147,7 @@ test("keys written by other clients appear and update automatically", async () =
   await page.locator("#list tr.removed").waitFor(TIMEOUT);
 });
 
-test("a key written with etcdctl appears", async (context) => {
+test("a key written with etcdctl appears", async () => {
   const tls = [
     "--cacert",
     "certs/ca.crt",
@@ -158,12 +158,7 @@ test("a key written with etcdctl appears", async (context) => {
   ];
   const { port } = new URL(origin);
   const endpoint = `https://127.0.0.1:${Number(port) - 7201 + 2379}`;
-  try {
-    execFileSync("etcdctl", ["version"]);
-  } catch {
-    return context.skip("etcdctl is not installed");
-  }
-  execFileSync("etcdctl", ["--endpoints", endpoint, ...tls, "put", "from-etcdctl", "1"], {
+  execFileSync(ETCDCTL, ["--endpoints", endpoint, ...tls, "put", "from-etcdctl", "1"], {
     cwd: directory,
   });
   await row("from-etcdctl").waitFor(TIMEOUT);
