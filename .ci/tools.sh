@@ -4,6 +4,7 @@
 tools=$PWD/target/tools/usr/bin
 s3_tools=$PWD/target/tools/s3
 export ETCD=${ETCD:-$tools/etcd} ETCDCTL=${ETCDCTL:-$tools/etcdctl}
+export LOAD_PROGRAM=$PWD/target/tools/go/load
 
 # unpack PACKAGE: unpacks a Debian package in target/tools. Installing it could start a service.
 unpack() (
@@ -21,11 +22,19 @@ install_etcd() {
     return 1
 }
 
+# Builds the etcd clients of the outage tests.
+build_etcd_load() (
+    hash go || { echo "cannot build the etcd clients: install Go"; exit 1; }
+    mkdir -p target/tools/go && cp tests/privileged/outages/load.go target/tools/go &&
+        cd target/tools/go && { [[ -f go.mod ]] || go mod init load; } &&
+        go get go.etcd.io/etcd/client/v3@v3.7.4 && go build -mod=mod -o "$LOAD_PROGRAM"
+)
+
 install_s3_servers() {
-    [[ -x $s3_tools/bin/weed && -x $s3_tools/bin/rclone ]] && return
+    [[ -x $s3_tools/bin/weed && -x $s3_tools/bin/rclone && -x $s3_tools/bin/minio ]] && return
     micromamba create --yes --quiet --prefix "$s3_tools" --override-channels --channel conda-forge \
-        seaweedfs=4.18 rclone=1.73 && return
-    echo "cannot install the S3 servers: install micromamba, or put weed and rclone in $s3_tools/bin"
+        seaweedfs=4.18 rclone=1.73 minio-server=2025.01.20 && return
+    echo "cannot install the S3 servers: install micromamba, or put weed, rclone and minio in $s3_tools/bin"
     return 1
 }
 

@@ -19,6 +19,7 @@ pub(crate) const CLEAN_ENV: &str = r#"env -i "PATH=$PATH" AWS_EC2_METADATA_DISAB
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Product {
+    MinIo,
     SeaweedFs,
     Rclone,
 }
@@ -36,7 +37,7 @@ pub(crate) struct Server {
     dir: TempDir,
     product: Product,
     endpoint: Endpoint,
-    /// The HTTP and gRPC ports of each of the `SERVICES`. rclone uses only the first port.
+    /// The HTTP and gRPC ports of each of the `SERVICES`. The other products use the first ones.
     ports: [[u16; 2]; 4],
 }
 
@@ -70,6 +71,7 @@ impl Server {
     /// Starts the process, and waits until the bucket accepts uploads.
     pub(crate) fn restart(&mut self) {
         let line = match self.product {
+            Product::MinIo => self.minio_line(),
             Product::SeaweedFs => self.seaweedfs_line(),
             Product::Rclone => self.rclone_line(),
         };
@@ -84,6 +86,25 @@ impl Server {
                 volumes.lines().count() >= BUCKET_VOLUMES_MIN
             });
         }
+    }
+
+    fn minio_line(&self) -> String {
+        let mut variables = format!(
+            "MINIO_ROOT_USER={ACCESS_KEY} MINIO_ROOT_PASSWORD={SECRET_KEY} MINIO_BROWSER=off \
+             MINIO_UPDATE=off MINIO_CI_CD=on MINIO_KMS_SECRET_KEY={KMS_KEY}"
+        );
+        let certs = self.path("certs");
+        fs::create_dir_all(&certs).unwrap();
+        match self.endpoint {
+            Endpoint::Http => {}
+            Endpoint::Https => {
+                fs::copy(self.path("server.crt"), certs.join("public.crt")).unwrap();
+                fs::copy(self.path("server.key"), certs.join("private.key")).unwrap();
+            }
+            Endpoint::VirtualHosted => variables += " MINIO_DOMAIN=0.0.1",
+        }
+        let port = self.ports[0][0];
+        format!("{variables} minio server data --certs-dir certs --address 127.0.0.1:{port}")
     }
 
     fn seaweedfs_line(&self) -> String {
@@ -188,6 +209,8 @@ impl Drop for Server {
     }
 }
 
+/// The name and the value of the key with which MinIO implements SSE-S3 and SSE-KMS.
+const KMS_KEY: &str = "backups:ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA=";
 const SERVICES: [&str; 4] = ["s3", "master", "volume", "filer"];
 /// SeaweedFS creates at least this many volumes for a new bucket.
 const BUCKET_VOLUMES_MIN: usize = 6;

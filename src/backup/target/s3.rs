@@ -14,11 +14,15 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use http::{HeaderMap, HeaderValue};
+use md5::{Digest, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{
+    BackoffConfig, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
+};
 use scopeguard::ScopeGuard;
 use tokio::runtime::Runtime;
 use tracing::dispatcher::{Dispatch, with_default};
@@ -30,12 +34,15 @@ use crate::backup::error::Error;
 use crate::backup::location::{Location, is_plain_name, parse_endpoint};
 use crate::backup::names::UPLOAD_SUFFIX;
 use crate::backup::options::Options;
+use crate::cpus;
 use crate::lock::Mutex;
 use crate::task::Boxed;
 
 #[derive(Clone)]
 pub(super) struct Bucket {
     store: AmazonS3,
+    /// Completes multipart uploads. Those with checksums need the SSE-C key, which `store` omits.
+    completing_store: AmazonS3,
     /// Owns the pooled connections. It has no thread, and runs only during requests.
     runtime: Arc<ScopeGuard<Runtime, fn(Runtime)>>,
     location: Location,
@@ -94,16 +101,21 @@ impl Bucket {
         // An ordinary drop would wait for a DNS lookup that has timed out.
         let runtime = scopeguard::guard(runtime, Runtime::shutdown_background as fn(Runtime));
         let client = Client::new(options.clone(), variable("AWS_CA_BUNDLE").map(PathBuf::from));
-        let store = builder
+        let builder = builder
             .with_bucket_name(bucket)
             .with_allow_http(true)
             .with_disable_bulk_delete(true)
             .with_retry(retry)
-            .with_http_connector(client)
-            .build()
-            .map_err(|error| invalid(root_cause(&error)))?;
+            .with_http_connector(client);
+        let build = |it: AmazonS3Builder| it.build().map_err(|error| invalid(root_cause(&error)));
+        let store = build(builder.clone())?;
+        let completing_store = match variable(CUSTOMER_KEY) {
+            Some(key) => build(builder.with_client_options(sending_customer_key(key)))?,
+            None => store.clone(),
+        };
         Ok(Bucket {
             store,
+            completing_store,
             runtime: Arc::new(runtime),
             location: location.clone(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
@@ -195,6 +207,10 @@ impl Bucket {
             _ if cause.contains("HTTP 501") => {
                 "; if the server lacks conditional writes, set AWS_CONDITIONAL_PUT=disabled".into()
             }
+            _ if op == "write" && self.has_customer_key && cause.contains("AccessDenied") => {
+                "; check the bucket's policy, and that its BlockedEncryptionTypes allow SSE-C"
+                    .into()
+            }
             _ if self.uses_instance_role => {
                 format!("; without an instance role, {SET_CREDENTIALS}")
             }
@@ -254,7 +270,7 @@ impl Bucket {
             let request = self.store.put_part(&path, &id, parts.len(), part.into());
             parts.push(self.run("write", key, request)?);
         }
-        match self.run("write", key, self.store.complete_multipart(&path, &id, parts)) {
+        match self.run("write", key, self.completing_store.complete_multipart(&path, &id, parts)) {
             // An earlier attempt may have succeeded although its response was lost.
             Err(Error::Request { reason, .. })
                 if reason.contains("NoSuchUpload") && self.size(key).is_ok() =>
@@ -334,7 +350,7 @@ impl Backend for Bucket {
             bucket: self.clone(),
             key: key.to_owned(),
             bytes,
-            threads: std::thread::available_parallelism().map_or(1, usize::from),
+            threads: cpus::for_files(),
             blocks: Mutex::default(),
         }))
     }
@@ -467,6 +483,23 @@ fn check_encryption(mode: Option<&str>, key: Option<&str>) -> Result<(), String>
         (_, Some(_)) => Err(format!("{CUSTOMER_KEY} requires {ENCRYPTION}=sse-c")),
         (_, None) => Err(format!("{ENCRYPTION} must be AES256, sse-c, aws:kms or aws:kms:dsse")),
     }
+}
+
+/// The options of a client that sends a valid SSE-C key with every request.
+fn sending_customer_key(key: &str) -> ClientOptions {
+    let decoded = BASE64_STANDARD.decode(key).expect("the key was validated");
+    let digest = BASE64_STANDARD.encode(Md5::digest(decoded));
+    let mut headers = HeaderMap::new();
+    for (name, value) in [
+        ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+        ("x-amz-server-side-encryption-customer-key", key),
+        ("x-amz-server-side-encryption-customer-key-md5", &digest),
+    ] {
+        let mut value = HeaderValue::from_str(value).expect("base64 is valid in a header");
+        value.set_sensitive(true);
+        headers.insert(name, value);
+    }
+    ClientOptions::new().with_allow_http(true).with_default_headers(headers)
 }
 
 /// Whether the environment provides keys, a web identity or a container's role.
