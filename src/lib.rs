@@ -74,6 +74,8 @@ pub mod compression;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod config;
 #[cfg(feature = "storage")]
+mod cpus;
+#[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod datadir;
 #[cfg(feature = "server")]

@@ -1,4 +1,4 @@
-//! Detects the memory, address space and CPUs available to this process.
+//! Detects the memory and the address space available to this process.
 //!
 //! These limits determine the `auto` defaults, and produce warnings if the configuration exceeds
 //! them. They are read from `/proc`, `/sys/fs/cgroup` and the process's resource limits.
@@ -7,13 +7,12 @@
 //! is not taken into account.
 
 use std::fs;
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::thread::available_parallelism;
 
 use rustix::process::{Resource, getrlimit};
 
 use super::forms::show_size;
+use crate::cpus;
 use crate::proto::limits::VALUE_BYTES_MAX_DEFAULT;
 use crate::server::MemoryBudget;
 
@@ -37,8 +36,6 @@ pub(super) struct Machine {
     pub(super) memory: Option<Limit>,
     /// The address space limit, if any.
     pub(super) address_space: Option<Limit>,
-    /// Number of CPUs; 0 if unknown.
-    pub(super) cpus: usize,
 }
 
 impl Machine {
@@ -48,9 +45,7 @@ impl Machine {
         let limits = limits.map(|(resource, source)| {
             getrlimit(resource).current.map(|bytes| Limit { bytes, source })
         });
-        let machine =
-            Machine::of(|path| fs::read_to_string(path).ok(), limits.into_iter().flatten());
-        Machine { cpus: available_parallelism().map_or(0, NonZero::get), ..machine }
+        Machine::of(|path| fs::read_to_string(path).ok(), limits.into_iter().flatten())
     }
 
     /// Derives the limits from these system files and process resource limits.
@@ -73,7 +68,7 @@ impl Machine {
         let least = |limits: &mut dyn Iterator<Item = Limit>| limits.min_by_key(|it| it.bytes);
         let addresses = least(&mut limits.chain(commit));
         let memory = least(&mut [memory, group, addresses].into_iter().flatten());
-        Machine { memory, address_space: addresses, cpus: 0 }
+        Machine { memory, address_space: addresses }
     }
 
     /// Applies the `memory_max` setting, which can only lower the available memory.
@@ -116,10 +111,11 @@ impl Machine {
         1 << share.ilog2()
     }
 
-    /// The default number of etcd API threads: half of the CPUs. The other half is left for the
-    /// node's event loop and background threads, which process the resulting requests.
+    /// The default number of etcd API threads: half of the CPUs that the memory justifies. The
+    /// other half is left for the event loop and the threads that process the resulting requests.
     pub(super) fn api_threads(&self) -> usize {
-        (self.cpus / 2).clamp(1, API_THREADS_MAX)
+        let cpus = cpus::within(self.budget(VALUE_BYTES_MAX_DEFAULT).total());
+        (cpus / 2).clamp(1, API_THREADS_MAX)
     }
 
     /// Address space to reserve per arena (a shard's memory region). Without an address space limit
@@ -268,8 +264,7 @@ mod tests {
         let warnings = small.warnings(8 << 30, 64 << 20);
         assert!(warnings[0].contains("available memory is 128MiB (total RAM)"));
         assert!(warnings[1].starts_with("segment is 64MiB"), "{warnings:?}");
-        let threads = [0, 1, 2, 4, 15, 64].map(|cpus| Machine { cpus, ..small }.api_threads());
-        assert_eq!(threads, [1, 1, 1, 2, 7, 8]);
+        assert_eq!(small.api_threads(), 1);
         let unknown = machine(&[], &[]);
         assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 16 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));

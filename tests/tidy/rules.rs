@@ -1,8 +1,15 @@
 //! The source tree's rules as data: allowed imports, restricted APIs, and the line length limit.
 
 /// Files that every module may import from.
-pub(crate) const SHARED: &[&str] =
-    &["lock.rs", "random.rs", "task.rs", "test_size.rs", "text_input.rs", "unix_time.rs"];
+pub(crate) const SHARED: &[&str] = &[
+    "cpus.rs",
+    "lock.rs",
+    "random.rs",
+    "task.rs",
+    "test_size.rs",
+    "text_input.rs",
+    "unix_time.rs",
+];
 
 /// The top-level modules of `src`, from the lowest layer to the highest, each with the modules that
 /// it may import from.
@@ -289,6 +296,11 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
         path: "thread::sleep",
         reason: "sleeping blocks a thread that has other work",
         allowed_in: &["cli", "disk/handle.rs", "store/image/files.rs"],
+    },
+    Restriction {
+        path: "available_parallelism",
+        reason: "threads need memory, so their number must follow the memory budget",
+        allowed_in: &["cpus.rs"],
     },
     Restriction {
         path: "HashMap",

@@ -5,14 +5,12 @@
 //! delays neither another class nor the node's event loop. Work keeps its permit until it returns,
 //! even if the client cancels the request.
 
-use std::num::NonZero;
 use std::sync::Arc;
-use std::thread::available_parallelism;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::server::MemoryBudget;
-use crate::task;
+use crate::{cpus, task};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkClass {
@@ -71,7 +69,7 @@ impl WorkClass {
 
 impl SlowWork {
     pub(crate) fn new(memory: MemoryBudget) -> SlowWork {
-        let cpus = available_parallelism().map_or(1, NonZero::get);
+        let cpus = cpus::within(memory.total());
         let permits = |class: WorkClass| Arc::new(Semaphore::new(class.threads(memory, cpus)));
         SlowWork { permits: WorkClass::ALL.map(permits) }
     }

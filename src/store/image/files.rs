@@ -419,10 +419,10 @@ pub(crate) fn threads_for(bytes: u64) -> usize {
     if bytes < PARALLEL_BYTES_MIN {
         return 1;
     }
-    std::thread::available_parallelism().map_or(1, usize::from)
+    crate::cpus::for_files()
 }
 
-/// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.
+/// Maps `work`, which totals `bytes`, in parallel. Returns the results in order or the first error.
 pub(crate) fn in_parallel<W: Send, T: Send>(
     work: Vec<W>,
     bytes: u64,

@@ -81,6 +81,11 @@ impl Machines {
         self.namespaces.as_ref().expect("the machines are not isolated").enter(number);
     }
 
+    /// Limits the traffic to an isolated machine to a rate such as `1mbit`.
+    pub fn limit_rate(&self, number: usize, rate: &str) {
+        self.namespaces.as_ref().expect("the machines are not isolated").limit_rate(number, rate);
+    }
+
     pub fn machine(&self, number: usize) -> PathBuf {
         let dir = self.dir.path().join(number.to_string());
         fs::create_dir_all(&dir).unwrap();

@@ -20,6 +20,7 @@ pub mod mounts;
 mod namespaces;
 pub mod partition;
 pub mod peer_hello;
+pub mod preload;
 pub mod random_requests;
 pub mod short_lived;
 pub mod states;

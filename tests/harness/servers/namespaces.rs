@@ -47,6 +47,13 @@ impl Namespaces {
         format!("ip netns exec {} ", self.name_of(number))
     }
 
+    /// Limits the traffic into namespace `number` to a rate such as `1mbit`.
+    pub(crate) fn limit_rate(&self, number: usize, rate: &str) {
+        let tbf = format!("root tbf rate {rate} burst 16kb latency 100ms");
+        ip(&format!("netns exec {} tc qdisc replace dev port{number} {tbf}", self.name_of(0)))
+            .unwrap();
+    }
+
     /// Moves the calling thread to namespace `number`.
     pub(crate) fn enter(&self, number: usize) {
         let file = File::open(format!("/run/netns/{}", self.name_of(number))).unwrap();
