@@ -117,7 +117,7 @@ impl Client {
     /// the certificate lacks the `admin` role. [`Error::Unknown`] or [`Error::Timeout`] if the
     /// change may or may not have been applied.
     pub async fn manage(&self, manage: &Manage) -> Result<u64, Error> {
-        let (response, _) = self.send_change(FrameKind::Manage, manage).await?;
+        let response = self.send_change(FrameKind::Manage, manage).await?;
         match response.first {
             Response::Managed(id) => Ok(id),
             _ => Err(unexpected(response.node_id, "a membership change")),
@@ -129,7 +129,7 @@ impl Client {
         &'a self,
         kind: FrameKind,
         change: &'a (impl Serialize + Sync),
-    ) -> Boxed<'a, Result<(NodeResponse, Attempts), Error>> {
+    ) -> Boxed<'a, Result<NodeResponse, Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timeout;
             let encode = |body: &mut Vec<u8>| crate::proto::encode(change, body);
@@ -137,7 +137,7 @@ impl Client {
             let mut attempts = Attempts::default();
             let pending = retry::send_with_retry(&self.inner.routes, &request, &mut attempts);
             match timeout_at(deadline, pending).await {
-                Ok(Ok(response)) => Ok((response, attempts)),
+                Ok(Ok(response)) => Ok(response),
                 Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(attempts.timeout()),
@@ -416,19 +416,6 @@ impl Client {
         let to = member.map_or(Target::Leader, Target::Node);
         let request = AdminRequest::Backup(request);
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
-    }
-
-    /// Disables backups. Returns the ID of the node that has tried to archive the last writes, or
-    /// `None` if an attempt whose response was lost may have done so.
-    ///
-    /// # Errors
-    /// As [`Client::manage`].
-    pub(crate) async fn disable_backups(&self) -> Result<Option<u64>, Error> {
-        let request = AdminRequest::Backup(BackupRequest::Disable);
-        let (response, attempts) = self.send_change(FrameKind::Inspect, &request).await?;
-        let NodeResponse { first, node_id, .. } = response;
-        json_file::<()>(first).ok_or_else(|| unexpected(node_id, "a backup request"))?;
-        Ok(if attempts.unresolved { None } else { Some(node_id) })
     }
 
     /// Has any node measure the load on all members.

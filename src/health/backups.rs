@@ -126,7 +126,7 @@ impl<'a> BackupReports<'a> {
         if status.suspended {
             let text = "Backups are suspended: the schedule belongs to the cluster that this one \
                         was restored from. Enable or disable them";
-            return vec![problem(Name::BackupsSuspended, Severity::Notice, text, Vec::new())];
+            return vec![problem(Name::BackupsSuspended, Severity::Warning, text, Vec::new())];
         }
         let archive = self.archive_finding(&status, accepts_writes);
         let target = archive.is_none().then(|| self.target_finding()).flatten();

@@ -79,11 +79,13 @@ pub enum BackupRequest {
         /// See [`Schedule::retention`].
         retention: Retention,
     },
-    /// Disables the schedule.
+    /// Archives the last writes and disables the schedule, or fails and leaves it enabled.
     Disable,
     /// Starts a full backup on this node. The reply is the value of [`BackupReport::completed`]
     /// at which the backup has succeeded or failed.
     Now,
+    /// Disables the schedule without archiving anything.
+    ForceDisable,
 }
 
 /// Where the backups of a cluster belong.
@@ -98,7 +100,8 @@ pub struct BackupIdentity {
     pub target: Option<String>,
     /// The interval in seconds and the retention of that schedule.
     pub settings: Option<(u64, Retention)>,
-    /// Why this node could not archive the last writes when it last disabled the schedule.
+    /// Why the last writes were not archived. Only set by earlier releases, which disable the
+    /// schedule regardless.
     pub disable_error: Option<String>,
 }
 

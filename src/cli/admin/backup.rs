@@ -17,7 +17,7 @@ use super::health;
 use super::snapshot::{self, SnapshotCommand};
 use crate::backup::{Location, format_time};
 use crate::cli::console::{
-    ClientFlags, Failure, Output, Result, counted, human_bytes, terminal_text,
+    ClientFlags, Failure, Output, Result, counted, eprint_line, human_bytes, terminal_text,
 };
 use crate::client::{Client, Error};
 use crate::config::{BACKUP_INTERVAL, Bounds, count};
@@ -55,7 +55,13 @@ pub(crate) enum BackupCommand {
     /// Read all backups and archived entries in a target, and verify their checksums
     Verify(TargetArgs),
     /// Archive the last writes and stop taking backups; existing backups are kept
+    ///
+    /// If the last writes cannot be archived, the command fails, and backups stay enabled.
     Disable {
+        /// Disable backups even if the last writes cannot be archived. Warning: a restore then
+        /// lacks those writes
+        #[arg(long)]
+        force: bool,
         #[command(flatten, next_help_heading = "Cluster")]
         flags: ClientFlags,
     },
@@ -144,7 +150,9 @@ pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
         BackupCommand::Now { to: Some(to), flags } => target::upload(&to, &flags),
         BackupCommand::Now { to: None, flags } => flags.with_client(false, now),
         BackupCommand::Verify(args) => target::verify(&args),
-        BackupCommand::Disable { flags } => flags.with_client(false, disable),
+        BackupCommand::Disable { force, flags } => {
+            flags.with_client(false, async |client, output| disable(force, client, output).await)
+        }
         BackupCommand::Snapshot(command) => snapshot::run(command),
     }
 }
@@ -170,32 +178,42 @@ async fn current_settings(client: &Client) -> Result<Option<Settings>> {
     Ok(BackupReports::of(&facts).map(|it| (it.schedule.interval_s, it.schedule.retention)))
 }
 
-async fn disable(client: &Client, output: &Output) -> Result {
+async fn disable(is_forced: bool, client: &Client, output: &Output) -> Result {
     let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
     // Do not wait for the target's timeout on a cluster that is unavailable.
     client.current_members().await?;
-    let error = match patient.disable_backups().await? {
-        Some(node) => upload_error(client, node).await,
-        None => Some("a response from the cluster was lost".to_owned()),
+    let missing = match patient.manage_backups::<()>(None, BackupRequest::Disable).await {
+        Ok(()) => {
+            // A node of an earlier release disables backups even if writes are missing.
+            let identity = client.manage_backups::<BackupIdentity>(None, BackupRequest::Identity);
+            let error =
+                identity.await.map_err(|it| Failure::from(it).after_change())?.disable_error;
+            error.map(|why| format!("the last writes may not be archived: {}", sanitize_line(&why)))
+        }
+        Err(Error::Invalid { reason }) if is_forced => {
+            client.manage_backups::<()>(None, BackupRequest::ForceDisable).await?;
+            Some(reason)
+        }
+        Err(Error::Invalid { reason }) => {
+            return Err(Failure::refused(format!(
+                "backups are still enabled, because {reason}. Correct this and repeat the \
+                 command, or add --force to give up those writes"
+            )));
+        }
+        Err(error) => return Err(error.into()),
     };
+
     let text = "backups are disabled; the existing backups are kept";
     output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)?;
-    match error {
-        None => Ok(()),
-        Some(error) => Err(Failure::Partial(format!(
-            "backups are disabled, but the last writes may not be archived: {}; to archive them, \
-             enable backups again and run `quicraft backup now`",
-            terminal_text(error.as_bytes())
-        ))),
+    let Some(missing) = missing else { return Ok(()) };
+    if !is_forced {
+        return Err(Failure::Partial(format!(
+            "backups are disabled, but {missing}; to archive them, enable backups again and run \
+             `quicraft backup now`"
+        )));
     }
-}
-
-/// Why the node that has disabled backups could not archive the last writes. No other node knows.
-async fn upload_error(client: &Client, node: u64) -> Option<String> {
-    match client.manage_backups::<BackupIdentity>(Some(node), BackupRequest::Identity).await {
-        Ok(identity) => identity.disable_error,
-        Err(error) => Some(error.to_string()),
-    }
+    eprint_line(format_args!("warning: {missing}"));
+    Ok(())
 }
 
 async fn enable(

@@ -61,10 +61,10 @@ fn a_full_backup_is_overdue_if_it_fails_or_takes_a_whole_interval() {
 }
 
 #[test]
-fn a_standby_without_access_and_an_inherited_schedule_are_notices() {
+fn a_standby_without_access_is_a_notice_and_an_inherited_schedule_a_warning() {
     let unusable = |id, it: &mut BackupReport| it.target_error = (id == 3).then(String::new);
     assert_eq!(names(unusable), "backup_target_unusable healthy backups");
-    assert_eq!(names(|_, it| it.is_suspended = true), "backups_suspended healthy");
+    assert_eq!(names(|_, it| it.is_suspended = true), "backups_suspended");
 }
 
 #[test]

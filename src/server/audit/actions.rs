@@ -236,6 +236,7 @@ fn of_backup(request: &BackupRequest) -> Action {
             Action::change("backup.enable", target)
         }
         BackupRequest::Disable => Action::change("backup.disable", ""),
+        BackupRequest::ForceDisable => Action::change("backup.disable", "forced"),
         BackupRequest::Now => Action::new(AuditQuota::Backup, "backup.request", ""),
     }
 }

@@ -58,6 +58,7 @@ pub(crate) async fn manage_backups(
             json!(set_schedule(service, caller, schedule).await?)
         }
         BackupRequest::Disable => json!(disable_backups(service, caller, current).await?),
+        BackupRequest::ForceDisable => json!(stop_schedule(service, caller, current).await?),
         BackupRequest::Now => json!(request_backup(service, current)?),
     })
 }
@@ -84,8 +85,8 @@ fn backup_identity(service: &Service, schedule: Option<&Schedule>) -> BackupIden
     };
     let target = schedule.map(|schedule| schedule.destination.target.clone());
     let settings = schedule.map(|schedule| (schedule.interval_s, schedule.retention));
-    let disable_error = service.monitoring.backups.lock().disable_error.clone();
-    BackupIdentity { cluster: service.status().cluster, lineage, target, settings, disable_error }
+    let cluster = service.status().cluster;
+    BackupIdentity { cluster, lineage, target, settings, disable_error: None }
 }
 
 /// Creates this cluster's directory in the target.
@@ -118,25 +119,30 @@ pub(super) async fn prepare(
     Ok(Destination { target, lineage, nonce })
 }
 
-/// Archives the writes that precede the request, and then disables the schedule. In this order, the
-/// WAL is retained for the upload, and a request that is interrupted can be repeated. A target that
-/// no longer exists must not prevent the change, so a failed upload is only reported.
+/// Archives the writes that precede the request, and only then disables the schedule, so that the
+/// WAL is retained for the upload, and a request that fails or is interrupted can be repeated.
 async fn disable_backups(
     service: &Arc<Service>,
     caller: &Caller,
     schedule: Option<Schedule>,
 ) -> Result<(), Refusal> {
+    if let Some(schedule) = schedule.as_ref().filter(|it| it.is_enabled && owns(service, it)) {
+        let archived = complete_archive(&Job::new(Arc::clone(service), schedule.clone())).await;
+        if super::schedule_of(service).as_ref() != Some(schedule) {
+            // The client repeats the request, which then applies to the new schedule.
+            return Err(Refusal::BUSY);
+        }
+        archived.map_err(|why| invalid(format!("the last writes cannot be archived: {why}")))?;
+    }
+    stop_schedule(service, caller, schedule).await
+}
+
+async fn stop_schedule(
+    service: &Service,
+    caller: &Caller,
+    schedule: Option<Schedule>,
+) -> Result<(), Refusal> {
     let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
-    let job = Job::new(Arc::clone(service), schedule.clone());
-    let error = if owns(service, &schedule) { complete_archive(&job).await.err() } else { None };
-    if super::schedule_of(service).is_some_and(|it| it.is_enabled && it != schedule) {
-        // The client repeats the request, which then applies to the new schedule.
-        return Err(Refusal::BUSY);
-    }
-    if let Some(error) = &error {
-        tracing::warn!("disabling backups without archiving the last writes: {error}");
-    }
-    job.update(|state| state.disable_error = error);
     set_schedule(service, caller, Schedule { is_enabled: false, ..schedule }).await
 }
 

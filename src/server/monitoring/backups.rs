@@ -42,8 +42,6 @@ pub(crate) struct BackupState {
     pub(crate) check_error: Option<String>,
     /// Whether this node has attempted a full backup since it last pruned.
     pub(crate) needs_pruning: bool,
-    /// Why the last writes were not archived when this node last disabled the schedule.
-    pub(crate) disable_error: Option<String>,
 }
 
 impl BackupProgress {
@@ -54,10 +52,7 @@ impl BackupProgress {
     /// Discards the progress under the previous schedule.
     pub(crate) fn reset(&self, schedule: Schedule, is_suspended: bool) {
         let known = BackupReport { schedule, is_suspended, ..BackupReport::default() };
-        let mut state = self.lock();
-        let disable_error =
-            if known.schedule.is_enabled { None } else { state.disable_error.take() };
-        *state = BackupState { known, since_ms: clock_ms(), disable_error, ..Default::default() };
+        *self.lock() = BackupState { known, since_ms: clock_ms(), ..Default::default() };
     }
 
     /// The node's report; `None` unless backups are enabled.

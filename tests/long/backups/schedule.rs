@@ -23,6 +23,7 @@ test_native_and_etcd! {
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
+    disabling_fails_while_writes_are_missing_unless_it_is_forced,
     disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
     disabling_reports_a_target_that_is_ahead_of_the_cluster,
@@ -220,6 +221,7 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     assert_eq!(value(&restored, "key").await.unwrap(), b"after the gap");
     restored.client().await.put("key", "restored").await.unwrap();
     restored.until_finding("backups_suspended").await;
+    fails(&restored, &["status", "--check"], 4, "Backups are suspended").await;
     fails(&restored, &["backup", "now"], 4, "backups are not enabled").await;
     assert_eq!(files(&target), before);
     let again = Cluster::builder().mode(mode).configure();
@@ -367,12 +369,33 @@ async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
     cluster.client().await.put("key", "disabled").await.unwrap();
     cluster.backup(&["disable"]).await;
     assert_eq!(latest().await.unwrap(), b"disabled");
+}
+
+async fn disabling_fails_while_writes_are_missing_unless_it_is_forced(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
+    let target = cluster.enable_backups(&[]).await;
+    let unmounted = cluster.path("unmounted");
+    fs::rename(&target, &unmounted).unwrap();
+    cluster.client().await.put("key", "last").await.unwrap();
+    for _ in 0..2 {
+        fails(&cluster, &["backup", "disable"], 4, "backups are still enabled").await;
+        let leader = cluster.leader().await;
+        cluster.kill9(leader);
+        cluster.spawn(leader);
+        cluster.converge().await;
+    }
+
+    fs::rename(&unmounted, &target).unwrap();
+    cluster.backup(&["disable"]).await;
+    let restored = restore_in(mode, &target, &[]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"last");
 
     cluster.backup(&["enable", &target]).await;
-    fs::rename(&target, cluster.path("unmounted")).unwrap();
-    let output = cluster.cli(&["backup", "disable"]);
-    assert_eq!(output.status.code(), Some(7), "{output:?}");
-    assert!(printed(&output).contains("may not be archived"), "{output:?}");
+    fs::rename(&target, &unmounted).unwrap();
+    let output = cluster.cli(&["backup", "disable", "--force"]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(printed(&output).contains("warning: the last writes cannot be archived"), "{output:?}");
+    cluster.until_backups("disabled backups", |status| status["enabled"] == false).await;
 }
 
 async fn disabling_succeeds_only_if_the_last_write_can_be_restored(mode: Bootstrap) {
@@ -388,7 +411,7 @@ async fn disabling_succeeds_only_if_the_last_write_can_be_restored(mode: Bootstr
         earlier.iter().for_each(|path| fs::remove_file(path).unwrap());
         // The uploader may replace the lost objects in time.
         let output = cluster.cli(&["backup", "disable"]);
-        if output.status.code() != Some(7) {
+        if output.status.code() != Some(4) {
             assert!(output.status.success(), "{output:?}");
             let restored = restore_in(mode, &target, &[]).await.unwrap();
             assert_eq!(value(&restored, "key").await.unwrap(), b"last");
@@ -441,7 +464,7 @@ async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap
     cluster.spawn(0);
     cluster.client().await.put("key", "only in the cluster").await.unwrap();
     let output = cluster.cli(&["backup", "disable"]);
-    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert!(printed(&output).contains("old copies"), "{output:?}");
 }
 
