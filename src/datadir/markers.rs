@@ -1,12 +1,11 @@
 //! The markers that keep `--restore` and `--force-new-cluster` from taking effect again when they
-//! are left in the command line of a service, the time at which a restored cluster formed, and the
-//! date of an initial member's first key.
+//! are left in the command line of a service, and the time at which a restored cluster formed.
 
 use std::fs;
 use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
-use super::{FIRST_KEY, FORCED, FORCED_STAGING, FORMED, RESTORED, RESTORING, lock_wal};
+use super::{FORCED, FORCED_STAGING, FORMED, RESTORED, RESTORING, lock_wal};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 
 /// The record of a restore into a directory.
@@ -80,25 +79,8 @@ pub fn mark_formed(node_dir: &Path, time_us: u64) -> disk::Result<()> {
 
 /// The time from [`mark_formed`], unless it is missing or unreadable.
 pub fn formed_us(node_dir: &Path) -> Option<u64> {
-    read_number(&node_dir.join(FORMED))
-}
-
-/// Records the date of the private key with which a node bootstraps a cluster. That key has no
-/// predecessors to revoke.
-///
-/// # Errors
-/// I/O errors.
-pub fn mark_first_key(node_dir: &Path, date_ms: u64) -> disk::Result<()> {
-    files::write(&OsDisk, &node_dir.join(FIRST_KEY), &format!("{date_ms}\n"))
-}
-
-/// The date from [`mark_first_key`], unless it is missing or unreadable.
-pub fn first_key_date_ms(node_dir: &Path) -> Option<u64> {
-    read_number(&node_dir.join(FIRST_KEY))
-}
-
-fn read_number(path: &Path) -> Option<u64> {
-    let bytes = files::read(&ReadDisk::default(), path, TEXT_BYTES_MAX).ok()??;
+    let bytes =
+        files::read(&ReadDisk::default(), &node_dir.join(FORMED), TEXT_BYTES_MAX).ok()??;
     str::from_utf8(&bytes).ok()?.trim_end().parse().ok()
 }
 

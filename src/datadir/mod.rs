@@ -29,8 +29,8 @@ pub use self::etcd::separate_wal::move_wal;
 pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
-    RestoreRecord, abandon_restore, allow_forcing, finish_restore, first_key_date_ms, formed_us,
-    mark_first_key, mark_forced, mark_formed, reserve_for_restore, restore_record, start_restore,
+    RestoreRecord, abandon_restore, allow_forcing, finish_restore, formed_us, mark_forced,
+    mark_formed, reserve_for_restore, restore_record, start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
@@ -120,7 +120,6 @@ const MEMBER_FILE: &str = "etcd-member.toml";
 const OUTDATED: &str = "outdated";
 const RESTORING: &str = "restoring";
 const RESTORED: &str = "restored";
-const FIRST_KEY: &str = "first-key";
 const FORMED: &str = "formed";
 const FORCED: &str = "forced";
 const FORCED_STAGING: &str = "forced.new";

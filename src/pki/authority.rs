@@ -28,7 +28,8 @@ use super::certificate::{
 };
 use super::credentials::check_validity;
 use super::files::{
-    certificates_in, check_private, read, read_certificates, replace_file, replace_file_like,
+    certificates_in, check_private, parse_certificates, read, read_certificates, replace_file,
+    replace_file_like,
 };
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::{
@@ -113,6 +114,14 @@ impl IssueParams {
         }
     }
 
+    /// Parameters for a certificate that an operator issues now, and that is valid for `days`.
+    pub(crate) fn manual(days_valid: u32) -> Result<IssueParams, Error> {
+        match days_valid {
+            1..=AUTHORITY_DAYS => Ok(IssueParams::now(days(days_valid), false)),
+            _ => Err(Error::Days(days_valid)),
+        }
+    }
+
     /// Postdates the certificate if necessary, so that a revocation at this Unix time does not
     /// cover it.
     pub(crate) fn not_revoked_at(self, time_ms: u64) -> IssueParams {
@@ -180,12 +189,23 @@ impl Authority {
     pub(super) fn load_from(dir: &Path, certificate: &str, key: &str) -> Result<Authority, Error> {
         let certificate_path = dir.join(certificate);
         let key_path = dir.join(key);
-        let certificates = read_certificates(&certificate_path, HINT)?;
+        let certificates = read(&certificate_path, HINT)?;
         check_private(
             &key_path,
             "issue certificates on the machine that has the CA's private key",
         )?;
-        let key = parse_key(&read(&key_path, HINT)?)
+        let key = read(&key_path, HINT)?;
+        Authority::parse(dir, (certificate_path, &certificates), (key_path, &key))
+    }
+
+    /// Parses a CA that issues to `dir`, from the paths and contents of its two files.
+    fn parse(
+        dir: &Path,
+        (certificate_path, certificates): (PathBuf, &[u8]),
+        (key_path, key): (PathBuf, &[u8]),
+    ) -> Result<Authority, Error> {
+        let certificates = parse_certificates(&certificate_path, certificates)?;
+        let key = parse_key(key)
             .ok_or_else(|| Error::Pem { path: key_path.clone(), what: "private key" })?;
 
         let at = |problem| Error::Certificate { path: certificate_path.clone(), problem };
@@ -218,7 +238,7 @@ impl Authority {
     /// [`Error`] for an invalid name, host or lifetime, or if the files exist or cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::node(&self.cluster, name);
-        self.issue(&identity, hosts, IssueParams::now(lifetime_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, hosts, IssueParams::manual(how.days)?, how.overwrite)
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a client. Returns the path of the certificate.
@@ -227,7 +247,7 @@ impl Authority {
     /// [`Error`] for an invalid name or lifetime, or if the files exist or cannot be written.
     pub fn issue_client(&self, name: &str, role: Role, how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::client(&self.cluster, name, role);
-        self.issue(&identity, &[], IssueParams::now(lifetime_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, &[], IssueParams::manual(how.days)?, how.overwrite)
     }
 
     /// Issues a certificate and key for a node or client of this cluster.
@@ -266,7 +286,7 @@ impl Authority {
 
     /// Checks that an intermediate CA belongs to a CA in `ca.crt`. After a rotation, a directory
     /// may still contain the old intermediate CA, whose certificates nobody accepts.
-    fn check_trusted(&self) -> Result<(), Error> {
+    pub(crate) fn check_trusted(&self) -> Result<(), Error> {
         let issuer_of = |der: &[u8]| {
             let (_, x509) = X509Certificate::from_der(der).ok()?;
             x509.iter_extensions().find_map(|extension| match extension.parsed_extension() {
@@ -386,18 +406,23 @@ impl Authority {
     /// As [`Authority::load`].
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn load_signer(dir: &Path) -> Result<Authority, Error> {
-        Authority::load_signer_from(dir, SIGNER_CERTIFICATE, SIGNER_KEY)
+        let mut signer = Authority::load_from(dir, SIGNER_CERTIFICATE, SIGNER_KEY)?;
+        signer.chain = String::from_utf8_lossy(&read(&signer.path, HINT)?).into_owned();
+        Ok(signer)
     }
 
-    pub(super) fn load_signer_from(
+    /// Parses an intermediate CA that is not stored in `dir` yet.
+    pub(super) fn parse_signer(
         dir: &Path,
         certificate: &str,
         key: &str,
     ) -> Result<Authority, Error> {
-        let mut signer = Authority::load_from(dir, certificate, key)?;
-        let certificate = read(&dir.join(certificate), HINT)?;
-        signer.chain = String::from_utf8_lossy(&certificate).into_owned();
-        Ok(signer)
+        let signer = Authority::parse(
+            dir,
+            (dir.join(SIGNER_CERTIFICATE), certificate.as_bytes()),
+            (dir.join(SIGNER_KEY), key.as_bytes()),
+        )?;
+        Ok(Authority { chain: certificate.to_owned(), ..signer })
     }
 
     /// Issues a PEM certificate for a public key whose private key is on another machine.
@@ -517,14 +542,6 @@ pub(super) fn issue_error(error: rcgen::Error) -> Error {
 
 pub(super) fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 3600)
-}
-
-/// Validates a lifetime in days and converts it to a `Duration`.
-fn lifetime_of(days_valid: u32) -> Result<Duration, Error> {
-    match days_valid {
-        1..=AUTHORITY_DAYS => Ok(days(days_valid)),
-        _ => Err(Error::Days(days_valid)),
-    }
 }
 
 fn refuse_existing(paths: &[&Path], hint: &'static str) -> Result<(), Error> {

@@ -186,22 +186,26 @@ fn open_error(path: &Path, hint: &str, source: io::Error) -> Error {
     }
 }
 
-/// The file metadata of `ca.crt`, `crl.pem`, `NAME.crt` and `NAME.key`. Comparing stamps
-/// detects changed credentials at the cost of four system calls.
+/// The metadata of some files. Comparing stamps detects a change of their content, owner or mode at
+/// the cost of one system call per file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stamp([Option<FileStamp>; 4]);
+pub struct Stamp(Vec<Option<FileStamp>>);
 
-/// The mtime (seconds and nanoseconds), inode number and size.
-type FileStamp = (i64, i64, u64, u64);
+/// The mtime and the ctime (seconds and nanoseconds), the inode number and the size.
+type FileStamp = ([i64; 4], u64, u64);
 
 impl Stamp {
-    /// Reads the current metadata of the files.
+    /// Reads the current metadata of `ca.crt`, `crl.pem`, `NAME.crt` and `NAME.key`.
     pub fn of(dir: &Path, name: &str) -> Stamp {
         let certificate = format!("{name}.crt");
         let key = format!("{name}.key");
-        Stamp([CA_CERT_FILE, REVOCATION_LISTS, &certificate, &key].map(|file| {
-            let found = fs::metadata(dir.join(file)).ok()?;
-            Some((found.mtime(), found.mtime_nsec(), found.ino(), found.len()))
-        }))
+        Stamp::of_files([CA_CERT_FILE, REVOCATION_LISTS, &certificate, &key].map(|it| dir.join(it)))
+    }
+
+    pub(crate) fn of_files(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Stamp {
+        let stamp = |it: fs::Metadata| {
+            ([it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec()], it.ino(), it.len())
+        };
+        Stamp(paths.into_iter().map(|path| fs::metadata(path).ok().map(stamp)).collect())
     }
 }

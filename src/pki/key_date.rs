@@ -17,8 +17,8 @@ use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 use super::{Credentials, token_digest};
 
 impl Credentials {
-    /// The date of the private key, in Unix milliseconds. A date from a clock that was far ahead is
-    /// ignored, because it would revoke this certificate too.
+    /// The date of the private key, in Unix milliseconds. A date after the certificate's own, as
+    /// earlier releases may have left it, is ignored, because it would revoke this certificate too.
     pub(crate) fn key_date_ms(&self) -> Option<u64> {
         let issued_ms = self.certificate().earliest_issue_ms();
         read(&self.key.cert[0]).filter(|date_ms| *date_ms <= issued_ms)

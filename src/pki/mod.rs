@@ -65,7 +65,7 @@ pub(crate) use self::{
     files::read,
     rotation::{
         Trusted, chains_to, distrust, has_next, id_of, issuing_authorities, newest_signer,
-        next_authority, promote_next, replace_node_keys, serial_bytes, trust, trusted, use_signer,
+        next_authority, promote_next, remove_node_files, serial_bytes, trust, trusted, use_signer,
     },
 };
 #[cfg(feature = "server")]

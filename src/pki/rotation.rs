@@ -9,6 +9,7 @@
 //! 3. [`distrust`]: the old CA is no longer trusted.
 //!
 //! Each step leaves the directory's files consistent, and can be repeated if it is interrupted.
+//! Nodes that share a directory may run a step at the same time.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,9 +22,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::authority::{IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, sync_dir};
 use super::certificate::BACKDATE;
 use super::credentials::check_authority;
-use super::files::{
-    certificates_in, parse_certificates, read, read_certificates, replace_file, replace_file_like,
-};
+use super::files::{certificates_in, parse_certificates, read, read_certificates, replace_file};
 use super::{
     Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Identity, Subject,
     Trust, token_digest,
@@ -31,7 +30,6 @@ use super::{
 use crate::unix_time::unix_ms;
 
 const NEXT: [&str; 2] = ["next.ca.crt", "next.ca.key"];
-const NEXT_SIGNER: [&str; 2] = ["next.signer.ca.crt", "next.signer.ca.key"];
 const HINT: &str = "it should contain the cluster's CA";
 
 /// A trusted CA.
@@ -117,7 +115,8 @@ pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
         return Err(Error::Pem { path: given.into(), what: "CA certificate" });
     };
     check_authority(new, given)?;
-    let known = read_certificates(&path, HINT)?;
+    let old = read(&path, HINT)?;
+    let known = parse_certificates(&path, &old)?;
     if known.contains(new) {
         return Ok(());
     }
@@ -125,7 +124,6 @@ pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
         let left_out = String::new();
         return Err(Error::Foreign { path: given.into(), authority: path, left_out });
     }
-    let old = read(&path, HINT)?;
     let old = String::from_utf8_lossy(&old);
     let both = format!("{}\n{}\n", old.trim_end(), authority.trim());
     replace_file(&path, 0o644, both.as_bytes())?;
@@ -170,31 +168,23 @@ pub(crate) fn use_signer(
     key: &str,
     lifetime: Duration,
 ) -> Result<(), Error> {
-    let [next, next_key] = NEXT_SIGNER;
-    replace_file_like(
-        &dir.join(next),
-        &dir.join(SIGNER_CERTIFICATE),
-        0o644,
-        certificate.as_bytes(),
-    )?;
-    replace_file_like(&dir.join(next_key), &dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
-    let signer = Authority::load_signer_from(dir, next, next_key)?;
+    let signer = Authority::parse_signer(dir, certificate, key)?;
     check_clock(name, &signer)?;
     let old = Credentials::load(dir, name)?;
     let terms = IssueParams::now(lifetime, true);
     // This certificate only shows that the node trusts the intermediate CA. It is never stored.
     let trial = signer.certify(old.identity(), &[], &old.public_key(), terms)?;
     let authorities = read(&dir.join(CA_CERT_FILE), HINT)?;
-    let key = read(&dir.join(format!("{name}.key")), HINT)?;
-    Credentials::from_pem(authorities, trial, key)?;
-    for (from, to) in [(next, SIGNER_CERTIFICATE), (next_key, SIGNER_KEY)] {
-        fs::rename(dir.join(from), dir.join(to)).map_err(Error::io("replace", &dir.join(to)))?;
-    }
+    let own_key = read(&dir.join(format!("{name}.key")), HINT)?;
+    Credentials::from_pem(authorities, trial, own_key)?;
+
+    replace_file(&dir.join(SIGNER_CERTIFICATE), 0o644, certificate.as_bytes())?;
+    replace_file(&dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
     signer.renew_with(name, terms, true).map(drop)
 }
 
 /// Fails if this machine's clock is so far ahead of the operator's that no peer would accept the
-/// new certificate. Its key's date would also revoke every certificate from a corrected clock.
+/// new certificate.
 fn check_clock(name: &str, signer: &Authority) -> Result<(), Error> {
     let ahead = Certificate::parse(&signer.certificate)?.issued_at().elapsed().unwrap_or_default();
     if ahead < BACKDATE {
@@ -207,25 +197,37 @@ fn check_clock(name: &str, signer: &Authority) -> Result<(), Error> {
     )))
 }
 
-/// Replaces the operator's copies of node keys among the certificate `files` in `dir`, unless the
-/// newest CA has issued them, so that no later renewal certifies a key from before the rotation.
+/// Removes the operator's copies of node certificates among `files`, with their keys, so that no
+/// later renewal certifies a key that the node has replaced. Returns the names of those nodes.
 ///
 /// # Errors
-/// [`Error`] if the root CA's key is not in the directory, or if the files cannot be written.
-pub(crate) fn replace_node_keys(dir: &Path, files: &[PathBuf]) -> Result<(), Error> {
+/// [`Error`] if the root CA's key is not in the directory, or if a file cannot be removed.
+pub(crate) fn remove_node_files(dir: &Path, files: &[PathBuf]) -> Result<Vec<String>, Error> {
     let authority = newest_root(dir)?;
+    let mut removed = Vec::new();
     for file in files {
         // The directory may also hold the files of an external CA.
         let Ok(chain) = read_certificates(file, HINT) else { continue };
         let Ok(certificate) = Certificate::parse(&chain[0]) else { continue };
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        if certificate.identity() == Ok(&Identity::node(authority.cluster(), &name))
-            && !chains_to(&authority.certificate, &chain)
-        {
-            authority.renew(&name, certificate.lifetime_days(), true)?;
+        let is_node = certificate.identity() == Ok(&Identity::node(authority.cluster(), &name));
+        // A node may share the directory with the operator.
+        let is_in_use = certificate.is_auto_renewed() && chains_to(&authority.certificate, &chain);
+        if !is_node || is_in_use {
+            continue;
         }
+
+        // The certificate is removed last, so that a repeated call finds the node again.
+        for ending in ["key", "key.old", "crt.old", "crt"] {
+            let path = dir.join(format!("{name}.{ending}"));
+            if path.symlink_metadata().is_ok() {
+                fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+            }
+        }
+        removed.push(name.into_owned());
     }
-    Ok(())
+    sync_dir(dir)?;
+    Ok(removed)
 }
 
 /// Returns the ID and certificate of the new CA in the operator's directory, creating the CA if

@@ -40,9 +40,6 @@ pub fn bootstrap(settings: &Settings) -> Result {
 /// Performs [`Action::Bootstrap`].
 pub(super) fn create_member(settings: &Settings) -> Result {
     node::init(&server::load_options(settings)?, Bootstrap::of(initial_members(settings)))?;
-    if let Some(date_ms) = server::load_credentials(settings)?.key_date_ms() {
-        datadir::mark_first_key(&settings.data, date_ms)?;
-    }
     Ok(())
 }
 

@@ -218,13 +218,36 @@ pub(crate) fn the_workstations_files_replace_a_node_after_a_removal_and_after_a_
     let mut site = Deployment::bootstrap();
     for script in [
         "quicraft member remove n3; quicraft member add n3 --peer 10.0.0.3:7101",
-        "quicraft ca add; quicraft ca use --now; quicraft cert renew; quicraft ca drop --now",
+        "quicraft ca add; quicraft ca use --now; quicraft cert renew; quicraft ca drop --now; \
+         test ! -e certs/n3.key; quicraft cert node n3 --host 10.0.0.3",
     ] {
         site.ok(WORKSTATION, script);
         drop(site.nodes.pop());
         fs::remove_dir_all(site.dir(3)).unwrap();
         site.rejoin_third_with_copies();
     }
+}
+
+pub(crate) fn new_keys_repair_nodes_that_reject_each_other_after_a_rollback() {
+    let mut site = Deployment::bootstrap();
+    let deploy =
+        "for i in 1 2 3; do scp certs/n$i.crt certs/n$i.key 10.0.0.$i:quicraft/certs; done";
+    let replace_keys = format!("quicraft cert renew --all --new-key; {deploy}");
+    site.ok(WORKSTATION, &format!("cp -r certs old; {replace_keys}"));
+    for number in NODES {
+        let with_old_key = format!("! quicraft member list --certs old --name n{number}");
+        site.until(WORKSTATION, &with_old_key, |it| it.contains("revoked"));
+    }
+    site.ok(WORKSTATION, &format!("cp old/n?.* certs; {deploy}"));
+
+    site.nodes.clear();
+    NODES.into_iter().for_each(|number| site.start(number, "quicraft node"));
+    for number in NODES {
+        run_until(&site.dir(number), "cat log", |log| log.contains("other nodes reject this node"));
+    }
+    site.fails(WORKSTATION, "quicraft status --check", "recover.md#nodes-reject-each-other");
+    site.ok(WORKSTATION, &replace_keys);
+    site.until_healthy();
 }
 
 pub(crate) fn an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key() {
@@ -237,7 +260,7 @@ pub(crate) fn an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key(
     let install_old_key = "scp old/n3.crt old/n3.key 10.0.0.3:quicraft/certs";
     site.ok(WORKSTATION, install_old_key);
     run_until(&site.dir(3), "cat log", |log| log.contains("the cluster has revoked this n3.crt"));
-    site.until_healthy();
+    site.until(WORKSTATION, "! quicraft status --check", |it| it.contains("n3 has unusable files"));
 
     drop(site.nodes.pop());
     site.ok(WORKSTATION, &format!("quicraft cert renew n3 --certs old; {install_old_key}"));

@@ -1,5 +1,5 @@
-//! Machines as the manual describes them, with a network namespace each and a user other than root.
-//! `ssh` and `scp` are scripts that access the machines' home directories.
+//! Machines as the manual describes them, with a network namespace and a clock each, and a user
+//! other than root. `ssh` and `scp` are scripts that access the machines' home directories.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use harness::binary;
 use harness::documents::{run, run_until};
 use harness::machines::{Machines, Node};
+use harness::preload::Clock;
 
 /// The last machine. All other machines can run a node, in their directory `quicraft`.
 pub(crate) const WORKSTATION: usize = 9;
@@ -19,6 +20,7 @@ exec cp "${@:1:$#-1}" "../${host##*.}/${to#*:}"
 
 pub(crate) struct Site {
     pub(crate) machines: Machines,
+    clocks: Vec<Clock>,
 }
 
 impl Site {
@@ -28,13 +30,14 @@ impl Site {
         let bin = machines.machine(0);
         fs::write(bin.join("ssh"), SSH).unwrap();
         fs::write(bin.join("scp"), SCP).unwrap();
+        let clocks = (1..=WORKSTATION).map(|it| Clock::create(&bin, &it.to_string())).collect();
         let setup = format!(
             "cp '{}' quicraft && chmod 755 * && cd .. && mkdir $(seq {WORKSTATION}) && \
              chown -R {USER} .",
             binary()
         );
         assert!(run(&bin, &setup).0);
-        let site = Site { machines };
+        let site = Site { machines, clocks };
         assert_eq!(site.ok(WORKSTATION, "id -u").trim(), USER.to_string());
         site
     }
@@ -43,11 +46,16 @@ impl Site {
         self.machines.machine(number).join(if number == WORKSTATION { "" } else { "quicraft" })
     }
 
+    pub(crate) fn clock(&self, number: usize) -> &Clock {
+        &self.clocks[number - 1]
+    }
+
     fn as_user(&self, number: usize, script: &str) -> String {
         format!(
             "exec {}setpriv --reuid {USER} --regid {USER} --clear-groups \
-             env PATH={}:/usr/bin:/bin sh -ec '{}'",
+             env {} PATH={}:/usr/bin:/bin sh -ec '{}'",
             self.machines.exec_prefix(number),
+            self.clock(number).variables(),
             self.machines.machine(0).display(),
             script.replace('\'', r"'\''")
         )

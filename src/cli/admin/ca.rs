@@ -98,10 +98,26 @@ fn adopt_next_ca(certs: &Path, members: &Members) -> Result {
         ));
     }
     if members.iter().all(|(_, state)| state.replaces_key) {
-        eprint_line("Each node has replaced its private key.");
+        eprint_line(
+            "Each node has replaced its private key. Stop any deployment tool from writing to the \
+             nodes' certificate directories, because its copies are now revoked.",
+        );
     }
-    pki::replace_node_keys(certs, &files)?;
+    let removed = pki::remove_node_files(certs, &files)?;
+    if !removed.is_empty() {
+        eprint_line(format_args!(
+            "Removed the outdated certificates and keys of {} from {}.",
+            removed.join(", "),
+            certs.display()
+        ));
+    }
     Ok(pki::promote_next(certs)?)
+}
+
+/// Whether a member's intermediate CA predates its CA, as after files were put back.
+fn has_outdated_signer(state: &Authorities) -> bool {
+    let created = state.signs_since_s.zip(find(state, &state.own));
+    created.is_some_and(|(signer_s, own)| signer_s < own.made_s)
 }
 
 /// The state needed to run one step of a CA rotation.
@@ -213,8 +229,10 @@ impl Rotation<'_> {
     async fn use_next(&self, skip_wait: bool) -> Result<String> {
         let Rotation { ref members, certs, .. } = *self;
         let (id, [certificate, key]) = pki::newest_signer(certs)?;
-        let is_done = members.iter().all(|(_, state)| state.own == id);
-        if is_done && !pki::has_next(certs) {
+        let is_in_use = members.iter().all(|(_, state)| state.own == id);
+        let is_done = is_in_use && !members.iter().any(|(_, state)| has_outdated_signer(state));
+        let is_rotating = !is_in_use || pki::has_next(certs);
+        if is_done && !is_rotating {
             return Err(Failure::refused(format!(
                 "all nodes already use CA {id}: run `quicraft ca add` to create a new one"
             )));
@@ -232,7 +250,7 @@ impl Rotation<'_> {
                      the newest CA was created"
                 )));
             }
-            if !is_done {
+            if !is_in_use {
                 check_renewal_period(next.made_s, state.life_s, skip_wait, &at_risk)?;
             }
         }
@@ -249,6 +267,9 @@ impl Rotation<'_> {
         }
         self.renew().await?;
         adopt_next_ca(certs, members)?;
+        if !is_rotating {
+            return Ok(format!("all nodes now have an intermediate CA of CA {id}"));
+        }
         eprint_line(
             "Each node now holds an intermediate CA key that can issue certificates: \
              certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \

@@ -5,28 +5,31 @@
 
 mod reload;
 mod renew;
+mod revocations;
 mod revoke;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
+use std::{env, fs, io};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use self::revocations::ClusterRevocations;
 use super::role::{RoleFlag, permissions, role_parser};
 use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
+use crate::client::Client;
 use crate::config::{count, unexpanded_prefix};
 use crate::pki::{
     self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, Certificate, Error, Identity, IdentityKind,
-    Issue, LEAF_DAYS_DEFAULT, Role, Subject,
+    Issue, IssueParams, LEAF_DAYS_DEFAULT, Role, Subject,
 };
 use crate::text::counted;
 
@@ -42,7 +45,7 @@ pub(crate) enum CertCommand {
     /// which is also used whenever it is present and NAME is given without --watch.
     ///
     /// A revoked certificate stays revoked, unless NAME is a node or is renewed with --new-key.
-    /// With --all or --watch, it always stays revoked.
+    /// With --all or --watch, it always stays revoked, unless --new-key gives a member a new key.
     ///
     /// With --watch, the command runs as a sidecar for a program that reads the files, such as an
     /// etcd client. It retries during outages, and exits if the certificate is revoked or expires.
@@ -212,7 +215,7 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             });
         }
         FileCommand::Node { name, hosts, issue, dir: Dir { dir } } => {
-            let path = Authority::load(&dir)?.issue_node(&name, &hosts, issue.into())?;
+            let path = issue_node(&dir, &name, &hosts, issue)?;
             let advice = format!("Copy ca.crt, {name}.crt and {name}.key to the node.");
             (path, advice, issue.days)
         }
@@ -233,6 +236,21 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
     };
     let advice = [advice].into_iter().chain(short_validity_warning(&path, days)).collect();
     Ok(CertOutput { result: path.display().to_string(), advice, ..CertOutput::default() })
+}
+
+/// Issues a node's certificate. A replacement is dated after the revocation of its predecessors.
+fn issue_node(dir: &Path, name: &str, hosts: &[String], issue: IssueArgs) -> Result<PathBuf> {
+    let authority = Authority::load(dir)?;
+    let identity = Identity::node(authority.cluster(), name);
+    let mut terms = IssueParams::manual(issue.days)?;
+    if issue.overwrite {
+        let listed = env::var("QUICRAFT_ENDPOINTS").unwrap_or_default();
+        let endpoints: Vec<String> = listed.split_terminator(',').map(str::to_owned).collect();
+        let builder = Client::builder().directory(dir);
+        let revocations = ClusterRevocations::fetch_if_reachable(builder, dir, &endpoints);
+        terms = revocations.date_after(&identity.owner(), terms);
+    }
+    Ok(authority.issue(&identity, hosts, terms, issue.overwrite)?)
 }
 
 /// Returns a warning if a new certificate is valid for fewer than `days` days because its CA

@@ -3,9 +3,10 @@
 //! # Invariants
 //!
 //! - A routine renewal is covered by exactly the revocations that cover its predecessor.
-//! - A node's new key is [dated](key_date) after the certificate that it replaces, even if the
-//!   clocks of the two issuers differ. If the operator copies it to a running node, this holds once
-//!   the new certificate has arrived.
+//! - The dates of a node's certificates never decrease, whatever the clocks of their issuers show.
+//!   A renewal is never dated before its key, and a new key is [dated](key_date) after the
+//!   certificate that it replaces. If the operator copies a new key to a running node, this holds
+//!   once the new certificate has arrived.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -14,8 +15,8 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{
-    AUTHORITY_DAYS, Authority, IssueParams, back_up, check_leaf_name, days, holds_key, lifetime_of,
-    new_key, parse_key, sync_dir,
+    AUTHORITY_DAYS, Authority, IssueParams, back_up, check_leaf_name, days, holds_key, new_key,
+    parse_key, sync_dir,
 };
 use crate::pki::files::{read, read_certificates, replace_file};
 use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date};
@@ -33,7 +34,7 @@ impl Authority {
     /// # Errors
     /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
-        self.renew_with(name, IssueParams::now(lifetime_of(days)?, false), with_new_key)
+        self.renew_with(name, IssueParams::manual(days)?, with_new_key)
     }
 
     /// Like [`Authority::renew`], but every revocation of the old certificate covers the new one.
@@ -47,7 +48,7 @@ impl Authority {
         // A node's new key must follow its predecessor, and `renew_own` needs a date between them.
         let later_ms = if with_new_key && is_node(&old) { 2 } else { 0 };
         let enrolled_ms = Some(old.earliest_issue_ms() + later_ms);
-        let terms = IssueParams { enrolled_ms, ..IssueParams::now(lifetime_of(days)?, false) };
+        let terms = IssueParams { enrolled_ms, ..IssueParams::manual(days)? };
         self.renew_with(name, terms, with_new_key)
     }
 
@@ -68,7 +69,7 @@ impl Authority {
         let is_mismatched = parse_key(&pem).is_some_and(|key| !holds_key(&der, &key));
         let mut terms = IssueParams::now(lifetime, true);
         if is_mismatched && let Some(in_use) = in_use {
-            let before_ms = credible_issue_ms(&on_disk).saturating_sub(1);
+            let before_ms = on_disk.earliest_issue_ms().saturating_sub(1);
             let date_ms = before_ms.max(in_use.earliest_issue_ms());
             terms = IssueParams { enrolled_ms: Some(date_ms), ..terms.not_revoked_at(date_ms) };
         }
@@ -113,7 +114,7 @@ impl Authority {
             replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
             certificate
         } else {
-            let terms = IssueParams { key_date_ms: key_date::read(&der), ..terms.renewing(&old) };
+            let terms = terms.renewing(&old, key_date::read(&der));
             let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
             let certificate = self.certify(identity, hosts, x509.public_key().raw, terms)?;
             back_up(&path, 0o644)?;
@@ -152,32 +153,29 @@ impl Certificate {
 
 impl IssueParams {
     /// The parameters of a certificate for the same key as `old`.
-    fn renewing(self, old: &Certificate) -> IssueParams {
-        let enrolled_ms = if self.renews {
-            old.enrolled_ms()
-        } else if is_node(old) {
-            self.enrolled_ms
-        } else {
-            Some(old.earliest_issue_ms())
-        };
-        IssueParams { enrolled_ms, ..self.not_revoked_at(credible_issue_ms(old)) }
+    fn renewing(self, old: &Certificate, key_date_ms: Option<u64>) -> IssueParams {
+        let old_ms = old.earliest_issue_ms();
+        if !is_node(old) {
+            // A date from a clock that was far ahead would let the client escape a revocation.
+            let is_credible = old.not_before <= SystemTime::now();
+            let terms = if is_credible { self.not_revoked_at(old_ms) } else { self };
+            return IssueParams { enrolled_ms: (!self.renews).then_some(old_ms), ..terms };
+        }
+        let enrolled_ms = if self.renews { old.enrolled_ms() } else { self.enrolled_ms };
+        // A certificate from an earlier release may be dated before its key.
+        let terms = self.not_revoked_at(old_ms.max(key_date_ms.unwrap_or(0)));
+        IssueParams { enrolled_ms, key_date_ms, ..terms }
     }
 
     /// The parameters of a node certificate whose key retires the key of `old`.
     pub(super) fn replacing_key_of(self, old: &Certificate) -> IssueParams {
-        let date_ms = unix_ms(SystemTime::now()).max(credible_issue_ms(old) + 1);
+        let date_ms = unix_ms(SystemTime::now()).max(old.earliest_issue_ms() + 1);
         self.not_revoked_at(date_ms).with_key_date()
     }
 }
 
 fn is_node(certificate: &Certificate) -> bool {
     certificate.owner().is_some_and(|owner| owner.is_node)
-}
-
-/// The earliest issue time of a certificate, or 0 if its issuer's clock was so far ahead that
-/// nobody accepts it yet.
-fn credible_issue_ms(certificate: &Certificate) -> u64 {
-    if certificate.not_before <= SystemTime::now() { certificate.earliest_issue_ms() } else { 0 }
 }
 
 #[cfg(test)]
@@ -223,6 +221,26 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_still_orders_its_successors() {
+        for with_new_key in [false, true] {
+            let (dir, authority) = issued_at(SystemTime::now() + 5 * HOUR);
+            let (der, mut old) = authority.read_leaf("n1").unwrap();
+            old.not_before += 5 * HOUR;
+            let terms = IssueParams::now(HOUR, true);
+            let terms = if with_new_key {
+                terms.replacing_key_of(&old)
+            } else {
+                terms.renewing(&old, key_date::read(&der))
+            };
+            let key = parse_key(&fs::read(dir.path().join("n1.key")).unwrap()).unwrap();
+            let pem = authority.sign(old.identity().unwrap(), &[], terms, &key).unwrap();
+            fs::write(dir.path().join("n1.crt"), pem).unwrap();
+            let date_ms = Credentials::load(dir.path(), "n1").unwrap().key_date_ms();
+            assert_eq!(date_ms, Some(old.earliest_issue_ms() + u64::from(with_new_key)));
         }
     }
 

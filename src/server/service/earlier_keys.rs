@@ -40,15 +40,14 @@ pub(crate) async fn run(service: Arc<Service>) {
 }
 
 impl Service {
-    /// The date of this node's key, if it may have predecessors that are not revoked yet.
+    /// The date of this node's key, unless its predecessors are already revoked.
     pub(crate) fn unrecorded_key_date_ms(&self) -> Option<u64> {
         let credentials = self.credentials();
         let date_ms = credentials.key_date_ms()?;
         let owner = credentials.identity().owner();
         let known = revocation_of(&self.metadata()?.enrollment.revocations, &owner);
         let is_recorded = known.is_some_and(|it| it.before_ms >= date_ms);
-        let is_first = self.enrollment.first_key_date_ms == Some(date_ms);
-        (!is_recorded && !is_first).then_some(date_ms)
+        (!is_recorded).then_some(date_ms)
     }
 }
 

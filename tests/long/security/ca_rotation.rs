@@ -12,6 +12,7 @@ use std::time::Duration;
 use harness::WAIT_TIMEOUT;
 use harness::documents::{run, run_until};
 use harness::machines::{Machines, Node, voters};
+use harness::supervisor::Supervisor;
 use quicraft::client::{Client, Options};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
@@ -261,3 +262,18 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
 }
 
 const PAUSE: Duration = Duration::from_millis(50);
+
+#[test]
+fn the_nodes_of_a_local_cluster_rotate_the_ca_in_their_shared_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Supervisor::start(dir.path());
+    cluster.wait_until_complete();
+    let rotate = "quicraft ca add && quicraft ca use --now && quicraft cert renew && \
+                  quicraft ca drop --now";
+    for _ in 0..3 {
+        run_until(dir.path(), "quicraft status --check", |_| true);
+        let (succeeded, output) = run(dir.path(), rotate);
+        assert!(succeeded, "{output}");
+    }
+    run_until(dir.path(), "quicraft status --check", |_| true);
+}

@@ -1,8 +1,8 @@
 //! Health findings for expiring certificates and for clock skew.
 
-use std::process::Command;
 use std::time::Duration;
 
+use harness::preload::Clock;
 use harness::short_lived::shorten;
 use harness::states::deployment::Deployment;
 use harness::states::expected::{HEALTHY, State};
@@ -52,21 +52,12 @@ fn renew_as_suggested(deployment: &Deployment, finding: &Finding) {
     deployment.printed_by(extend.expect(&printed));
 }
 
-/// C source of an `LD_PRELOAD` library that sets the wall clock of a process one hour ahead.
-const CLOCK: &str = "#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <time.h>\n\
-    int clock_gettime(clockid_t c, struct timespec *t) {\n\
-    int r = ((int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, \"clock_gettime\"))(c, t);\n\
-    if (c == CLOCK_REALTIME) t->tv_sec += 3600;\n  return r;\n}\n";
-
 async fn a_clock_is_wrong(bootstrap: Bootstrap) {
     let mut deployment = Cluster::builder().size(3).mode(bootstrap).prepare_deployment(0).await;
-    let [source, library] = ["clock.c", "clock.so"].map(|name| deployment.cluster.path(name));
-    std::fs::write(&source, CLOCK).unwrap();
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-    assert!(compiler.status().unwrap().success());
+    let clock = Clock::create(&deployment.cluster.path(""), "n3");
+    clock.set(3600);
     (0..2).for_each(|i| deployment.start_node(i));
-    deployment.start_node_with(2, &format!("env LD_PRELOAD={} quicraft node", library.display()));
+    deployment.start_node_with(2, &format!("env {} quicraft node", clock.variables()));
     deployment.make_n1_leader().await;
     let skewed =
         ["clock_wrong: n3's clock is … s ahead: synchronize it with NTP", HEALTHY.findings[0]];

@@ -25,6 +25,9 @@ pub(super) struct Cluster {
     pub(super) retired_clients: Vec<KeyCopy>,
     /// The state in the workstation's `cluster.snap`.
     pub(super) backup: Option<Backup>,
+    /// The offset of a correct clock from the real time, in seconds. It stays negative, so that
+    /// this process, which has the real time, accepts the certificates of every machine.
+    pub(super) time_s: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +74,9 @@ impl Cluster {
             retired_nodes: Vec::new(),
             retired_clients: Vec::new(),
             backup: None,
+            time_s: -30 * 24 * 3600,
         };
+        cluster.set_clocks(0);
         cluster.site.machines.enter(WORKSTATION);
         (1..WORKSTATION).for_each(|machine| cluster.erase(machine));
         if cluster.has_tokens() {
@@ -106,6 +111,15 @@ impl Cluster {
             let join = self.admin("quicraft token node 2>/dev/null");
             self.start(machine, &format!("{} --name n{machine}", join.trim()));
         }
+    }
+
+    /// Sets the clocks of all machines this many seconds ahead of the correct time.
+    pub(super) fn set_clocks(&self, ahead_s: i64) {
+        (1..=WORKSTATION).for_each(|machine| self.set_clock(machine, ahead_s));
+    }
+
+    pub(super) fn set_clock(&self, machine: usize, ahead_s: i64) {
+        self.site.clock(machine).set(self.time_s + ahead_s);
     }
 
     /// Gives the client `app` a new key.
@@ -145,6 +159,12 @@ impl Cluster {
 
     pub(super) fn key_on(&self, machine: usize, name: &str) -> Option<KeyCopy> {
         KeyCopy::read(&self.site.dir(machine).join("certs"), name)
+    }
+
+    /// The members whose files are also on the workstation. The others renew themselves.
+    pub(super) fn members_with_copies(&self) -> Vec<Member> {
+        let has_copy = |member: &&Member| self.key_on(WORKSTATION, &member.name).is_some();
+        self.members.iter().filter(has_copy).cloned().collect()
     }
 
     /// Expects the member's current key to be refused after this procedure.

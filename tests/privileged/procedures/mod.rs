@@ -1,5 +1,5 @@
-//! Runs the manual's ten procedures in sequences that contain every ordered pair of them, with
-//! configuration files and with join tokens, and checks the cluster after each procedure.
+//! Runs the manual's ten procedures and two mistakes in sequences that contain every ordered pair,
+//! with configuration files and with join tokens, and checks the cluster after each step.
 //!
 //! `PROCEDURE_SEED` selects other sequences and variants. `PROCEDURES="grow restore"` runs only
 //! that sequence. A failure prints both variables for a replay.
@@ -7,6 +7,7 @@
 mod checks;
 mod cluster;
 mod keys;
+mod mistakes;
 mod plan;
 mod steps;
 

@@ -16,12 +16,17 @@ pub(super) enum Procedure {
     Revoke,
     Restore,
     Force,
+    Redeploy,
+    Clocks,
 }
 
 impl Procedure {
-    const ALL: [Procedure; 10] = {
+    const ALL: [Procedure; 12] = {
         use Procedure::*;
-        [Grow, Shrink, Replace, Retire, Move, Renew, Rotate, Revoke, Restore, Force]
+        [
+            Grow, Shrink, Replace, Retire, Move, Renew, Rotate, Revoke, Restore, Force, Redeploy,
+            Clocks,
+        ]
     };
 
     pub(super) fn name(self) -> String {
@@ -39,7 +44,9 @@ impl Procedure {
             Procedure::Grow => (size < MEMBERS_MAX).then_some(size + 1),
             Procedure::Shrink => (size > 2).then_some(size - 1),
             // These need a quorum while one member is down.
-            Procedure::Replace | Procedure::Retire => (size > 2).then_some(size),
+            Procedure::Replace | Procedure::Retire | Procedure::Clocks => {
+                (size > 2).then_some(size)
+            }
             _ => Some(size),
         }
     }

@@ -7,6 +7,7 @@ use std::mem::take;
 use harness::documents::section;
 
 use super::cluster::{APPLICATION, Backup, Cluster, Member, keep_ca_files};
+use super::mistakes;
 use super::plan::{MEMBERS_MAX, Procedure};
 use crate::site::WORKSTATION;
 
@@ -33,6 +34,8 @@ pub(super) fn run(cluster: &mut Cluster, procedure: Procedure) {
         }
         Procedure::Restore => restore(cluster),
         Procedure::Force => force(cluster),
+        Procedure::Redeploy => mistakes::repeat_the_deployment(cluster),
+        Procedure::Clocks => mistakes::set_wrong_clocks(cluster),
     }
 }
 
@@ -98,7 +101,7 @@ fn remove(cluster: &mut Cluster, member: &Member, heading: &str) {
 }
 
 /// Kills a member, which `status --check` must report while the cluster stays available.
-fn lose_member(cluster: &mut Cluster) -> Member {
+pub(super) fn lose_member(cluster: &mut Cluster) -> Member {
     let member = cluster.any_member();
     cluster.nodes.remove(&member.machine);
     cluster.site.until(WORKSTATION, "quicraft scan --limit 1", |_| true);
@@ -112,9 +115,13 @@ fn replace(cluster: &mut Cluster) {
         cluster.site.ok(member.machine, "rm -r data");
         return join(cluster, &member, "Replace a node");
     }
-    cluster.expect_retired(&member);
+    replace_machine(cluster, &member);
+}
+
+pub(super) fn replace_machine(cluster: &mut Cluster, member: &Member) {
+    cluster.expect_retired(member);
     cluster.erase(member.machine);
-    join_with_new_key(cluster, &member, "Replace a node");
+    join_with_new_key(cluster, member, "Replace a node");
 }
 
 fn retire(cluster: &mut Cluster) {
@@ -147,14 +154,14 @@ fn change_address(cluster: &mut Cluster) {
     cluster.members.iter_mut().find(|it| **it == old).unwrap().machine = machine;
 }
 
-/// Expands the manual's loops over three machines for the current members.
-fn for_members(cluster: &Cluster, script: &str) -> String {
+/// Expands the manual's loops over three machines for these members.
+pub(super) fn for_members(members: &[Member], script: &str) -> String {
     let expand = |line: &str| {
         let Some(body) = line.strip_prefix("for i in 1 2 3; do ") else {
             return format!("{line}\n");
         };
         let example = body.replace("; done", "\n").replace("$i", "4");
-        cluster.members.iter().map(|member| member.substitute(&example)).collect()
+        members.iter().map(|member| member.substitute(&example)).collect()
     };
     script.lines().map(expand).collect()
 }
@@ -166,7 +173,7 @@ fn renew(cluster: &mut Cluster) {
         let sidecar = manual.block("--watch");
         cluster.site.ok(APPLICATION, sidecar.split_once(" --watch").unwrap().0);
     } else {
-        cluster.admin(&for_members(cluster, &manual.block("--all")));
+        cluster.admin(&for_members(&cluster.members_with_copies(), &manual.block("--all")));
         cluster.copy_to_application("certs/app.crt");
     }
     assert_ne!(cluster.key_on(APPLICATION, "app").unwrap().certificate, old.certificate);
@@ -175,12 +182,12 @@ fn renew(cluster: &mut Cluster) {
     restart(cluster, machine);
 }
 
-fn restart(cluster: &mut Cluster, machine: usize) {
+pub(super) fn restart(cluster: &mut Cluster, machine: usize) {
     cluster.nodes.remove(&machine).unwrap().stop();
     cluster.start(machine, "quicraft node");
 }
 
-fn rotate(cluster: &mut Cluster) {
+pub(super) fn rotate(cluster: &mut Cluster) {
     let manual = section("security.md", "Rotating the CA");
     cluster.members.clone().iter().for_each(|member| cluster.expect_retired(member));
     cluster.retired_clients.push(cluster.key_on(APPLICATION, "app").unwrap());
@@ -245,7 +252,7 @@ fn restore_existing_nodes(cluster: &mut Cluster) {
     let voters = cluster.backup.as_ref().unwrap().members.clone();
     let members = std::mem::replace(&mut cluster.members, voters);
     let machines: Vec<usize> = cluster.members.iter().map(|it| it.machine).collect();
-    cluster.admin(&for_members(cluster, &manual.block("scp")));
+    cluster.admin(&for_members(&cluster.members, &manual.block("scp")));
     check_restore_with_local_lists(cluster);
     for &machine in &machines {
         cluster.site.ok(machine, &manual.block("snapshot restore"));

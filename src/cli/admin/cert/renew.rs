@@ -8,7 +8,8 @@
 //! - The private key is unchanged unless `--new-key` is given, and each file is replaced
 //!   atomically, so a concurrent reader always finds a matching certificate and key.
 //! - A revocation also covers the renewed certificate, even if the cluster was unreachable. Only a
-//!   single renewal of a node, or of a client with `--new-key`, admits its owner again.
+//!   single renewal of a node, or `--new-key` for a single client or for a member, admits its owner
+//!   again.
 //! - With `--watch`, the reload command follows every change of the files, even one by another
 //!   process, and a slow or failing reload command never delays a renewal.
 
@@ -23,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
+use super::revocations::ClusterRevocations;
 use super::{certificates_in, read, short_validity_warning};
 use crate::cli::console::{
     ClientFlags, Explicit, ExplicitParser, Failure, Output, Result, Signals, eprint_line, runtime,
@@ -30,11 +32,11 @@ use crate::cli::console::{
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, LEAF_DAYS_DEFAULT, Problem, Stamp,
+    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams, LEAF_DAYS_DEFAULT,
+    Problem, Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
-use crate::proto::users::{Revocation, Revocations, revocation_of};
 use crate::text::{counted, sanitize_line};
 
 /// Arguments of `quicraft cert renew`.
@@ -67,7 +69,8 @@ pub(crate) struct RenewArgs {
 
 pub(super) fn run(args: &RenewArgs) -> Result {
     args.cluster.require_ca()?;
-    let renewals = if args.all { Renewal::all(args)? } else { vec![Renewal::new(args)?] };
+    let renewals =
+        if args.all { Renewal::all(args)? } else { vec![Renewal::new(args)?.after_revocation()?] };
     let mut reload = ReloadCommand::new(&args.command);
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
@@ -104,6 +107,8 @@ struct Renewal<'a> {
     is_by_cluster: bool,
     /// The lifetime of a certificate that is signed with the CA key.
     days: u32,
+    /// The parameters of a certificate that admits its owner again, if they are known in advance.
+    readmission: Option<IssueParams>,
 }
 
 impl Renewal<'_> {
@@ -112,7 +117,7 @@ impl Renewal<'_> {
         let name = args.name.clone().map_or_else(|| args.cluster.name(), Ok)?;
         pki::check_name(&name).map_err(pki::Error::from)?;
         let days = args.days.0.unwrap_or(LEAF_DAYS_DEFAULT);
-        let mut renewal = Renewal { args, name, is_by_cluster: false, days };
+        let mut renewal = Renewal { args, name, is_by_cluster: false, days, readmission: None };
         let has_ca_key = pki::has_signer(dir) || dir.join(CA_KEY_FILE).exists();
         if has_ca_key && args.name.is_some() && !args.watch {
             return Ok(renewal);
@@ -143,7 +148,24 @@ impl Renewal<'_> {
         Ok(renewal)
     }
 
-    /// The unrevoked certificates that the directory's CA has issued manually; at least one.
+    /// Dates a new key after the revocation of its owner's earlier keys.
+    fn after_revocation(mut self) -> Result<Self> {
+        let RenewArgs { new_key, cluster, .. } = self.args;
+        // The renewal reports an unusable certificate. Without a client, nothing can be fetched.
+        if *new_key
+            && let Some(owner) = read(&self.path()).ok().and_then(|chain| chain[0].owner())
+            && let Ok(builder) = cluster.builder()
+        {
+            let revocations =
+                ClusterRevocations::fetch_if_reachable(builder, &cluster.certs, &cluster.endpoints);
+            self.readmission =
+                Some(revocations.date_after(&owner, IssueParams::manual(self.days)?));
+        }
+        Ok(self)
+    }
+
+    /// The certificates that the directory's CA has issued manually; at least one. Revoked ones are
+    /// omitted, except those of members that get a new key.
     fn all(args: &RenewArgs) -> Result<Vec<Renewal<'_>>> {
         let dir = &args.cluster.certs;
         let files = certificates_in(dir)?;
@@ -159,16 +181,32 @@ impl Renewal<'_> {
             let Ok(identity) = certificate.identity() else { continue };
             let name = identity.name().to_owned();
             let days = args.days.0.unwrap_or(certificate.lifetime_days());
-            let renewal = Renewal { args, name, is_by_cluster: false, days };
+            let mut renewal = Renewal { args, name, is_by_cluster: false, days, readmission: None };
+            let shown = file.display();
             if identity.cluster != authority.cluster() || renewal.path() != file {
-                eprint_line(format_args!("warning: skipping {}: it is {identity}", file.display()));
-            } else if !certificate.is_auto_renewed() {
-                let revocation = revocation_of(&revocations, &identity.owner());
-                if revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms())) {
-                    eprint_line(format_args!("skipping {}: it is revoked", file.display()));
-                } else {
-                    all.push(renewal);
-                }
+                eprint_line(format_args!("warning: skipping {shown}: it is {identity}"));
+                continue;
+            }
+            if certificate.is_auto_renewed() {
+                continue;
+            }
+
+            let owner = identity.owner();
+            let revocation = revocations.of(&owner);
+            if !revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms())) {
+                all.push(renewal);
+            } else if !revocations.is_member(&owner) {
+                eprint_line(format_args!("skipping {shown}: it is revoked"));
+            } else if args.new_key {
+                let terms = IssueParams::manual(days)?;
+                renewal.readmission = Some(revocations.date_after(&owner, terms));
+                all.push(renewal);
+            } else {
+                eprint_line(format_args!(
+                    "skipping {shown}: it is revoked, because {} has had a newer key. To issue \
+                     another key, add --new-key",
+                    owner.name
+                ));
             }
         }
         if all.is_empty() {
@@ -204,7 +242,9 @@ impl Renewal<'_> {
     fn sign(&self) -> Result {
         let RenewArgs { all, watch, new_key, cluster, .. } = self.args;
         let authority = Authority::load(&cluster.certs)?;
-        if *all || *watch {
+        if let Some(terms) = self.readmission {
+            authority.renew_with(&self.name, terms, true)?;
+        } else if *all || *watch {
             authority.extend(&self.name, self.days, *new_key)?;
         } else {
             authority.renew(&self.name, self.days, *new_key)?;
@@ -357,20 +397,15 @@ impl Renewal<'_> {
 
 /// The cluster's revocations. A failure only causes a warning, because the CA may be kept offline,
 /// and expired certificates cannot connect.
-fn fetch_revocations(cluster: &ClientFlags) -> Revocations {
-    let request = CertificateRequest::Authority(AuthorityStep::Status);
-    let fetched = cluster.with_client(false, async |client, _| {
-        Ok(client.query_leader::<Authorities>(request).await?.revoked)
-    });
-    let revoked = fetched.unwrap_or_else(|_| {
+fn fetch_revocations(cluster: &ClientFlags) -> ClusterRevocations {
+    let fetch = |builder| ClusterRevocations::fetch(builder, cluster.timeout);
+    cluster.builder().ok().and_then(fetch).unwrap_or_else(|| {
         eprint_line(
             "warning: cannot read the cluster's revocations. Revoked certificates are renewed \
              too, but stay revoked, except on nodes of earlier releases",
         );
-        Vec::new()
-    });
-    let before = |before_ms| Revocation { before_ms, until_ms: u64::MAX };
-    revoked.into_iter().map(|it| (it.owner, before(it.before_ms))).collect()
+        ClusterRevocations::default()
+    })
 }
 
 /// Whether retrying is futile. Any other rejection may be the fault of a single node.
