@@ -78,8 +78,6 @@ pub struct Config {
     value_cache: Option<u64>,
     segment: Option<u64>,
     api_threads: Option<usize>,
-    /// The file that was read, if any.
-    file: Option<PathBuf>,
     /// The source of each key that was set explicitly.
     origins: BTreeMap<&'static str, Origin>,
     /// The source of each member, in the order of `settings.members`.
@@ -102,7 +100,7 @@ impl Config {
         let mut config = Self::blank();
         if let Some(path) = path {
             file::read(&mut config, path, &read(path)?)?;
-            config.file = Some(path.to_owned());
+            config.settings.file = Some(path.to_owned());
         }
         for key in &KEYS {
             let name = key.variable();
@@ -139,11 +137,17 @@ impl Config {
         config.finish(Machine::detect())
     }
 
+    /// Checks the syntax of a file and its values, which variables and flags may still complete.
+    pub(crate) fn check_file(path: &Path) -> Result<(), Error> {
+        file::read(&mut Self::blank(), path, &read(path)?)
+    }
+
     /// The defaults, without members or the derived values that [`Config::finish`] adds.
     fn blank() -> Self {
         let listen = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             settings: Settings {
+                file: None,
                 name: "n1".to_owned(),
                 data: PathBuf::from("data/n1"),
                 certs: PathBuf::from("certs"),
@@ -189,7 +193,6 @@ impl Config {
             value_cache: None,
             api_threads: None,
             segment: None,
-            file: None,
             origins: BTreeMap::new(),
             member_origins: Vec::new(),
         }

@@ -29,7 +29,7 @@ impl Config {
     /// Fails if the node's files are next to the configuration file, but its relative paths do not
     /// find them. The usual advice for missing files would create a second CA or an empty member.
     pub(crate) fn check_relative_paths(&self) -> Result<(), Error> {
-        let Some(dir) = self.file.as_deref().and_then(Path::parent) else { return Ok(()) };
+        let Some(dir) = self.settings.file.as_deref().and_then(Path::parent) else { return Ok(()) };
         let (certs, data) = (&self.settings.certs, &self.settings.data);
         // Certificates in the current directory show that it was chosen deliberately.
         let paths = [("certs", certs.join(CA_CERT_FILE)), ("data", data.clone())];

@@ -81,6 +81,8 @@ pub enum Name {
     ValuesUnreadable,
     /// A write to a member's disk does not complete.
     DiskHung,
+    /// A member could not start, or would be rejected, with the files on its disk.
+    FilesUnusable,
 }
 
 impl Name {
@@ -118,6 +120,7 @@ impl Name {
             Name::ClientCertificateExpiring => {
                 ("client_certificate_expiring", "alerts/ClientCertificateExpiry.md")
             }
+            Name::FilesUnusable => ("files_unusable", "recover.md#nodes-reject-each-other"),
             Name::ClockSkew => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
             Name::Diverged => ("data_differs", "alerts/Corruption.md"),
             Name::SplitBrain => ("split_brain", "recover.md#split-brain"),

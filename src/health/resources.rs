@@ -25,6 +25,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             disk(&name, report),
             snapshots(&name, report),
             unreadable_values(&name, report),
+            unusable_files(&name, report, quorum),
             alarm(report),
             backup_target(&name, report),
             rejected(&name, report),
@@ -168,6 +169,18 @@ fn unreadable_values(name: &str, report: &Report) -> Option<Finding> {
     );
     let found = finding(Name::ValuesUnreadable, Severity::Warning, vec![name.to_owned()], text);
     Some(with_command(found, "quicraft manual recover.md#values-are-unreadable", "anywhere"))
+}
+
+fn unusable_files(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
+    if report.file_errors.is_empty() {
+        return None;
+    }
+    let text = format!("{name} has unusable files, and may not survive a restart");
+    let found = finding(Name::FilesUnusable, severity(quorum), vec![name.to_owned()], text);
+    let reasons =
+        report.file_errors.iter().map(|why| format!("{name}: {}", text::sanitize_line(why)));
+    let found = Finding { reasons: reasons.collect(), ..found };
+    Some(with_command(found, "quicraft manual recover.md#nodes-reject-each-other", "anywhere"))
 }
 
 fn on_machine(name: &str) -> String {

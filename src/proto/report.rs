@@ -89,6 +89,9 @@ pub struct Report {
     /// The certificate files from an external CA that the node uses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub external_certificates: Vec<ExternalCertificate>,
+    /// Why the node could not start, or would be rejected, with the files on its disk.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub file_errors: Vec<String>,
     /// The clients that use a certificate although its renewal is overdue.
     pub expiring_clients: Vec<ExpiringClient>,
     /// How long the node has been accepting peer connections.

@@ -19,6 +19,7 @@ mod etcd;
 mod etcd_peer_port;
 mod etcd_peers;
 mod existing_cluster;
+mod file_check;
 mod first_start;
 mod force;
 mod join;

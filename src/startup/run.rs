@@ -9,9 +9,10 @@ use tracing::warn;
 
 use super::error::{Error, Result};
 use super::notify::SystemdNotifier;
-use super::{bootstrap, join};
+use super::{bootstrap, file_check, join};
 use crate::api;
 use crate::client::directory::client_file;
+use crate::cpus;
 use crate::proto::address::check_address;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Phase, RunOutcome, Settings};
@@ -41,6 +42,7 @@ pub async fn run(
     prepare: Prepare<'_>,
     shutdown: impl Future<Output = ()>,
 ) -> Result {
+    cpus::set_budget(settings.memory.total());
     let mut shutdown = std::pin::pin!(shutdown);
     let overview = Arc::new(Overview::new(start));
     let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
@@ -64,6 +66,7 @@ pub async fn run(
     if !is_supervised {
         task::spawn(follow_endpoints(settings.certs.clone(), Arc::clone(&overview)));
     }
+    task::spawn(file_check::run(settings.clone(), Arc::clone(&overview)));
     if joins_late {
         task::spawn(bootstrap::watch_bootstrap(settings.clone(), Arc::clone(&overview)));
     }

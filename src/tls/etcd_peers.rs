@@ -9,6 +9,7 @@
 //!
 //! The files are checked for changes at every handshake.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
@@ -20,9 +21,11 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::external::unusable;
 use super::hosts::{hosts_in, verify_host};
 use super::{
-    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, provider,
+    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, describe,
+    provider,
 };
 use crate::lock::Mutex;
 use crate::pki::Credentials;
@@ -39,6 +42,50 @@ pub struct PeerFiles {
     /// Whether other members are verified. A member that listens on `http://` URLs only presents
     /// its certificate.
     pub verifies_peers: bool,
+}
+
+impl PeerFiles {
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.server.paths().chain(self.client.iter().flat_map(ExternalFiles::paths))
+    }
+
+    /// Checks that the files can be loaded.
+    ///
+    /// # Errors
+    /// If a file is unusable.
+    pub fn check(&self) -> Result<(), ExternalError> {
+        [&self.server]
+            .into_iter()
+            .chain(&self.client)
+            .try_for_each(|it| External::load(it).map(drop))
+    }
+
+    /// Checks that a member with the same CAs and restrictions would accept this member at `hosts`.
+    ///
+    /// # Errors
+    /// If a file is unusable, or has a certificate that such a member would reject.
+    pub fn check_accepted(&self, hosts: &[String]) -> Result<(), ExternalError> {
+        let server = External::load(&self.server)?;
+        let client_files = self.client.as_ref().unwrap_or(&self.server);
+        let client = External::load(client_files)?;
+        let rejected = |path: &Path, error| {
+            unusable(path, format!("peers would reject this member: {}", describe(&error)))
+        };
+
+        let now = UnixTime::now();
+        if let (Some(key), Some(path)) = (&server.key, &self.server.cert) {
+            let (leaf, issuers) = (&key.cert[0], &key.cert[1..]);
+            server.verify_server(leaf, issuers, now).map_err(|error| rejected(path, error))?;
+            for host in hosts {
+                verify_host(leaf, host).map_err(|error| rejected(path, error.into()))?;
+            }
+        }
+        if let (Some(key), Some(path)) = (&client.key, &client_files.cert) {
+            let verified = server.verify_client(&key.cert[0], &key.cert[1..], now);
+            verified.map_err(|error| rejected(path, error))?;
+        }
+        Ok(())
+    }
 }
 
 /// How a member authenticates itself and the other members.

@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
-#[cfg(feature = "server")]
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,7 +26,7 @@ use super::{ALGORITHMS, openssl_defaults};
 #[cfg(feature = "server")]
 use crate::lock::Mutex;
 #[cfg(feature = "server")]
-use crate::pki::{chains_to, id_of, serial_bytes};
+use crate::pki::{Stamp, chains_to, id_of, serial_bytes};
 
 /// The files of an existing PKI, and the names that it must have certified. All are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -235,7 +233,7 @@ impl ExternalKeyring {
     /// # Errors
     /// See [`External::load`].
     pub fn load(files: ExternalFiles) -> Result<ExternalKeyring, ExternalError> {
-        let stamp = stamp(&files);
+        let stamp = Stamp::of_files(files.paths());
         let external = Arc::new(External::load(&files)?);
         Ok(ExternalKeyring(Mutex::new(Loaded { external, stamp, error: None })))
     }
@@ -244,7 +242,7 @@ impl ExternalKeyring {
     /// as they are halfway through a rotation, the previous content stays in use.
     pub fn current(&self) -> Arc<External> {
         let mut loaded = self.0.lock();
-        let stamp = stamp(&loaded.external.files);
+        let stamp = Stamp::of_files(loaded.external.files.paths());
         if stamp != loaded.stamp {
             match External::load(&loaded.external.files) {
                 Ok(external) => {
@@ -274,16 +272,6 @@ impl ExternalFiles {
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         [&self.cert, &self.key, &self.ca, &self.crl].into_iter().filter_map(Option::as_deref)
     }
-}
-
-/// The inode number, size and change time of each file.
-#[cfg(feature = "server")]
-type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
-
-#[cfg(feature = "server")]
-fn stamp(files: &ExternalFiles) -> Stamp {
-    let found = files.paths().map(|path| fs::metadata(path).ok());
-    found.map(|file| file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
 }
 
 fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError> {
@@ -365,7 +353,7 @@ fn read(path: &Path) -> Result<Vec<u8>, ExternalError> {
     Ok(content)
 }
 
-fn unusable(path: &Path, reason: impl Into<String>) -> ExternalError {
+pub(super) fn unusable(path: &Path, reason: impl Into<String>) -> ExternalError {
     ExternalError { path: path.to_owned(), reason: reason.into() }
 }
 

@@ -1,7 +1,8 @@
 //! Reloads the node's certificates when their files change or on SIGHUP, and closes connections
 //! that use revoked ones. A node with the intermediate CA's key renews its own certificate.
 //!
-//! If the new files are unusable, the old certificates stay in use and the reason is logged once.
+//! If the new files are unusable, the old certificates stay in use. The reason is logged once, and
+//! is reported until the files are corrected, because the node would not survive a restart.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,9 +12,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::pki::{Certificate, Credentials, Stamp, has_signer};
+use crate::lock::Mutex;
+use crate::pki::{Authority, Certificate, Credentials, Stamp, has_signer, node_dns_name};
 use crate::proto::audit::AuditQuota;
 use crate::proto::client::CertificateStatus;
+use crate::proto::mode::Mode;
 use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
 use crate::server::settings::setup::{load_credentials, needs_renewal, renew};
@@ -30,6 +33,7 @@ pub(crate) fn watch(
     endpoints: Vec<(PortKind, Endpoint)>,
     revocations: watch::Receiver<Arc<Revocations>>,
     auditor: Arc<Auditor>,
+    reported_error: Arc<Mutex<Option<String>>>,
 ) -> Boxed<'static, ()> {
     let mut watcher = CertificateWatcher {
         settings: Arc::new(settings.clone()),
@@ -40,6 +44,9 @@ pub(crate) fn watch(
         seen,
         changing: None,
         last_error: None,
+        has_untrusted_signer: false,
+        reported_error,
+        next_retry: Instant::now(),
         next_renewal: Instant::now(),
     };
     // Apply revocations before the first client connects.
@@ -59,6 +66,12 @@ struct CertificateWatcher {
     changing: Option<Stamp>,
     /// The reload error that was logged last.
     last_error: Option<String>,
+    /// Whether the intermediate CA belongs to a CA that has been dropped.
+    has_untrusted_signer: bool,
+    /// Why the node could not rejoin the cluster with its files, for its health report.
+    reported_error: Arc<Mutex<Option<String>>>,
+    /// When unusable files are read again. A certificate may only be not valid yet.
+    next_retry: Instant,
     /// Earliest time for the next renewal attempt.
     next_renewal: Instant,
 }
@@ -69,12 +82,14 @@ impl CertificateWatcher {
         let mut ticker = interval(POLL_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         warn(&self.keyring.current());
+        self.check_signer().await;
         loop {
             tokio::select! {
                 _ = ticker.tick() => {
                     let found = Stamp::of(&self.settings.certs, &self.settings.name);
                     if found == self.seen {
                         self.changing = None;
+                        self.maybe_retry().await;
                         self.renew().await;
                     } else if self.changing.as_ref() == Some(&found) {
                         self.reload().await;
@@ -89,7 +104,58 @@ impl CertificateWatcher {
                     self.reload().await;
                 }
             }
+            self.report();
         }
+    }
+
+    fn report(&self) {
+        let revocation = self.revocation().filter(|_| self.last_error.is_none());
+        let signer_error = self.has_untrusted_signer.then(|| UNTRUSTED_SIGNER.to_owned());
+        let error = self.last_error.clone().or(revocation.clone()).or(signer_error);
+        let previous = std::mem::replace(&mut *self.reported_error.lock(), error);
+        if let Some(why) = revocation.filter(|why| previous.as_ref() != Some(why)) {
+            tracing::warn!("the other nodes reject this node, because {why}");
+        }
+    }
+
+    async fn maybe_retry(&mut self) {
+        if self.last_error.is_some() && Instant::now() >= self.next_retry {
+            self.reload().await;
+        } else if self.has_untrusted_signer {
+            self.check_signer().await;
+        }
+    }
+
+    async fn check_signer(&mut self) {
+        let settings = Arc::clone(&self.settings);
+        let is_untrusted = task::spawn_blocking(move || {
+            settings.mode() == Mode::Native
+                && Authority::load_signer(&settings.certs)
+                    .is_ok_and(|it| it.check_trusted().is_err())
+        });
+        self.has_untrusted_signer = is_untrusted.await.unwrap_or(false);
+    }
+
+    /// The advice for a node that has started with a revoked certificate.
+    fn revocation(&self) -> Option<String> {
+        let current = self.keyring.current();
+        let is_revoked = self.settings.mode() == Mode::Native
+            && current.trust.has_revoked(current.certificate());
+        is_revoked.then(|| format!("the cluster has revoked its certificate: {}", self.advice()))
+    }
+
+    /// How to give this node working files, even if a CA rotation has removed the operator's copy.
+    fn advice(&self) -> String {
+        let Settings { name, certs, .. } = &*self.settings;
+        let current = self.keyring.current();
+        let implicit = node_dns_name(&current.identity().cluster, name);
+        let hosts = current.certificate().hosts.iter().filter(|host| **host != implicit);
+        let flags: String = hosts.map(|host| format!(" --host {host}")).collect();
+        format!(
+            "run `quicraft cert node {name}{flags} --overwrite` where ca.key is stored, and copy \
+             ca.crt, {name}.crt and {name}.key to {}",
+            certs.display()
+        )
     }
 
     /// Renews the node's certificate when due, if the intermediate CA's key is available. A later
@@ -121,6 +187,7 @@ impl CertificateWatcher {
     async fn reload(&mut self) {
         self.seen = Stamp::of(&self.settings.certs, &self.settings.name);
         self.changing = None;
+        self.next_retry = Instant::now() + RETRY_INTERVAL;
         let settings = Arc::clone(&self.settings);
         let current = self.keyring.current();
         // Disk I/O must not block the node's thread.
@@ -143,6 +210,7 @@ impl CertificateWatcher {
                 self.last_error = Some(why);
             }
         }
+        self.check_signer().await;
     }
 
     fn apply(&self, new: Credentials) -> Result<(), String> {
@@ -151,7 +219,8 @@ impl CertificateWatcher {
         let theirs = &new.identity().cluster;
         if ours != theirs {
             return Err(format!(
-                "they belong to cluster {theirs}, but this node belongs to {ours}"
+                "they belong to cluster {theirs}, but this node belongs to {ours}: {}",
+                self.advice()
             ));
         }
         if old.same_as(&new) {
@@ -159,12 +228,10 @@ impl CertificateWatcher {
             return Ok(());
         }
         let new = new.revoking(Arc::clone(&self.revocations.borrow()));
-        if new.trust.has_revoked(new.certificate()) {
+        // A node that is rejected already has nothing to lose, and may need the new `ca.crt`.
+        if new.trust.has_revoked(new.certificate()) && !old.trust.has_revoked(old.certificate()) {
             let name = &self.settings.name;
-            return Err(format!(
-                "the cluster has revoked this {name}.crt: run `quicraft cert renew {name} \
-                 --new-key` where ca.key is stored, and copy both files before {name} restarts"
-            ));
+            return Err(format!("the cluster has revoked this {name}.crt: {}", self.advice()));
         }
         self.install(&new)?;
         let days = counted(days_left(new.not_after()).max(0).unsigned_abs(), "day");
@@ -240,8 +307,11 @@ pub(crate) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
     Ok((Keyring::new(load_credentials(settings)?), seen))
 }
 
+const UNTRUSTED_SIGNER: &str = "its intermediate CA is from before a CA rotation, so it cannot renew \
+                                certificates: run `quicraft ca use` where ca.key is stored";
 /// Interval between polls of the certificate files. A change seen by two polls triggers a reload.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum delay after a successful renewal before the next one is allowed.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
 

@@ -143,6 +143,7 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         unreadable_values: service.monitoring.unreadable_values.load(Ordering::Relaxed),
         certificate_renewal_ms: service.certificate_renewal_ms(),
         external_certificates: service.monitoring.external_certificates.current(),
+        file_errors: file_errors(service),
         expiring_clients: expiring_clients(service, now_ms),
         uptime_ms: Some(service.monitoring.started.elapsed().as_millis() as u64),
         lost_address: service.monitoring.lost_address.lock().clone(),
@@ -167,6 +168,12 @@ fn cluster_identity(service: &Service) -> Report {
         separate_peers: membership.separate_peers.current(has_connected),
         ..Report::default()
     }
+}
+
+fn file_errors(service: &Service) -> Vec<String> {
+    let mut errors = service.monitoring.file_errors.lock().clone();
+    errors.extend(service.monitoring.certificate_error.lock().clone());
+    errors
 }
 
 fn uses_tcp(service: &Service, peer: NodeId) -> bool {

@@ -155,6 +155,8 @@ pub struct EtcdMemberSettings {
 /// The settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
+    /// The configuration file that was read, if any.
+    pub file: Option<PathBuf>,
     /// This node's name. It must match an entry in `members` and the node's certificate.
     pub name: String,
     /// Directory for the WAL and snapshots.

@@ -8,3 +8,4 @@ mod http_auth;
 mod pem_formats;
 mod renew_all;
 pub(crate) mod revocation;
+mod unusable_files;

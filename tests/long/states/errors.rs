@@ -9,6 +9,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use harness::backups::printed;
 use harness::files::files;
 use harness::states::deployment::Deployment;
 use harness::states::sources::Finding;
@@ -337,6 +338,34 @@ async fn a_certificate_that_lacks_the_etcd_host_is_issued_again() {
     deployment.run_on(0, &suggested(&warning, "cert node --host --overwrite"));
     let issued = quicraft::pki::Credentials::load(&deployment.node_dir(0).join("certs"), "n1");
     assert!(issued.unwrap().certificate().hosts.contains(&"127.0.0.1".to_owned()));
+}
+
+#[tokio::test]
+async fn a_key_that_was_replaced_before_the_bootstrap_is_revoked_and_replaced_again() {
+    let mut deployment = empty_machine();
+    for line in ["cert init", "cert node n1", "cert client --role admin"] {
+        deployment.run_on(0, &format!("quicraft {line}"));
+    }
+    deployment.run_on(0, "cp -a certs old");
+    deployment.run_on(0, "quicraft cert renew n1 --new-key");
+    deployment.run_on(0, "quicraft node --init");
+    deployment.start_node_with(0, "quicraft node");
+    let status = format!("quicraft status --check --endpoints {}", deployment.cluster.endpoint(0));
+    let until_printed = async |line: &str, text: &str| {
+        let has_text = |output: &String| output.contains(text);
+        let print = || printed(&deployment.exec(&deployment.node_dir(0), line));
+        until(text, async || Some(print()).filter(has_text)).await
+    };
+    until_printed(&format!("{status} --certs old --name n1"), "revoked").await;
+
+    deployment.run_on(0, "cp old/n1.crt old/n1.key certs");
+    let finding = until_printed(&status, "n1 has unusable files").await;
+    deployment.run_on(0, &suggested(&finding, "cert node --overwrite"));
+    deployment.until_succeeds(0, &status).await;
+
+    deployment.cluster.kill9(0);
+    deployment.start_node_with(0, "quicraft node");
+    deployment.until_succeeds(0, &status).await;
 }
 
 #[tokio::test]

@@ -34,6 +34,7 @@ const CASES: &[Case] = &[
         report(n3).snapshot_failure = Some(Failure::default());
     }),
     ("values_unreadable: n3 cannot read 2 of…", |n3| report(n3).unreadable_values = 2),
+    ("files_unusable: n3 has unusable files…", |n3| report(n3).file_errors = vec![String::new()]),
     ("archive_behind: The backup archive is 60 s behind…", |n3| backup(n3).lag_ms = Some(60_000)),
     ("backup_overdue: A full backup…", |n3| backup(n3).due_ms = Some(3_600_000)),
     ("backup_target_unusable: n3 cannot…", |n3| backup(n3).target_error = Some(String::new())),
