@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::disk::{CountedDisk, IoCounters};
 use crate::lock::Mutex;
@@ -60,7 +60,6 @@ impl Phase {
 pub struct Activity {
     phase: watch::Sender<Phase>,
     is_taking_over: AtomicBool,
-    takeover_finished: Notify,
     is_in_long_transfer: AtomicBool,
     /// Start time of the last event-loop iteration, in [`clock_ms`] time.
     last_turn_ms: AtomicU64,
@@ -136,7 +135,6 @@ impl Default for Activity {
         Activity {
             phase: watch::Sender::new(Phase::Reading),
             is_taking_over: false.into(),
-            takeover_finished: Notify::new(),
             is_in_long_transfer: false.into(),
             last_turn_ms: now.into(),
             replayed: 0.into(),
@@ -168,18 +166,7 @@ impl Activity {
     }
 
     pub(super) fn finish_takeover(&self) {
-        if self.is_taking_over() {
-            self.is_taking_over.store(false, Ordering::Release);
-            self.takeover_finished.notify_waiters();
-        }
-    }
-
-    /// Completes once [`Activity::is_taking_over`] is false.
-    pub async fn takeover_finished(&self) {
-        let finished = self.takeover_finished.notified();
-        if self.is_taking_over() {
-            finished.await;
-        }
+        self.is_taking_over.store(false, Ordering::Release);
     }
 
     /// Whether the node is receiving a snapshot for which requests should not wait.

@@ -68,6 +68,7 @@ pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
+pub use monitoring::outage::Outage;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub(crate) use service::caller::invalid;

@@ -32,6 +32,7 @@ impl Service {
         let service =
             Service::new(&settings, &overview, keyring, Gates::new(settings.memory), None, state);
         service.has_caught_up.store(true, Ordering::Relaxed);
+        service.monitoring.outage.send_replace(None);
         service
     }
 

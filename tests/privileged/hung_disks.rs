@@ -13,10 +13,10 @@ const STATUS: &[&str] = &["status", "--check"];
 
 /// A file system that is frozen until this value is dropped. A process that waits for a frozen file
 /// system cannot be killed.
-struct FreezeGuard<'a>(&'a Mount);
+pub(crate) struct FreezeGuard<'a>(&'a Mount);
 
 impl FreezeGuard<'_> {
-    fn new(disk: &Mount) -> FreezeGuard<'_> {
+    pub(crate) fn new(disk: &Mount) -> FreezeGuard<'_> {
         disk.freeze(true);
         FreezeGuard(disk)
     }

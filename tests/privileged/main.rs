@@ -17,6 +17,7 @@ mod large_store;
 mod memory;
 mod mount_namespaces;
 mod network_namespaces;
+mod outages;
 mod ownership;
 mod power_cuts;
 mod procedures;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
     trials.extend(blocked_udp::trials());
     trials.extend(root_trials());
     trials.extend(procedures::trials());
+    trials.extend(outages::trials());
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
             for (mode, setting) in LOG_IO {
@@ -109,6 +111,7 @@ fn root_trials() -> Vec<Trial> {
         deployment::a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished(),
         deployment::a_restore_with_the_same_certificates_keeps_revocations(),
         deployment::the_workstations_files_replace_a_node_after_a_removal_and_after_a_rotation(),
+        deployment::new_keys_repair_nodes_that_reject_each_other_after_a_rollback(),
         deployment::an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key(),
         deployment::nodes_are_added_again_after_a_forced_recovery(),
         network_namespaces::a_token_cluster_is_restored_in_its_old_directories(),

@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
 
 use super::errors::{self, Result};
-use super::long_reads;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::shared::Shared;
 use super::tokens::TokenDigests;
 use super::wire::open_requests::ConnectionBudget;
+use super::{NOT_SENT, long_reads};
 use crate::auth::{Access, Verb, accesses};
 use crate::node::{ReadView, permissions_of};
 use crate::pki::token_digest;
@@ -22,7 +23,7 @@ use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::usage::Load;
 use crate::proto::users::{Login, MetadataOp, Secret};
 use crate::raft::Term;
-use crate::server::{Caller, Service, retry_until};
+use crate::server::{Caller, Outage, Service, retry_until};
 use crate::store::{ClusterMetadata, TxnOutcome};
 
 /// The context of one etcd request.
@@ -46,6 +47,8 @@ pub(super) struct Call {
     pub(super) auth_is_current: bool,
     /// Whether the client asked for its stream to fail when there is no leader (`hasleader`).
     pub(super) requires_leader: bool,
+    /// The node's outage when the call arrived. Such a call is served only from local data.
+    pub(super) outage: Option<Outage>,
 }
 
 /// The etcd user on whose behalf a request is made.
@@ -117,6 +120,7 @@ impl Call {
             user: Ok(None),
             auth_is_current: false,
             requires_leader: false,
+            outage: None,
         }
     }
 
@@ -212,8 +216,8 @@ impl Call {
     pub(super) async fn catches_up_within(&self, limit: Duration) -> bool {
         let service = self.service();
         let read = || service.read(&self.shared.frontend, &[], Consistency::Linearizable);
-        // Do not delay every call on a node that has been without a leader for some time.
-        service.read_changes().is_ok() && retry_until(Instant::now() + limit, read).await.is_ok()
+        !service.outage().is_some_and(Outage::is_lasting)
+            && retry_until(Instant::now() + limit, read).await.is_ok()
     }
 
     /// Applies an operation exactly once, and waits until the local store has applied it.
@@ -314,41 +318,18 @@ impl Call {
         self.service().metadata().ok_or_else(|| errors::NO_LEADER.into())
     }
 
-    /// Whether the node has served nothing since it started, and is still receiving its data.
-    pub(super) fn awaits_data(&self) -> bool {
-        let activity = &self.service().activity;
-        activity.is_taking_over()
-            || activity.is_in_long_transfer() && !self.service().has_caught_up()
-    }
-
-    /// Waits until a former standby can serve requests. Returns false on timeout, which is short
-    /// for any other node, because its peers can serve the request.
-    pub(super) async fn wait_for_data(&self) -> bool {
-        if !self.service().activity.is_taking_over() {
-            tokio::time::sleep(RETRY_DELAY).await;
-            return !self.awaits_data();
-        }
-        let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
-        tokio::time::timeout_at(deadline, self.service().activity.takeover_finished()).await.is_ok()
-    }
-
-    /// Waits until this node has caught up with a leader once since it started. Until then, its
-    /// revision may be lower than one that clients saw here before the restart.
-    ///
-    /// # Errors
-    /// If no leader responds in time. The client then retries, possibly on another node.
-    pub(super) async fn initial_catch_up(&self) -> Result<()> {
-        let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
-        let caught_up = self.service().catch_up(&self.shared.frontend, deadline).await;
-        if caught_up.is_err() && self.service().position().leader.is_some() {
-            // The node is still catching up, and clients do not retry a failed put.
-            return self.catch_up_all().await;
-        }
-        caught_up.map_err(|_| errors::NO_LEADER.into())
+    /// The error with which the client repeats this call at another member.
+    pub(super) async fn reject(&self, outage: Outage) -> Status {
+        sleep(RETRY_DELAY).await;
+        if self.is_json { errors::of_outage(outage) } else { Status::unavailable(NOT_SENT) }
     }
 
     /// Waits until the local store reflects every write acknowledged so far.
     pub(super) async fn catch_up_all(&self) -> Result<()> {
+        if let Some(outage) = self.outage {
+            // The call has done nothing yet, because this precedes its first request to the leader.
+            return Err(Box::pin(self.reject(outage)).await);
+        }
         let caught_up = self.service().catch_up(&self.shared.frontend, self.deadline).await;
         caught_up.map_err(errors::of_read)?;
         self.service().auth_is_current.store(true, Ordering::Release);
@@ -360,9 +341,9 @@ impl Call {
     /// leader calls this first.
     ///
     /// # Errors
-    /// If the permissions have changed. The client then retries.
+    /// If the permissions have changed, or the node has an outage. The client then retries.
     pub(super) async fn confirm_auth(&self) -> Result<()> {
-        if self.auth_is_current {
+        if self.auth_is_current && self.outage.is_none() {
             return Ok(());
         }
         // Boxed, so that this rarely used future does not enlarge the future of every call.
@@ -493,8 +474,5 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long [`StreamCatchUp`] waits. A lease with the minimum TTL outlasts this delay.
 const STREAM_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const STREAM_CATCH_UP_PAUSE: Duration = Duration::from_secs(10);
-/// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
-/// timeout of `etcdctl`, so that the client sees the error.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Spreads the 100 retries of an etcd client with one endpoint over a request timeout.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

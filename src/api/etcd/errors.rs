@@ -12,7 +12,7 @@ use crate::proto::command::Outcome;
 use crate::proto::level::ETCD_LIMITS;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
-use crate::server::{Attempt, ExceedsPool};
+use crate::server::{Attempt, ExceedsPool, Outage};
 use crate::store::Unreadable;
 
 /// The result of a call, with a gRPC status as its default error.
@@ -154,6 +154,14 @@ pub(super) fn of_exceeded_pool(ExceedsPool { bytes, bytes_max }: ExceedsPool) ->
         bytes.div_ceil(1 << 20),
         bytes_max >> 20
     ))
+}
+
+/// Describes an outage, for a client that does not depend on the message to retry.
+pub(super) fn of_outage(outage: Outage) -> Status {
+    match outage {
+        Outage::Starting | Outage::NoLeader => NO_LEADER.into(),
+        outage => Error(Code::Unavailable, outage.reason()).into(),
+    }
 }
 
 /// Formats an error as etcd's Go library does. Clients parse the status code from this text.

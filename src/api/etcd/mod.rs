@@ -11,6 +11,8 @@
 //!   applied that revision before the response is sent.
 //! - A node's revision never decreases, even across a restart. Until it has caught up with a leader
 //!   after startup, a node serves only the `Health` and `Cluster` services, and snapshots.
+//! - During an [outage](crate::server::Outage), a call that needs current data is rejected before
+//!   it has any effect, with the only error after which etcd's client retries a write.
 //! - Errors have etcd's status codes and messages, because clients match on both (`errors`).
 //! - A write whose outcome is unknown fails with `Unavailable`.
 //! - Connections, streams and watches are limited by their memory, not by their number.

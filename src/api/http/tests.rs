@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::probe;
 use super::query::Query;
-use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Phase};
+use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Outage, Phase};
 
 /// Returns the status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
 fn codes(facts: &CheckInputs) -> [u16; 4] {
@@ -27,6 +27,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         is_learner: false,
         local_read_ok: true,
         quorum_read_ok: true,
+        outage: None,
         are_writes_stalled: false,
         alarms,
     };
@@ -39,6 +40,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
     // A stuck node still knows its leader, but cannot complete a quorum read.
     let hung = NodeCondition { quorum_read_ok: false, ..good };
     let stalled = NodeCondition { are_writes_stalled: true, ..good };
+    let rejecting = NodeCondition { outage: Some(Outage::DiskFull), ..full };
     let none = NodeCondition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
     for (state, phase, silence_s, condition, expected) in [
@@ -46,6 +48,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         ("no quorum", Running, 0, alone, [200, 503, 503, 200]),
         ("learner", Running, 0, learner, [200, 503, 200, 200]),
         ("full disk", Running, 0, full, [200, 200, 503, 200]),
+        ("only full disk", Running, 0, rejecting, [200, 503, 503, 200]),
         ("hung disks", Running, 0, stalled, [200, 503, 503, 200]),
         ("data differs", Running, 0, corrupt, [200, 503, 503, 200]),
         ("expired certificate", Running, 0, expired, [200, 200, 503, 200]),

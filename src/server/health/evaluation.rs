@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::lag::LagDetector;
 use super::stall::StallDetector;
 use crate::health::{Finding, Severity, evaluate};
 use crate::proto::command::Revision;
@@ -23,6 +25,7 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     let mut due = Instant::now();
     let mut lines = lines.lock().await;
     let mut stall = StallDetector::default();
+    let mut lag = LagDetector::default();
     loop {
         service.pulse.sleep(due - Instant::now()).await;
         due = Instant::now() + INTERVAL;
@@ -35,6 +38,13 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
         let [own, highest] = [status.revision, highest.unwrap_or(0)].map(Revision);
         let is_full = status.is_disk_full || service.stats().store_bytes_needed.is_some();
         service.watches.set_stalled_at(stall.update(own, highest, Instant::now()), is_full);
+
+        // Any other member may belong to another cluster, with unrelated revisions.
+        let leader = facts.members.iter().find(|it| Some(it.member.id) == status.leader);
+        let of_leader = leader.and_then(|it| Some(Revision(it.status()?.revision)));
+        let is_behind = lag.update(own, of_leader, Instant::now());
+        service.monitoring.is_behind.store(is_behind, Ordering::Relaxed);
+
         let logs_all = status.leader.is_none_or(|leader| leader == status.node_id);
         let is_reachable = |name: &str| {
             let mut members = facts.members.iter();

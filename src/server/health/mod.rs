@@ -4,5 +4,6 @@
 //! and readiness checks, and exposes the node to probes, the status page and the service manager.
 
 pub(super) mod evaluation;
+mod lag;
 pub(super) mod overview;
 mod stall;

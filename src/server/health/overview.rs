@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::evaluation::FindingLog;
 use crate::lock::Mutex;
-use crate::node::{RequestBody, Response};
-use crate::proto::client::{MemberKind, Refusal};
+use crate::proto::client::MemberKind;
 use crate::proto::report::Start;
 use crate::server::monitoring::checks::{ProbeCache, QUORUM_TIMEOUT};
+use crate::server::service::outage::probe;
 use crate::server::service::retry::retry_until;
 use crate::server::{Activity, CheckInputs, NodeCondition, Phase, Service, Tokens};
 use crate::task;
@@ -102,6 +102,7 @@ async fn read_condition(service: Arc<Service>, quorum_read_ok: bool) -> NodeCond
 
 fn condition(service: &Service, quorum_read_ok: bool) -> NodeCondition {
     let alarms = service.alarms();
+    let outage = service.outage();
     let published = service.published();
     let own = published.status.node_id;
     let mut members = published.members.iter();
@@ -110,19 +111,8 @@ fn condition(service: &Service, quorum_read_ok: bool) -> NodeCondition {
         is_learner: members.any(|it| it.id == own && it.kind == MemberKind::Learner),
         local_read_ok: published.view.is_some(),
         quorum_read_ok,
+        outage,
         are_writes_stalled: *service.monitoring.findings.write_stall().borrow(),
         alarms,
     }
 }
-
-/// Checks that a linearizable read is possible.
-async fn probe(service: &Service) -> Result<(), Refusal> {
-    match service.request_internal(RequestBody::Probe, PROBE_BYTES).await {
-        Response::ReadView(_) => Ok(()),
-        Response::Refused(refusal) => Err(refusal),
-        _ => Err(Refusal::Unknown),
-    }
-}
-
-/// Bytes that a health probe's read counts against the request queue's size limit.
-const PROBE_BYTES: usize = 128;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quinn::Endpoint;
+use tokio::sync::watch;
 
 use crate::compression::Compressor;
 use crate::enrollment::Issuer;
@@ -21,9 +22,9 @@ use crate::server::service::former_data::FormerData;
 use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
-    Accounts, AdmissionState, Auditor, DialBack, Findings, Gates, Inbox, Overview, ProbeCache,
-    Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SlowWork,
-    SnapshotSource, Traffic, TransferFailures, Trends, Watches,
+    Accounts, AdmissionState, Auditor, DialBack, Findings, Gates, Inbox, Outage, Overview,
+    ProbeCache, Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs,
+    SlowWork, SnapshotSource, Traffic, TransferFailures, Trends, Watches,
 };
 use crate::store::snapshot;
 
@@ -64,11 +65,15 @@ impl Service {
             trends: Trends::default(),
             external_certificates: ExternalCertificates::new(settings),
             findings: Findings::default(),
+            outage: watch::Sender::new(Some(Outage::Starting)),
+            is_behind: false.into(),
             backups: Default::default(),
             start: overview.start.clone(),
             started: Instant::now(),
             lost_address: Mutex::default(),
             unreadable_values: Default::default(),
+            certificate_error: Arc::default(),
+            file_errors: Mutex::default(),
             backup_target_error: Mutex::default(),
         };
         let enrollment = EnrollmentServices {
@@ -76,7 +81,6 @@ impl Service {
             dial_back: DialBack::new(peer_endpoint, &settings.members),
             seen: Default::default(),
             listeners: node_joins::listeners(settings),
-            first_key_date_ms: crate::datadir::first_key_date_ms(&settings.data),
         };
         Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),

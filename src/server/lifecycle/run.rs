@@ -17,6 +17,7 @@ use super::replacement;
 use crate::disk::OsDisk;
 use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, Opened, Opening, Predecessors, Promise};
+use crate::pki::Stamp;
 use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
@@ -34,7 +35,7 @@ use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{accept, addresses, intake, predecessors, reports};
-use crate::server::service::{audit, dictionaries, earlier_keys, seen_writer, urls};
+use crate::server::service::{audit, dictionaries, earlier_keys, outage, seen_writer, urls};
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::{self, snapshot};
@@ -88,9 +89,7 @@ pub async fn run(
     let peer = Some(ports.peer.clone());
     let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
     overview.set_service(Some(Arc::clone(&service)));
-    let (revocations, auditor) = (service.membership.revocations(), Arc::clone(&service.auditor));
-    let watch =
-        certificates::watch(settings, keyring.clone(), seen, ports.by_kind(), revocations, auditor);
+    let watch = watch_certificates(settings, &service, seen, &ports);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         etcd_peers: ports.etcd_peers.clone(),
@@ -125,6 +124,23 @@ pub async fn run(
     drop(background);
     close(&service, ports, overview).await;
     result.or_else(|stop| maybe_restart(stop, settings))
+}
+
+fn watch_certificates(
+    settings: &Settings,
+    service: &Service,
+    seen: Stamp,
+    ports: &Ports,
+) -> Boxed<'static, ()> {
+    certificates::watch(
+        settings,
+        service.keyring.clone(),
+        seen,
+        ports.by_kind(),
+        service.membership.revocations(),
+        Arc::clone(&service.auditor),
+        Arc::clone(&service.monitoring.certificate_error),
+    )
 }
 
 /// Prepares the next run of a closed node, unless it has failed.
@@ -197,6 +213,7 @@ fn spawn_background(
 ) -> Result<JoinSet<()>, Error> {
     let work: [Boxed<'static, ()>; _] = [
         certificates,
+        Box::pin(outage::run(Arc::clone(service))),
         Box::pin(audit::run(Arc::clone(service))),
         Box::pin(addresses::watch_own(Arc::clone(service), own_member(settings)?.clone())),
         Box::pin(housekeeping(Arc::clone(service))),

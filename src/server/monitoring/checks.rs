@@ -9,7 +9,7 @@
 //! | `non_learner` | the node is not a learner | `/readyz` |
 //! | `data_corruption` | the CORRUPT alarm is not raised | `/readyz` |
 //! | `serializable_read` | the node can read its local data | `/livez`, `/readyz` |
-//! | `linearizable_read` | a quorum read succeeds, and writes are not stalled | `/readyz` |
+//! | `linearizable_read` | a quorum read succeeds, writes are not stalled, and the node has no outage | `/readyz` |
 //!
 //! A node that has no leader, or whose disk is full or hung, still passes the liveness check,
 //! because restarting it would make things worse.
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::lock::Mutex;
-use crate::server::{Activity, Phase};
+use crate::server::{Activity, Outage, Phase};
 use crate::task;
 
 /// A health check. The module documentation describes each one.
@@ -90,6 +90,8 @@ pub struct NodeCondition {
     pub local_read_ok: bool,
     /// Whether a linearizable read succeeded.
     pub quorum_read_ok: bool,
+    /// Why the node rejects requests, even if a read has succeeded.
+    pub outage: Option<Outage>,
     /// See [`crate::health::Evaluation::are_writes_stalled`].
     pub are_writes_stalled: bool,
     /// The active alarms.
@@ -142,6 +144,12 @@ impl CheckInputs {
             // As in etcd, whose linearizable reads wait behind a pending fsync.
             Check::LinearizableRead if node.are_writes_stalled => {
                 (false, "writes are blocked, because no quorum persists them")
+            }
+            Check::LinearizableRead
+                if node.quorum_read_ok
+                    && let Some(outage) = node.outage =>
+            {
+                (!outage.is_lasting(), outage.reason())
             }
             Check::LinearizableRead if node.alarms.no_space => {
                 (node.quorum_read_ok, "quorum read timed out, and the disk or the store is full")

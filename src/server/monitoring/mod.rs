@@ -8,6 +8,7 @@ pub(super) mod checks;
 mod day;
 pub(super) mod expiry;
 pub(super) mod findings;
+pub(super) mod outage;
 pub(super) mod recorder;
 pub(super) mod slow;
 mod stages;
@@ -17,8 +18,11 @@ pub(super) mod traffic;
 pub(super) mod trends;
 pub(super) mod undelivered;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
+
+use tokio::sync::watch;
 
 use crate::lock::Mutex;
 use crate::proto::report::Start;
@@ -42,6 +46,10 @@ pub struct Monitoring {
     pub(crate) trends: trends::Trends,
     pub(crate) external_certificates: expiry::ExternalCertificates,
     pub findings: findings::Findings,
+    /// Why the node cannot serve requests that need current data.
+    pub(crate) outage: watch::Sender<Option<outage::Outage>>,
+    /// Whether the node has been applying writes at least 5 seconds after its leader.
+    pub(crate) is_behind: AtomicBool,
     /// The progress of the scheduled backups.
     pub(crate) backups: backups::BackupProgress,
     /// How the process was started, for restart hints in health findings.
@@ -52,6 +60,10 @@ pub struct Monitoring {
     pub(crate) lost_address: Mutex<Option<String>>,
     /// The number of lost values that the last attempt to repair them has left.
     pub(crate) unreadable_values: AtomicU64,
+    /// Why the node could not rejoin the cluster with the certificate files on its disk.
+    pub(crate) certificate_error: Arc<Mutex<Option<String>>>,
+    /// The same for all other files that the node reads when it starts.
+    pub(crate) file_errors: Mutex<Vec<String>>,
     /// Why the backups to `backup_target` could not be enabled.
     pub(crate) backup_target_error: Mutex<Option<String>>,
 }

@@ -39,6 +39,8 @@ struct Queued {
     holds_writes: bool,
     /// Maximum total size of queued requests, except for one larger batch. Further ones get `Busy`.
     bytes_max: usize,
+    /// The response to linearizable reads while the node cannot serve them.
+    read_refusal: Option<Refusal>,
 }
 
 impl Queued {
@@ -105,6 +107,13 @@ impl Inbox {
         if let Some(mut rest) = rest {
             rest.admit();
             refuse(&mut rest.input.requests, &Refusal::NotLeader { leader: None });
+        }
+    }
+
+    /// Sets or clears the response with which new linearizable reads are rejected.
+    pub(crate) fn refuse_reads(&self, refusal: Option<Refusal>) {
+        if let Some(queued) = &mut *self.queued.lock() {
+            queued.read_refusal = refusal;
         }
     }
 
@@ -204,13 +213,25 @@ impl Inbox {
         if requests.is_empty() {
             return None;
         }
-        let refusal = match &mut *self.queued.lock() {
+        let mut guard = self.queued.lock();
+        if let Some(refusal) = guard.as_ref().and_then(|queued| queued.read_refusal.clone()) {
+            drop(guard);
+            let is_read = |request: &mut Request| matches!(request.body, RequestBody::Read);
+            refuse(&mut requests.extract_if(.., is_read).collect(), &refusal);
+            if requests.is_empty() {
+                return None;
+            }
+            guard = self.queued.lock();
+        }
+
+        let refusal = match &mut *guard {
             Some(queued) if !queued.is_full(requests.len(), bytes) => {
                 return Some(add(queued, requests));
             }
             Some(_) => Refusal::BUSY,
             None => Refusal::NotLeader { leader: None },
         };
+        drop(guard);
         if refusal == Refusal::BUSY {
             self.busy.fetch_add(requests.len() as u64, Ordering::Relaxed);
         }

@@ -28,6 +28,7 @@ pub(super) mod inbox;
 pub(super) mod login;
 mod login_state;
 mod lost_values;
+pub(super) mod outage;
 mod properties;
 pub(super) mod pulse;
 pub(super) mod quorum_waits;
@@ -150,8 +151,6 @@ pub struct EnrollmentServices {
     pub seen: SeenCertificates,
     /// The listeners that joining nodes adopt.
     pub(crate) listeners: Listeners,
-    /// The date of the key with which this node bootstrapped the cluster, if it did.
-    pub(crate) first_key_date_ms: Option<u64>,
 }
 
 /// The port and the tokens with which browsers access the status page.

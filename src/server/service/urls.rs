@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{ClusterView, Service};
-use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
 use crate::proto::limits::URL_BYTES_MAX;
@@ -50,16 +49,8 @@ fn join(urls: &[String]) -> Option<String> {
 pub(crate) async fn run(service: Arc<Service>) {
     let cluster = service.status().cluster;
     let caller = service.caller(Identity::client(&cluster, WRITER, Role::Admin));
-    // A node that has just joined or restarted can be far behind. Wait for it with a
-    // probe, which the slow-request log ignores.
-    while !matches!(service.request_internal(RequestBody::Probe, 0).await, Response::ReadView(_)) {
-        sleep(PROBE_INTERVAL).await;
-    }
-    // Catch up eagerly: afterwards the node can serve etcd clients without a leader, and the leader
-    // may be gone by the time their first request arrives.
-    while service.catch_up(&caller, Instant::now() + TIMEOUT).await.is_err() {
-        sleep(INTERVAL).await;
-    }
+    // A node that has just joined or restarted can be far behind.
+    let _ = service.monitoring.outage.subscribe().wait_for(Option::is_none).await;
     let next_change = || service.outdated_url().or_else(|| service.unreplicated_ids());
     loop {
         let until = Instant::now() + TIMEOUT;
@@ -133,7 +124,5 @@ pub(crate) fn url_entry(origin: [u8; 16], member: u64, urls: &[String]) -> Optio
 const WRITER: &str = "etcd-urls";
 /// How often a node checks whether the replicated URLs are outdated.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// How often a starting node checks whether it has caught up with a leader.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for one attempt to catch up with the leader and update a replicated URL.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -99,7 +99,7 @@ async fn a_restarted_node_asks_for_a_login_only_once_it_can_serve_one() {
     cluster.term(0).await;
     cluster.kill9(1);
     start(&mut cluster).await;
-    assert_eq!(put().await, "error 14: etcdserver: no leader\n");
+    assert_eq!(put().await, "error 14: there is no connection available\n");
     cluster.spawn(1);
     until("a rejection", async || put().await.contains("user name is empty").then_some(())).await;
 }

@@ -35,11 +35,11 @@ async fn a_restarted_node_serves_reads_only_after_catching_up() {
     (0..3).for_each(|i| cluster.kill9(i));
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string()]);
     let mut client = connect().await;
-    for (method, request) in [("KV/Range", READ), ("Maintenance/Status", ""), ("KV/Range", READ)] {
-        let response = client.call(method, request).await.unwrap();
-        assert_eq!(response, "error 14: etcdserver: no leader\n", "{method}");
-    }
+    let status = client.call("Maintenance/Status", "").await.unwrap();
+    assert_eq!(status, "error 14: etcdserver: no leader\n");
     for (method, request) in [
+        ("KV/Range", READ),
+        ("KV/Put", "key: \"k\""),
         ("Watch/Watch", "1 create_request { key: \"k\" }"),
         ("Lease/LeaseKeepAlive", "1 ID: 1"),
         ("Election/Observe", "1 name: \"e\""),

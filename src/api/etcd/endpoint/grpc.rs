@@ -267,7 +267,7 @@ fn check(call: &Call, headers: &HeaderMap) -> Result<()> {
     framing::check_encoding(headers)
 }
 
-fn requires_leader(headers: &HeaderMap) -> bool {
+pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 

@@ -3,18 +3,18 @@
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 
-use http::Response;
+use http::{HeaderMap, Response};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::audit::record_unauthenticated;
-use super::grpc::{CallRecorder, CallRequest, Method, encoded, stream, unary};
+use super::grpc::{CallRecorder, CallRequest, Method, encoded, requires_leader, stream, unary};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
+use crate::api::etcd::login;
 use crate::api::etcd::methods::{
     auth, election, health, kv, lease, lock, maintenance, members, range_stream, txn, watch,
 };
-use crate::api::etcd::{NOT_SENT, login};
 use crate::metrics::{self, Calls};
 use crate::server::count_quorum_waits;
 
@@ -78,21 +78,14 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
-    if call.awaits_data() && reports_revision(method) && !Box::pin(call.wait_for_data()).await {
-        CallRecorder::of(call, index).finish(Code::Unavailable);
-        return Status::unavailable(NOT_SENT).into_http();
+    let mut admitted = Ok(());
+    if call.service().outage().is_some() && method.service != HEALTH {
+        admitted = Box::pin(admit_in_outage(call, method, request.headers())).await;
     }
-    login::authenticate(call, request.headers(), accesses_keys(method)).await;
-    let mut admitted = check_user(call, method)
-        .inspect_err(|status| record_unauthenticated(call, method.name, status));
-    // A starting etcd does not respond at all. Clients give up a stream after `no leader`, and also
-    // if their token is rejected while they cannot log in again.
-    if !call.service().has_caught_up()
-        && reports_revision(method)
-        && let Err(status) = Box::pin(call.initial_catch_up()).await
-    {
-        admitted = Err(if reopens_stream(method) { Status::unavailable(NOT_SENT) } else { status });
+    if admitted.is_ok() {
+        admitted = authenticate(call, method, request.headers()).await;
     }
+
     // Count the call as started only now: a disconnect above would leave it forever in progress.
     let recorder = CallRecorder::of(call, index);
     if let Err(status) = admitted {
@@ -102,14 +95,60 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     method.respond(inbound, recorder).await
 }
 
-/// Whether the response carries a revision, which must not regress across a restart.
-fn reports_revision(method: &Method) -> bool {
-    ![HEALTH, CLUSTER].contains(&method.service) && method.name != "Snapshot"
+/// Rejects a call that the node cannot serve from its local data. Where that depends on the
+/// request, the call fails when it first needs the leader.
+async fn admit_in_outage(call: &mut Call, method: &Method, headers: &HeaderMap) -> Result<()> {
+    // Any other response carries a revision, which must not regress across a restart.
+    let precedes_catch_up = ["MemberList", "Snapshot"].contains(&method.name);
+    call.outage = if precedes_catch_up {
+        call.service().outage().filter(|outage| outage.is_lasting())
+    } else {
+        call.service().outage_after_start().await
+    };
+    let Some(outage) = call.outage else { return Ok(()) };
+
+    let has_leader = call.service().position().leader.is_some();
+    let has_data = precedes_catch_up || call.service().has_caught_up();
+    if has_data && !has_leader && requires_leader(headers) {
+        return Err(errors::NO_LEADER.into());
+    }
+    if has_data && may_be_local(method, has_leader) {
+        Ok(())
+    } else if method.service == MAINTENANCE {
+        // The call concerns this member, so no other member can serve it.
+        Err(errors::of_outage(outage))
+    } else {
+        Err(call.reject(outage).await)
+    }
 }
 
-/// Whether clients call the method to reopen a stream. They log in again before they do so.
-fn reopens_stream(method: &Method) -> bool {
-    ["Watch", "LeaseKeepAlive", "Observe", "Authenticate"].contains(&method.name)
+/// Whether a node that cannot catch up may still be able to serve the method.
+fn may_be_local(method: &Method, has_leader: bool) -> bool {
+    match method.name {
+        "Range" | "RangeStream" | "Txn" | "MemberList" => true,
+        // As in etcd, these use the data of a member without a leader.
+        "Watch" | "Snapshot" => !has_leader,
+        // The leader renews leases without this node's store.
+        "LeaseKeepAlive" => has_leader,
+        "MoveLeader" => false,
+        _ => method.service == MAINTENANCE,
+    }
+}
+
+/// Identifies the call's user, and checks that the user may call the method.
+async fn authenticate(call: &mut Call, method: &Method, headers: &HeaderMap) -> Result<()> {
+    login::authenticate(call, headers, accesses_keys(method)).await;
+    if let (Some(_), Err(status)) = (call.outage, &call.user)
+        && status.code() == Code::Unavailable
+    {
+        // Another member has issued the token. Clients give up a watch whose token is rejected.
+        return Err(status.clone());
+    }
+    if ["Watch", "LeaseKeepAlive"].contains(&method.name) {
+        // These streams outlast the outage.
+        call.outage = None;
+    }
+    check_user(call, method).inspect_err(|status| record_unauthenticated(call, method.name, status))
 }
 
 fn accesses_keys(method: &Method) -> bool {
