@@ -2,6 +2,7 @@
 
 /// Files that every module may import from.
 pub(crate) const SHARED: &[&str] = &[
+    "cpus.rs",
     "interleave.rs",
     "lock.rs",
     "random.rs",
@@ -296,6 +297,11 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
         path: "thread::sleep",
         reason: "sleeping blocks a thread that has other work",
         allowed_in: &["cli", "disk/handle.rs", "store/image/files.rs"],
+    },
+    Restriction {
+        path: "available_parallelism",
+        reason: "threads need memory, so their number must follow the memory budget",
+        allowed_in: &["cpus.rs"],
     },
     Restriction {
         path: "HashMap",
