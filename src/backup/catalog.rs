@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
 use super::error::Error;
 use super::manifest::{Backup, MANIFEST_BYTES_MAX};
@@ -14,7 +13,6 @@ use super::pack::Input;
 use super::target::{Object, Target};
 use crate::raft::Index;
 use crate::store::snapshot::{self, Header, SnapshotMeta};
-use crate::unix_time::unix_ms;
 
 /// The backups of a timeline.
 #[derive(Debug, Default)]
@@ -42,9 +40,9 @@ pub struct Unarchived {
 impl Listing {
     /// Judges an archive that ends at `last`. `reported` is the last entry that the cluster has
     /// archived, if it is known.
-    pub fn unarchived(&self, last: Index, reported: Option<Index>) -> Unarchived {
+    pub fn unarchived(&self, last: Index, reported: Option<Index>, now_ms: u64) -> Unarchived {
         let missing = self.missing_through(last);
-        let age_ms = |backup: &Backup| unix_ms(SystemTime::now()).abs_diff(backup.time_ms);
+        let age_ms = |backup: &Backup| now_ms.abs_diff(backup.time_ms);
         let is_recent = self.backups.last().is_some_and(|it| age_ms(it) < ARCHIVE_DELAY_MS_MAX);
         if !is_recent || reported > Some(last) {
             return Unarchived { due: reported.max(missing), pending: None };

@@ -42,6 +42,7 @@ impl Target {
         &self,
         timeline: &Timeline,
         through: Option<Index>,
+        now_ms: u64,
     ) -> Result<Verification, Error> {
         let newest = self.backup_names(timeline)?.last().map(|name| name.index);
         let mut listing = self.backups(timeline)?;
@@ -80,7 +81,7 @@ impl Target {
             let last = Index(end.next.0 - 1);
             let base = intact.iter().find(|index| (first..=end.next).contains(&index.next()));
             result.restorable.extend(base.map(|base| *base..=last));
-            let unarchived = listing.unarchived(last, through);
+            let unarchived = listing.unarchived(last, through, now_ms);
             result.pending = unarchived.pending;
             let lost_end = unarchived.due.filter(|due| *due > last).map(Index::next);
             let Some(resume) = end.resume.or(lost_end) else { break };

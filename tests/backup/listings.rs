@@ -46,7 +46,7 @@ fn every_operation_sees_all_objects_of_an_irregular_listing() {
         assert_eq!(cluster.assert_recoverable(&target).replayed, 25);
         assert_eq!(target.archived_through(timeline).unwrap(), Some(last));
         assert_eq!(target.archived_ranges(timeline, Index(0)).unwrap(), [Index(1)..=last]);
-        let verified = target.verify(timeline, None).unwrap();
+        let verified = target.verify(timeline, None, LATER_MS).unwrap();
         assert_eq!((verified.backups, verified.segments, verified.problems.len()), (3, 50, 0));
         let pruned = target.prune(timeline, NOTHING, LATER_MS).unwrap();
         assert_eq!((pruned.backups, pruned.segments, pruned.leftovers), (1, 11, 0));
@@ -65,7 +65,7 @@ fn a_listing_that_cannot_be_continued_fails_every_operation_and_deletes_nothing(
             s3.set_listing_quirks(quirks);
             assert_contains(refusal(&target, RecoveryTarget::Latest), "listing is incomplete");
             for error in [
-                target.verify(timeline, None).unwrap_err(),
+                target.verify(timeline, None, LATER_MS).unwrap_err(),
                 target.archived_ranges(timeline, Index(0)).unwrap_err(),
                 target.prune(timeline, NOTHING, LATER_MS).unwrap_err(),
                 cluster.merge(&target).unwrap_err(),

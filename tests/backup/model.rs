@@ -173,7 +173,7 @@ impl Model {
 
     /// The entries that verification reports as restorable.
     fn restorable(&self) -> BTreeSet<u64> {
-        let verified = self.target.verify(&self.cluster.timeline, None).unwrap();
+        let verified = self.target.verify(&self.cluster.timeline, None, LATER_MS).unwrap();
         verified.restorable.iter().flat_map(|range| range.start().0..=range.end().0).collect()
     }
 
@@ -230,7 +230,7 @@ impl Model {
         let current: Vec<u64> = indexes.filter(|at| is_before(*at) && !is_before(at + 1)).collect();
         // A backup from before the time must reach the first write after it.
         let backups = self.target.backups(&self.cluster.timeline).unwrap().backups;
-        let ranges = self.target.verify(&self.cluster.timeline, None).unwrap().restorable;
+        let ranges = self.target.verify(&self.cluster.timeline, None, LATER_MS).unwrap().restorable;
         let is_predicted = |index: u64| {
             backups.iter().any(|backup| {
                 let needed = [backup.index, Index(index + 1)];
@@ -269,7 +269,7 @@ impl Model {
         let latest = self.restore(RecoveryTarget::Latest).map(|(index, _)| index);
         assert_eq!(latest, restorable.get(&self.cluster.index()).copied());
         let timeline = &self.cluster.timeline;
-        let is_refused = self.target.verify(timeline, None).unwrap().lacks_withdrawals;
+        let is_refused = self.target.verify(timeline, None, LATER_MS).unwrap().lacks_withdrawals;
         let ranges = self.target.archived_ranges(timeline, Index(0)).unwrap();
         let is_listed = self.target.backups(timeline).unwrap().lacks_withdrawals(&ranges);
         assert!(is_listed == is_refused || !self.corrupt.is_empty());

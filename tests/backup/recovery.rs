@@ -1,7 +1,5 @@
 //! Point-in-time recovery: exact states, corrupt backups, gaps, and several clusters in one target.
 
-use std::time::SystemTime;
-
 use quicraft::backup::RecoveryTarget::{self, Latest, Time};
 use quicraft::backup::{CarryOptions, RecoveryOptions, Segment};
 use quicraft::proto::certificate_use::CertificateRecord;
@@ -127,7 +125,7 @@ fn a_corrupt_newest_backup_is_reported_and_replaced_by_its_predecessor_and_the_a
             assert_eq!((recovered.replayed, recovered.warnings.len()), (5, 1));
             assert_contains(&recovered.warnings[0], &newest.name);
             assert_contains(&recovered.warnings[0], "using the backup from 2026-01-01T00:00:00");
-            let verified = target.verify(&cluster.timeline, None).unwrap();
+            let verified = target.verify(&cluster.timeline, None, LATER_MS).unwrap();
             assert_eq!((verified.backups, verified.segments, verified.problems.len()), (1, 2, 1));
         }
     }
@@ -171,7 +169,7 @@ fn a_gap_is_refused_by_name() {
             for (point, expected) in [(Time(before_gap - 1), 3), (revision(4), 4)] {
                 assert_eq!(target.recover(point, &RECOVERY).unwrap().store.revision().0, expected);
             }
-            let problems = target.verify(&cluster.timeline, None).unwrap().problems;
+            let problems = target.verify(&cluster.timeline, None, LATER_MS).unwrap().problems;
             assert_contains(problems.last().unwrap(), "log entries 6 to 7 are missing");
             cluster.back_up(&target).unwrap();
             assert_contains(refusal(&target, revision(5)), "after the gap with --revision 8");
@@ -417,7 +415,7 @@ fn lost_writes_between_two_backups_are_a_gap_but_idle_time_is_not() {
     cluster.put_archived(2, &target);
     cluster.apply(&Command::Clock { now_ms: cluster.now_ms });
     cluster.back_up(&target).unwrap();
-    let gaps = || target.verify(&cluster.timeline, None).unwrap().closed_gaps;
+    let gaps = || target.verify(&cluster.timeline, None, LATER_MS).unwrap().closed_gaps;
     assert!(gaps().is_empty());
     storage.delete(&storage.find(".seg")[0]);
     assert_contains(&gaps()[0], "4 to 6");
@@ -430,15 +428,14 @@ fn an_archive_that_is_catching_up_with_a_new_backup_has_no_gap() {
     cluster.parent = Some(0);
     cluster.put_archived(2, &target);
     storage.delete(&storage.find(".seg")[0]);
-    cluster.now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     let newest = cluster.back_up(&target).unwrap().index;
 
-    let verified = target.verify(&cluster.timeline, None).unwrap();
+    let verified = target.verify(&cluster.timeline, None, cluster.now_ms).unwrap();
     assert!(verified.closed_gaps.is_empty() && verified.problems.is_empty());
     assert_eq!(verified.pending, Some(Index(4)..=newest));
 
     // The entries are lost if the cluster has already archived them.
-    let verified = target.verify(&cluster.timeline, Some(newest)).unwrap();
+    let verified = target.verify(&cluster.timeline, Some(newest), cluster.now_ms).unwrap();
     assert_eq!((verified.closed_gaps.len(), verified.pending), (1, None));
 }
 

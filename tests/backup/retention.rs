@@ -29,7 +29,7 @@ fn the_first_backup_of_each_recent_period_is_retained_with_the_archive_after_it(
     let recent = ["03-04T06", "03-04T07", "03-04T08"];
     assert_eq!(hours(&target, &cluster), [&months[..], &days, &recent].concat());
     assert_eq!((storage.find(".snap").len(), storage.find(".seg").len()), (8, 11));
-    assert!(target.verify(&cluster.timeline, None).unwrap().problems.is_empty());
+    assert!(target.verify(&cluster.timeline, None, LATER_MS).unwrap().problems.is_empty());
     let in_february = RecoveryTarget::Time(START_MS + 40 * 24 * HOUR_MS);
     assert_eq!(target.recover(in_february, &RECOVERY).unwrap().replayed, 1);
 }

@@ -127,7 +127,7 @@ fn a_truncated_download_is_not_mistaken_for_a_corrupt_backup() {
     let (s3, _, cluster) = bucket();
     let target = bucket_with(&s3, without_retries());
     s3.set_fault(Fault::TruncateDownloads);
-    let error = target.verify(&cluster.timeline, None).unwrap_err();
+    let error = target.verify(&cluster.timeline, None, LATER_MS).unwrap_err();
     assert!(matches!(error, Error::Request { op: "read", .. }), "{error}");
 }
 
@@ -157,7 +157,7 @@ fn denied_deletes_stop_only_pruning() {
     let nothing = Retention { hourly: 0, daily: 0, monthly: 0 };
     let pruned = target.prune(&cluster.timeline, nothing, LATER_MS).unwrap();
     assert_contains(pruned.failure.unwrap(), "HTTP 403 Forbidden: AccessDenied");
-    let verified = target.verify(&cluster.timeline, None).unwrap();
+    let verified = target.verify(&cluster.timeline, None, LATER_MS).unwrap();
     assert_eq!((pruned.backups, verified.backups, verified.problems.len()), (0, 4, 0));
 }
 
@@ -278,7 +278,7 @@ fn two_nodes_can_upload_at_once() {
         assert_eq!(target.backups(&timeline).unwrap().backups.len(), 3);
         assert_eq!(target.archived_ranges(&timeline, Index(0)).unwrap(), [Index(1)..=Index(80)]);
         assert_eq!(target.archived_ranges(&timeline, Index(81)).unwrap(), []);
-        assert!(target.verify(&timeline, None).unwrap().problems.is_empty());
+        assert!(target.verify(&timeline, None, LATER_MS).unwrap().problems.is_empty());
         assert_eq!(cluster.assert_recoverable(&target).replayed, 67);
     }
 }
@@ -295,10 +295,10 @@ fn archiving_resumes_before_a_corrupt_last_segment() {
         assert_eq!(target.archived_through(&timeline).unwrap(), Some(Index(7)));
         storage.flip_bit(&storage.find(".seg")[1]);
         assert_eq!(target.archived_through(&timeline).unwrap(), Some(Index(5)));
-        assert_eq!(target.verify(&timeline, None).unwrap().problems.len(), 1);
+        assert_eq!(target.verify(&timeline, None, LATER_MS).unwrap().problems.len(), 1);
         cluster.put_some(1);
         target.upload_segment(&timeline, &cluster.segment(6, 8)).unwrap();
-        assert!(target.verify(&timeline, None).unwrap().problems.is_empty());
+        assert!(target.verify(&timeline, None, LATER_MS).unwrap().problems.is_empty());
     }
 }
 
@@ -342,7 +342,7 @@ fn an_outage_at_any_request_is_not_mistaken_for_missing_or_corrupt_objects() {
     ] {
         for (after, times) in (0..14).flat_map(|after| [(after, 1), (after, 99)]) {
             s3.set_fault(Fault::Respond { after, times, status, body });
-            match target.verify(&cluster.timeline, None) {
+            match target.verify(&cluster.timeline, None, LATER_MS) {
                 Err(error) => assert_contains(error, reason),
                 Ok(verified) => {
                     assert!(
@@ -372,6 +372,6 @@ fn objects_in_cold_storage_are_retained_and_affect_only_the_restores_that_need_t
     let at = |revision| RecoveryTarget::Revision(Revision(revision));
     assert_contains(refusal(&target, at(3)), "restore the object from cold storage");
     assert_eq!(target.recover(at(5), &RECOVERY).unwrap().replayed, 1);
-    let verified = target.verify(&cluster.timeline, None).unwrap();
+    let verified = target.verify(&cluster.timeline, None, LATER_MS).unwrap();
     assert_eq!((verified.problems.len(), verified.needs_backup), (1, false));
 }

@@ -36,7 +36,7 @@ pub(crate) async fn full_or_unmounted() {
     // exec, still has an inherited descriptor for it.
     fs::write(filler, "").unwrap();
     back_up().unwrap();
-    let verified = target.verify(&timeline, None).unwrap();
+    let verified = target.verify(&timeline, None, 0).unwrap();
     assert_eq!((verified.backups, verified.problems.len()), (2, 0));
 
     drop(mount);

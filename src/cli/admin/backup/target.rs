@@ -104,7 +104,7 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let times = target.restorable_times(&listing.backups, &ranges)?;
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
         let last = ranges.last().map_or(Index(0), |it| *it.end());
-        let unarchived = listing.unarchived(last, through);
+        let unarchived = listing.unarchived(last, through, unix_ms(SystemTime::now()));
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
         let row = |backup: &Backup| {
@@ -175,7 +175,7 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let own = archived_by_cluster(args)?;
     for timeline in &timelines {
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
-        let verified = target.verify(timeline, through)?;
+        let verified = target.verify(timeline, through, unix_ms(SystemTime::now()))?;
         needs_backup |= verified.needs_backup;
         incomplete.extend(verified.lacks_withdrawals.then(|| timeline.to_string()));
         closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
