@@ -57,7 +57,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         publish(&service, Some(Outage::Starting));
         let caught_up = service.catch_up(&service.registrar(), Instant::now() + TIMEOUT).await;
         if caught_up.is_err() {
-            next_turn(&service).await;
+            next_poll(&service).await;
             continue;
         }
 
@@ -115,7 +115,7 @@ async fn publish_causes(service: &Service) -> Infallible {
         let is_late = blocked_at.elapsed() >= Outage::STARTING_TIME;
         let progress = if is_late { Outage::Behind } else { Outage::Starting };
         publish(service, Some(cause.unwrap_or(progress)));
-        next_turn(service).await;
+        next_poll(service).await;
     }
 }
 
@@ -128,7 +128,7 @@ async fn until_reads_succeed(service: &Service) {
                 return;
             }
         }
-        next_turn(service).await;
+        next_poll(service).await;
     }
 }
 
@@ -148,13 +148,13 @@ fn publish(service: &Service, outage: Option<Outage>) {
     service.monitoring.outage.send_if_modified(|it| std::mem::replace(it, outage) != outage);
 }
 
-/// Waits for an event-loop iteration, of which a node that is being repaired has none.
-async fn next_turn(service: &Service) {
-    let _ = timeout(TURN_TIMEOUT, service.turn_published.notified()).await;
+/// Waits briefly, or until the node applies entries, as it does after it has found a leader.
+async fn next_poll(service: &Service) {
+    let _ = timeout(POLL_INTERVAL, service.entries_published.notified()).await;
 }
 
 /// A node that applies a read's entries within this time has caught up.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const TURN_TIMEOUT: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes that a probe counts against the request queue's size limit.
 const PROBE_BYTES: usize = 128;
