@@ -16,6 +16,7 @@ pub(super) struct Backlog {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most items are changes")]
 enum Item {
     Change(Change),
     /// A caller that has applied the preceding changes has the keys as of this revision.
