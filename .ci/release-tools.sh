@@ -26,8 +26,10 @@ install_tools_of() {
         compat/jetcd | compat/clients | compat/survival) install_java ;;&
         compat/etcd-client | compat/clients) from_debian protobuf-compiler libprotobuf-dev ;;&
         compat/migrate | compat/launchers | compat/envtest) install_kubernetes ;;&
-        deny | advisories) from_conda cargo-deny=0.19 cargo-deny ;;&
-        advisories) cargo deny fetch db || cannot "download the RustSec advisory database" ;;
+        full/deny | advisories) install_cargo_deny ;;&
+        advisories)
+            "$deny_tools/bin/cargo-deny" fetch db || cannot "download the RustSec advisory database"
+            ;;
         full/s3) install_s3_servers ;;
         compat/migrate) from_debian iptables ;;
         compat/patroni) from_debian postgresql ;;

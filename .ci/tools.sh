@@ -3,6 +3,7 @@
 
 tools=$PWD/target/tools/usr/bin
 s3_tools=$PWD/target/tools/s3
+deny_tools=$PWD/target/tools/deny
 export ETCD=${ETCD:-$tools/etcd} ETCDCTL=${ETCDCTL:-$tools/etcdctl}
 export LOAD_PROGRAM=$PWD/target/tools/go/load
 
@@ -29,6 +30,14 @@ build_etcd_load() (
         cd target/tools/go && { [[ -f go.mod ]] || go mod init load; } &&
         go get go.etcd.io/etcd/client/v3@v3.7.4 && go build -mod=mod -o "$LOAD_PROGRAM"
 )
+
+install_cargo_deny() {
+    [[ -x $deny_tools/bin/cargo-deny ]] && return
+    micromamba create --yes --quiet --prefix "$deny_tools" --override-channels --channel conda-forge \
+        cargo-deny=0.19 && return
+    echo "cannot install cargo-deny: install micromamba, or put cargo-deny in $deny_tools/bin"
+    return 1
+}
 
 install_s3_servers() {
     [[ -x $s3_tools/bin/weed && -x $s3_tools/bin/rclone && -x $s3_tools/bin/minio ]] && return
