@@ -14,7 +14,7 @@ const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
 /// The memory overhead of one key, in addition to its bytes.
 const KEY_BYTES: usize = 48;
 /// The memory limit for all keys.
-const BYTES_MAX: usize = 128 << 20;
+pub(super) const BYTES_MAX: usize = 128 << 20;
 /// This many keys exceed the memory limit, however short they are.
 pub(super) const TOO_MANY_KEYS: u64 = (BYTES_MAX / KEY_BYTES + 1) as u64;
 

@@ -4,11 +4,12 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span, debug_span};
 
 use super::Watch;
-use super::known_keys::TOO_MANY_KEYS;
+use super::known_keys::{self, TOO_MANY_KEYS};
 use super::state::{Action, Contents, Event, WatchState};
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::{Failure, Replies, Response};
 use crate::client::connections::retry::Backoff;
+use crate::client::data::rows::Row;
 use crate::client::requests::scan::key_after;
 use crate::client::{ChangeKinds, Consistency, Error, Revision, ScanMode, ScanRequest, unexpected};
 use crate::proto::client::{Watch as WireWatch, WatchOption};
@@ -16,6 +17,7 @@ use crate::proto::frame::FrameKind;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::range::End;
 use crate::proto::revision_clock::may_span_restore;
+use crate::proto::select::Filter;
 use crate::task::Boxed;
 
 /// The connection of a watch to the cluster.
@@ -115,22 +117,60 @@ impl Source {
     }
 
     async fn read(&self, at: Option<Revision>, contents: Contents) -> Result<Event, Error> {
-        let (mode, limit) = match contents {
-            Contents::Values => (ScanMode::Rows, u64::MAX),
-            Contents::Keys => (ScanMode::Keys, TOO_MANY_KEYS),
-            Contents::Nothing => (ScanMode::Keys, 0),
-        };
-        let request = ScanRequest { revision: at, mode, limit, ..self.scan_request() };
-        let mut scan = match self.watch.client.scan(request).await {
-            Err(Error::Invalid { .. }) if at.is_some() => return Ok(Event::NodeBehind),
-            scan => scan?,
+        let values = ScanRequest { revision: at, ..self.scan_request() };
+        let keys = ScanRequest { mode: ScanMode::Keys, ..values.clone() };
+        let read = match contents {
+            Contents::Values => self.scan(values, usize::MAX).await,
+            Contents::ValuesSince(since) => self.scan_changed(keys, since).await,
+            Contents::Keys => {
+                self.scan(ScanRequest { limit: TOO_MANY_KEYS, ..keys }, known_keys::BYTES_MAX).await
+            }
+            Contents::Nothing => self.scan(ScanRequest { limit: 0, ..keys }, 0).await,
         };
 
+        let has_revision = at.is_some() || matches!(contents, Contents::ValuesSince(_));
+        match read {
+            Ok((at, rows)) => Ok(Event::Read { at, rows }),
+            Err(Error::Invalid { .. }) if has_revision => Ok(Event::NodeBehind),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the revision of a scan and its rows, up to the first whose key exceeds the limit.
+    async fn scan(
+        &self,
+        request: ScanRequest,
+        key_bytes_max: usize,
+    ) -> Result<(Revision, Vec<Row>), Error> {
+        let mut scan = self.watch.client.scan(request).await?;
         let mut rows = Vec::new();
-        while let Some(row) = scan.next().await? {
+        let mut key_bytes = 0;
+        while key_bytes <= key_bytes_max
+            && let Some(row) = scan.next().await?
+        {
+            key_bytes += row.key.len();
             rows.push(row);
         }
-        Ok(Event::Read { at: scan.finish().await?.revision, rows })
+        Ok((scan.finish().await?.revision, rows))
+    }
+
+    /// Scans `keys`, and adds the values that were written at or after `since`.
+    async fn scan_changed(
+        &self,
+        keys: ScanRequest,
+        since: Revision,
+    ) -> Result<(Revision, Vec<Row>), Error> {
+        let (at, mut rows) = self.scan(keys, usize::MAX).await?;
+        let filter = Filter { revision: (since, Revision::MAX), ..Filter::ANY };
+        let request = ScanRequest { revision: Some(at), filter, ..self.scan_request() };
+        let (_, changed) = self.scan(request, usize::MAX).await?;
+
+        for row in changed {
+            if let Ok(index) = rows.binary_search_by(|listed| listed.key.cmp(&row.key)) {
+                rows[index] = row;
+            }
+        }
+        Ok((at, rows))
     }
 
     /// A scan of the watched keys, addressed to the same node as the watch.

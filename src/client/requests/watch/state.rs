@@ -35,6 +35,8 @@ pub(super) enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     Values,
+    /// All keys, but only the values that were written at or after this revision.
+    ValuesSince(Revision),
     Keys,
     /// Only check that the revision is readable.
     Nothing,
@@ -93,7 +95,7 @@ enum Phase {
     Listing,
     /// Reading the values that replace missed changes.
     Filling(Gap),
-    /// Finding out whether the older ones of these values must be reported too.
+    /// Finding out whether the keys with older values must be reported too.
     FindingRestore {
         at: Revision,
         rows: Vec<Row>,
@@ -178,6 +180,9 @@ impl WatchState {
             Phase::Listing => {
                 Action::Read { at: self.next.map(|next| next - 1), contents: Contents::Keys }
             }
+            Phase::Filling(Gap { cause: Cause::Compaction, at, .. }) => {
+                Action::Read { at, contents: Contents::ValuesSince(self.next()) }
+            }
             Phase::Filling(gap) => Action::Read { at: gap.at, contents: Contents::Values },
             Phase::FindingRestore { at, .. } => Action::FindRestore { from: self.next(), to: at },
             Phase::CheckingPosition => Action::Read { at: self.next, contents: Contents::Nothing },
@@ -212,8 +217,11 @@ impl WatchState {
             (Phase::Filling(gap), Event::Compacted { .. }) => {
                 Phase::Filling(Gap { at: None, ..gap })
             }
-            (Phase::FindingRestore { at, rows }, Event::RestoreFound(is_found)) => {
-                self.fill(if is_found { Cause::Restore } else { Cause::Compaction }, at, rows)
+            (Phase::FindingRestore { at, rows }, Event::RestoreFound(false)) => {
+                self.fill(Cause::Compaction, at, rows)
+            }
+            (Phase::FindingRestore { at, .. }, Event::RestoreFound(true)) => {
+                Phase::Filling(Gap { cause: Cause::Restore, at: Some(at), at_least: at })
             }
 
             (Phase::CheckingPosition, Event::Compacted { oldest }) => {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::super::state::{Action, Contents, Event};
 use crate::client::connections::history::{Binding, History};
 use crate::client::data::rows::{Change, Row};
@@ -222,7 +224,14 @@ impl Cluster {
         }
 
         let state = self.store.state(&self.keys, at).into_iter();
-        let rows = state.map(|(key, (revision, value))| row(key, revision, value));
+        let rows = state.map(|(key, (revision, value))| {
+            let row = row(key, revision, value);
+            match contents {
+                Contents::Values => row,
+                Contents::ValuesSince(since) if revision >= since => row,
+                _ => Row { value: Bytes::new(), ..row },
+            }
+        });
         Event::Read {
             at,
             rows: if contents == Contents::Nothing { Vec::new() } else { rows.collect() },
