@@ -59,6 +59,12 @@ impl ReadAhead {
         ReadAhead { loaded: LoadedValues::default(), pending: owned(&sorted(values)) }
     }
 
+    /// Frees the values that have been read, so that [`ReadAhead::finish`] reads them again.
+    pub fn unload(&mut self) {
+        let loaded = std::mem::take(&mut self.loaded.0);
+        self.pending.splice(..0, loaded.into_iter().map(|it| (it.extent, it.range)));
+    }
+
     /// Whether [`ReadAhead::finish`] returns at once.
     pub fn is_complete(&self) -> bool {
         self.pending.is_empty()
