@@ -38,7 +38,8 @@ func run(key string) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	// The client rotates over the endpoints, so a cycle of four requests sends each to every member.
+	var lease clientv3.LeaseID
+	// The client rotates over the endpoints, so a cycle of five requests sends each to every member.
 	for {
 		report("put", func(ctx context.Context) error {
 			_, err := client.Put(ctx, key, rand.Text())
@@ -54,7 +55,14 @@ func run(key string) {
 			return err
 		})
 		report("grant", func(ctx context.Context) error {
-			_, err := client.Grant(ctx, 5)
+			granted, err := client.Grant(ctx, 120)
+			if err == nil {
+				lease = granted.ID
+			}
+			return err
+		})
+		report("keep-alive", func(ctx context.Context) error {
+			_, err := client.KeepAliveOnce(ctx, lease)
 			return err
 		})
 	}

@@ -144,8 +144,8 @@ async fn authenticate(call: &mut Call, method: &Method, headers: &HeaderMap) -> 
         // Another member has issued the token. Clients give up a watch whose token is rejected.
         return Err(status.clone());
     }
-    if ["Watch", "LeaseKeepAlive"].contains(&method.name) {
-        // These streams outlast the outage.
+    // These streams outlast the outage, unless a keep-alive must first confirm its permissions.
+    if method.name == "Watch" || method.name == "LeaseKeepAlive" && call.auth_is_current {
         call.outage = None;
     }
     check_user(call, method).inspect_err(|status| record_unauthenticated(call, method.name, status))
