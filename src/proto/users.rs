@@ -274,6 +274,14 @@ pub fn revocation_of(all: &Revocations, owner: &CertificateOwner) -> Option<Revo
     all.get(owner).or_else(all_nodes).copied()
 }
 
+/// The time before which a successor cluster revokes the certificates of [`ALL_NODES`]: `now_ms`,
+/// or just after the newest key that a clock has dated later.
+pub fn all_nodes_before_ms(all: &Revocations, now_ms: u64) -> u64 {
+    let of_nodes = all.iter().filter(|(owner, _)| owner.is_node);
+    let later = of_nodes.map(|(_, it)| it.before_ms).filter(|before_ms| *before_ms > now_ms);
+    later.max().map_or(now_ms, |before_ms| before_ms.saturating_add(1))
+}
+
 /// How a request on the etcd port was authenticated by the node that received it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Login {

@@ -12,7 +12,9 @@ use std::time::SystemTime;
 use crate::node::NewCluster;
 use crate::pki;
 use crate::proto::revision_clock::first_revision;
-use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
+use crate::proto::users::{
+    ALL_NODES, CertificateOwner, Revocation, Revocations, all_nodes_before_ms,
+};
 use crate::raft::NodeId;
 use crate::random;
 use crate::server::{Error, Settings, load_credentials, own_member};
@@ -47,6 +49,7 @@ pub(super) fn plan_successor(
         last_member_id: old.membership.last_id,
         rebase: Rebase { now_ms: Some(now_ms), ..Rebase::to(first_revision(old.revision, now_us)) },
     };
+    let all_ms = all_nodes_before_ms(&old.metadata.enrollment.revocations, now_ms);
     let mut revocations = Revocations::new();
     for settings in nodes {
         let credentials = load_credentials(settings)?;
@@ -54,7 +57,7 @@ pub(super) fn plan_successor(
         new.rebase.keeps_ca = old.cluster == pki::cluster_id(&credentials.identity().cluster);
         let until_ms = credentials.revocation_end_ms();
         let own_ms = credentials.certificate().earliest_issue_ms();
-        for (name, before_ms) in [(ALL_NODES, now_ms), (&*settings.name, own_ms)] {
+        for (name, before_ms) in [(ALL_NODES, all_ms), (&*settings.name, own_ms)] {
             let owner = CertificateOwner { is_node: true, name: name.to_owned() };
             revocations.insert(owner, Revocation { before_ms, until_ms });
         }

@@ -12,7 +12,9 @@ use crate::datadir;
 use crate::node::Error;
 use crate::proto::command::Revision;
 use crate::proto::restore::RestoreOrigin;
-use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations, revocation_of};
+use crate::proto::users::{
+    ALL_NODES, CertificateOwner, Revocation, Revocations, all_nodes_before_ms, revocation_of,
+};
 use crate::raft::{Bootstrap, HardState, INDEX_MAX, Index, Membership, NodeId, Term};
 use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Pace, Rebase, Recovery, Store};
@@ -218,8 +220,7 @@ fn other_nodes(old: &Preview, members: &BTreeMap<NodeId, String>) -> Revocations
     let known = &old.metadata.enrollment.revocations;
     let node = |name: &str| CertificateOwner { is_node: true, name: name.to_owned() };
     let before = |before_ms| Revocation { before_ms, until_ms: u64::MAX };
-    let of_nodes = known.iter().filter(|(owner, _)| owner.is_node);
-    let latest_ms = of_nodes.map(|(_, it)| it.before_ms).fold(old.time_ms, u64::max);
+    let latest_ms = all_nodes_before_ms(known, old.time_ms);
     let unchanged = members.values().map(|name| {
         (node(name), before(revocation_of(known, &node(name)).map_or(0, |it| it.before_ms)))
     });

@@ -133,8 +133,8 @@ impl Authority {
         check_leaf_name(name)?;
         let path = self.dir.join(format!("{name}.crt"));
         let hint = format!(
-            "issue one with `quicraft cert node {name} --host HOST` or `quicraft cert client \
-             {name}`"
+            "issue one with `quicraft cert node {name} --host HOST --overwrite` or `quicraft \
+             cert client {name}`"
         );
         let der = read_certificates(&path, &hint)?.swap_remove(0);
         let parsed =

@@ -43,10 +43,6 @@ pub(super) fn set_wrong_clocks(cluster: &mut Cluster) {
     rotate_with_skewed_clocks(cluster);
     start_with_a_clock_behind(cluster);
     join_with_all_clocks_ahead(cluster);
-
-    // Until the clocks pass the wrong dates, a restore cannot tell which keys are older.
-    cluster.time_s += 2 * ERROR_S;
-    cluster.set_clocks(0);
 }
 
 /// Any node files that the workstation has after a rotation must work.
