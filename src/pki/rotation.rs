@@ -202,7 +202,11 @@ fn check_clock(name: &str, signer: &Authority) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Error`] if the root CA's key is not in the directory, or if a file cannot be removed.
-pub(crate) fn remove_node_files(dir: &Path, files: &[PathBuf]) -> Result<Vec<String>, Error> {
+pub(crate) fn remove_node_files(
+    dir: &Path,
+    files: &[PathBuf],
+    members: &[&str],
+) -> Result<Vec<String>, Error> {
     let authority = newest_root(dir)?;
     let mut removed = Vec::new();
     for file in files {
@@ -211,9 +215,9 @@ pub(crate) fn remove_node_files(dir: &Path, files: &[PathBuf]) -> Result<Vec<Str
         let Ok(certificate) = Certificate::parse(&chain[0]) else { continue };
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let is_node = certificate.identity() == Ok(&Identity::node(authority.cluster(), &name));
-        // A node may share the directory with the operator.
-        let is_in_use = certificate.is_auto_renewed() && chains_to(&authority.certificate, &chain);
-        if !is_node || is_in_use {
+        // A node may share the directory with the operator, or may not have joined yet.
+        let may_be_used = certificate.is_auto_renewed() || !members.contains(&&*name);
+        if !is_node || may_be_used && chains_to(&authority.certificate, &chain) {
             continue;
         }
 

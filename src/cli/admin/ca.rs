@@ -103,7 +103,8 @@ fn adopt_next_ca(certs: &Path, members: &Members) -> Result {
              nodes' certificate directories, because its copies are now revoked.",
         );
     }
-    let removed = pki::remove_node_files(certs, &files)?;
+    let names: Vec<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
+    let removed = pki::remove_node_files(certs, &files, &names)?;
     if !removed.is_empty() {
         eprint_line(format_args!(
             "Removed the outdated certificates and keys of {} from {}.",
