@@ -424,6 +424,18 @@ impl Client {
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
     }
 
+    /// Disables backups. Returns the ID of the node that has archived the last writes.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn disable_backups(&self) -> Result<u64, Error> {
+        let request = AdminRequest::Backup(BackupRequest::Disable);
+        let NodeResponse { first, node_id, .. } =
+            self.send_change(FrameKind::Inspect, &request).await?;
+        json_file::<()>(first).ok_or_else(|| unexpected(node_id, "a backup request"))?;
+        Ok(node_id)
+    }
+
     /// Has any node measure the load on all members.
     ///
     /// # Errors

@@ -182,10 +182,11 @@ async fn disable(is_forced: bool, client: &Client, output: &Output) -> Result {
     let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
     // Do not wait for the target's timeout on a cluster that is unavailable.
     client.current_members().await?;
-    let missing = match patient.manage_backups::<()>(None, BackupRequest::Disable).await {
-        Ok(()) => {
+    let missing = match patient.disable_backups().await {
+        Ok(node) => {
             // A node of an earlier release disables backups even if writes are missing.
-            let identity = client.manage_backups::<BackupIdentity>(None, BackupRequest::Identity);
+            let identity =
+                client.manage_backups::<BackupIdentity>(Some(node), BackupRequest::Identity);
             let error =
                 identity.await.map_err(|it| Failure::from(it).after_change())?.disable_error;
             error.map(|why| format!("the last writes may not be archived: {}", sanitize_line(&why)))

@@ -58,7 +58,10 @@ pub(crate) async fn manage_backups(
             json!(set_schedule(service, caller, schedule).await?)
         }
         BackupRequest::Disable => json!(disable_backups(service, caller, current).await?),
-        BackupRequest::ForceDisable => json!(stop_schedule(service, caller, current).await?),
+        BackupRequest::ForceDisable => {
+            tracing::warn!("disabling backups without archiving the last writes");
+            json!(stop_schedule(service, caller, current).await?)
+        }
         BackupRequest::Now => json!(request_backup(service, current)?),
     })
 }
