@@ -3,6 +3,7 @@
 //!
 //! The server reports on the node's own certificates, because it reloads and renews them.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,12 @@ pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
 fn file_groups(settings: &Settings) -> Vec<FileGroup> {
     let mut groups = Vec::new();
     if let Some(path) = settings.file.clone() {
-        groups.extend(FileGroup::new([path.clone()], move || Config::check_file(&path)));
+        let own = path.clone();
+        let load = move || Config::load(Some(&own), |name| env::var_os(name), &[], None).map(drop);
+        let complete = FileGroup::new([&path], load);
+        // A file that only the node's flags complete cannot be checked as a whole.
+        let check_values = || FileGroup::new([path.clone()], move || Config::check_file(&path));
+        groups.extend(complete.or_else(check_values));
     }
     if let Some(path) = settings.http.metrics_token.clone() {
         groups.extend(FileGroup::new([path.clone()], move || pki::Token::load(&path).map(drop)));
