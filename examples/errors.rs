@@ -44,6 +44,9 @@ fn own_service() -> Result<(), Box<dyn std::error::Error>> {
 fn advice(error: &Error) -> String {
     match error {
         Error::Invalid { reason } | Error::ScanBroken { reason } => format!("because: {reason}"),
+        Error::WatchBroken { reason } => format!("read the keys and watch again, because {reason}"),
+        Error::ClusterReplaced { was_restored: true } => "read again: it was restored".into(),
+        Error::ClusterReplaced { was_restored: false } => "connect to the new cluster".into(),
         Error::KeyInvalid { bytes } => format!("a key of {bytes} bytes is empty or too long"),
         Error::TooLarge { limit } => format!("at most {limit} bytes"),
         Error::KeyMissing | Error::LeaseUnknown => "write it again".into(),

@@ -20,8 +20,9 @@ fn member(id: u64, name: &str, peer: &str, client: &str) -> String {
 }
 
 /// The values of a configuration, without their sources.
-fn values(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>) {
-    (&config.settings, config.log_level, config.store_max, config.segment)
+fn values(config: &Config) -> (Settings, LevelFilter, Option<u64>, Option<u64>) {
+    let settings = Settings { file: None, ..config.settings.clone() };
+    (settings, config.log_level, config.store_max, config.segment)
 }
 
 #[test]

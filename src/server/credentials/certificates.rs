@@ -307,8 +307,8 @@ pub(crate) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
     Ok((Keyring::new(load_credentials(settings)?), seen))
 }
 
-const UNTRUSTED_SIGNER: &str = "its intermediate CA is from before a CA rotation, so it cannot renew \
-                                certificates: run `quicraft ca use` where ca.key is stored";
+const UNTRUSTED_SIGNER: &str = "its intermediate CA is from before a CA rotation, so it cannot \
+                                renew certificates: run `quicraft ca use` where ca.key is stored";
 /// Interval between polls of the certificate files. A change seen by two polls triggers a reload.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,5 @@
-//! Writes the interfaces and the data samples of a release. Each submodule has a test module of the same name.
+//! Writes the interfaces and the data samples of a release. Each submodule has a test module of the
+//! same name.
 
 mod compressed;
 mod drop_in;
