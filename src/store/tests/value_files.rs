@@ -117,6 +117,23 @@ fn loaded_values_are_not_read_again() {
 }
 
 #[test]
+fn unloaded_values_are_loaded_again() {
+    let fixture = saved();
+    let reader = fixture.client.store.reader();
+    let rows: Vec<_> = reader.scan(Range::ALL, reader.revision()).collect();
+    let expected: Vec<_> = rows.iter().map(|row| row.value.read().unwrap().to_vec()).collect();
+    let mut reads = ReadAhead::start(rows.iter().map(|row| row.value));
+    reads.unload();
+    assert!(!reads.is_complete());
+
+    let loaded = reads.finish();
+    fixture.disk.tamper(&fixture.dir.path().join(file_name(&fixture, 0, "a")), Vec::clear);
+    for (row, value) in rows.iter().zip(expected) {
+        assert!(*loaded.try_read(row.value).unwrap().unwrap() == *value);
+    }
+}
+
+#[test]
 fn lost_values_are_errors_until_a_peer_supplies_them() {
     let (mut fixture, mut peer) = (saved(), saved());
     for set in ["a", "b"] {
