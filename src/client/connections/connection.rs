@@ -177,9 +177,8 @@ impl Link {
         }
     }
 
-    /// Whether QUIC has sent the frame that notifies the node of [`Link::close`].
-    pub(in crate::client) fn has_sent_close(&self) -> bool {
-        self.connection.stats().frame_tx.connection_close > 0
+    pub(in crate::client) fn sent_datagrams(&self) -> u64 {
+        self.connection.stats().udp_tx.datagrams
     }
 
     /// Whether requests can still be sent.

@@ -470,9 +470,7 @@ impl Routes {
     pub(in crate::client) async fn close(&self) {
         let Transport::Native(port) = &self.transport else { return self.close_links() };
         self.within(RENEWAL_TIMEOUT, 2, port.renewed()).await;
-        let links = self.links();
-        self.close_links();
-        transport::drain(&links).await;
+        transport::close_and_drain(&self.links(), || self.close_links()).await;
     }
 
     /// Whether the client connects through the etcd port. It then dials only its endpoints, because

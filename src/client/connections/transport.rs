@@ -222,12 +222,16 @@ impl NativePort {
     }
 }
 
-/// Waits briefly for the close frames of these closed connections to be sent.
-pub(super) async fn drain(links: &[Arc<Link>]) {
+/// Calls `close`, and waits briefly for the close frames of these connections to be sent.
+pub(super) async fn close_and_drain(links: &[Arc<Link>], close: impl FnOnce()) {
+    // quinn does not count the close frames that it sends, but no other frame follows one.
+    let before: Vec<u64> = links.iter().map(|link| link.sent_datagrams()).collect();
+    close();
+
     let sent = async {
         // On a single thread, this is all that QUIC needs.
         yield_now().await;
-        while !links.iter().all(|link| link.has_sent_close()) {
+        while links.iter().zip(&before).any(|(link, before)| link.sent_datagrams() == *before) {
             sleep(DRAIN_POLL_INTERVAL).await;
         }
     };
