@@ -16,7 +16,7 @@ use libtest_mimic::Trial;
 use serde_json::json;
 
 use self::load::{CLIENTS, Load};
-use self::members::{FAULTY, Members, Server};
+use self::members::{FAULTY, Members, Server, WORKSTATION};
 use crate::hung_disks::FreezeGuard;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,8 +92,11 @@ async fn run(case: &Case, server: Server) {
     let variables = if needs_snapshots { FREQUENT_SNAPSHOTS } else { "" };
     let mut members = Members::start(server, variables).await;
     Members::make_leader(if fault == Fault::FullDiskOfLeader { FAULTY } else { 1 }).await;
+    let mut _watch = None;
     if server == Server::Native {
         members.admin("quicraft put native value");
+        _watch = Some(members.machines.start(WORKSTATION, NATIVE_WATCH));
+        until_watched(&members, 1).await;
     }
     let load = Load::start(&env::var("LOAD_PROGRAM").unwrap(), &members);
 
@@ -115,6 +118,9 @@ async fn run(case: &Case, server: Server) {
         assert!(earlier.errors.len() <= CLIENTS, "a client has failed twice: {earlier:?}");
     }
     check_other_protocols(&members, server, case.reason);
+    if server == Server::Native {
+        until_watched(&members, 2).await;
+    }
 
     drop((load, frozen));
     repair(&mut members, fault);
@@ -208,6 +214,12 @@ fn check_other_protocols(members: &Members, server: Server, reason: &str) {
     }
 }
 
+/// Waits until the native watch has reported this many changes: the key's put, and its deletion.
+async fn until_watched(members: &Members, changes: usize) {
+    let output = || fs::read_to_string(members.workstation().join("watched")).unwrap_or_default();
+    until("the watch's output", async || (output().lines().count() == changes).then_some(())).await;
+}
+
 fn repair(members: &mut Members, fault: Fault) {
     match fault {
         Fault::FullDisk | Fault::FullDiskOfLeader => {
@@ -225,6 +237,7 @@ fn repair(members: &mut Members, fault: Fault) {
     }
 }
 
+const NATIVE_WATCH: &str = "sh -c 'exec quicraft watch native --present >watched'";
 const FREQUENT_SNAPSHOTS: &str =
     "QUICRAFT_SNAPSHOT_AFTER=1MiB QUICRAFT_SEGMENT=1MiB ETCD_SNAPSHOT_COUNT=100";
 const LARGE_VALUES: usize = 12;

@@ -251,7 +251,13 @@ impl Source {
             }
             Ok(Some(Response::Refused(refusal))) => match Error::from_refusal(&refusal) {
                 Some(error) => return Err(error),
-                None => "the node cannot serve watches right now".to_owned(),
+                None => {
+                    // A node of an earlier release would accept the watch again.
+                    let routes = &self.watch.client.inner.routes;
+                    routes.forget_leader(node_id);
+                    routes.rotate();
+                    "the node cannot serve watches right now".to_owned()
+                }
             },
             Ok(Some(_)) => return Err(unexpected(node_id, "a watch")),
             Ok(None) => "the node ended the watch".to_owned(),
