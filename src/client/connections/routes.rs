@@ -695,7 +695,28 @@ impl State {
         // The cluster that was restored later wins, unless the older one is still serving.
         let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_open())
             || self.has_leader && self.open_links().next().is_some();
-        hello.applied_index > self.applied_index && !is_serving
+        !is_serving
+            && (hello.applied_index > self.applied_index || self.has_lost_addresses(address, hello))
+    }
+
+    /// Whether the cluster of the node that sent `hello` has responded at the addresses of a
+    /// majority of the members, as it does after a rebuild. Its member list is not enough, because
+    /// the remains of the cluster from before a restore list the same addresses.
+    fn has_lost_addresses(&self, address: &str, hello: &HelloReply) -> bool {
+        let members = self.members.values().map(|member| &member.client_address);
+        let taken = members.filter(|known| *known == address || self.has_found(known, hello));
+        taken.count() > self.members.len() / 2
+    }
+
+    /// Whether the last dial of an address has found the foreign cluster that sent `hello`.
+    fn has_found(&self, address: &str, hello: &HelloReply) -> bool {
+        let TailWith(fingerprint) = &hello.tail;
+        match self.slots.get(address) {
+            Some(Slot::Down { error: DialError { cause: Cause::Cluster(found), .. }, .. }) => {
+                !found.mark.conflicts_with(fingerprint)
+            }
+            _ => false,
+        }
     }
 
     /// Whether a node is connected, and every endpoint belongs to its cluster.
@@ -712,17 +733,10 @@ impl State {
     /// Whether every address that this client knows belongs to the cluster of the node that sent
     /// `hello`. If so, that cluster is the one that the user intended, or its replacement.
     fn covers_known_addresses(&self, address: &str, hello: &HelloReply) -> bool {
-        let TailWith(fingerprint) = &hello.tail;
         let has = |known: &String| {
-            let agrees = |slot: &Slot| match slot {
-                Slot::Down { error: DialError { cause: Cause::Cluster(found), .. }, .. } => {
-                    !found.mark.conflicts_with(fingerprint)
-                }
-                Slot::Down { .. } | Slot::Dialling { .. } | Slot::Up(_) => false,
-            };
             known == address
                 || hello.members.iter().any(|member| member.client_address == *known)
-                || self.slots.get(known).is_some_and(agrees)
+                || self.has_found(known, hello)
         };
         let members = self.members.values().map(|member| &member.client_address);
         self.endpoints.iter().chain(members).all(has)

@@ -14,6 +14,7 @@ test_native_and_etcd! {
     watches_resynchronize_or_fail_at_a_rebuilt_cluster,
     watches_resynchronize_or_fail_after_a_restore_that_reuses_revisions,
     a_range_watch_reports_the_deletion_of_a_key_from_before_its_start,
+    a_watch_follows_a_restored_cluster_that_is_rebuilt,
     a_lock_is_lost_and_an_observer_continues_after_a_restore,
 }
 
@@ -153,6 +154,20 @@ async fn a_range_watch_reports_the_deletion_of_a_key_from_before_its_start(mode:
     let mut copy = Copy::from([(b"k/young".to_vec(), Vec::new())]);
 
     restore(&mut cluster, &["--skip-revisions", "100"]).await;
+    assert_eq!(follow(&mut changes, &mut copy, &cluster.client().await).await, 1);
+}
+
+async fn a_watch_follows_a_restored_cluster_that_is_rebuilt(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    save(&cluster);
+    restore(&mut cluster, &[]).await;
+    let client = cluster.client().await;
+    put_many(&client, "restored", 3).await;
+    let mut changes = client.watch(prefix("k/")).with_current().start().await.unwrap();
+    let mut copy = Copy::new();
+    follow(&mut changes, &mut copy, &client).await;
+
+    rebuild(&mut cluster).await;
     assert_eq!(follow(&mut changes, &mut copy, &cluster.client().await).await, 1);
 }
 
