@@ -4,16 +4,17 @@
 //! The server reports on the node's own certificates, because it reloads and renews them.
 
 use std::env;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api;
 use crate::config::Config;
 use crate::pki::{self, Stamp};
 use crate::proto::address::{host_of, url_address};
-use crate::server::{EtcdMemberSettings, Overview, Settings, own_member};
+use crate::server::{EtcdMemberSettings, Overview, Settings, load_credentials, own_member};
 use crate::task;
+use crate::{api, datadir};
 
 /// Files that are checked together.
 struct FileGroup {
@@ -81,9 +82,8 @@ pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
 fn file_groups(settings: &Settings) -> Vec<FileGroup> {
     let mut groups = Vec::new();
     if let Some(path) = settings.file.clone() {
-        let own = path.clone();
-        let load = move || Config::load(Some(&own), |name| env::var_os(name), &[], None).map(drop);
-        let complete = FileGroup::new([&path], load);
+        let running = settings.clone();
+        let complete = FileGroup::new([&path], move || check_configuration(&running));
         // A file that only the node's flags complete cannot be checked as a whole.
         let check_values = || FileGroup::new([path.clone()], move || Config::check_file(&path));
         groups.extend(complete.or_else(check_values));
@@ -108,6 +108,27 @@ fn file_groups(settings: &Settings) -> Vec<FileGroup> {
         groups.extend(accepted.or_else(|| FileGroup::new(files.paths(), move || own.check())));
     }
     groups
+}
+
+/// Loads the configuration file, and checks the paths and addresses that have changed.
+fn check_configuration(running: &Settings) -> Result<(), String> {
+    let loaded = Config::load(running.file.as_deref(), |name| env::var_os(name), &[], None);
+    let next = loaded.map_err(|error| error.to_string())?.settings;
+    let file = running.file.as_deref().unwrap_or(Path::new("")).display();
+
+    let wal = datadir::wal_dir(&datadir::node_dir(&next.data));
+    if next.data != running.data && !wal.exists() {
+        return Err(format!("{file}: {} holds no data", next.data.display()));
+    }
+    if next.name != running.name || next.certs != running.certs {
+        load_credentials(&next).map_err(|error| format!("{file}: {error}"))?;
+    }
+    for listen in [Some(next.peer_listen), next.client_listen].into_iter().flatten() {
+        // The running node may occupy the port.
+        let bound = UdpSocket::bind((listen.ip(), 0));
+        bound.map_err(|error| format!("{file}: cannot listen on {listen}: {error}"))?;
+    }
+    Ok(())
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -26,6 +26,8 @@ async fn each_unusable_file_is_reported_until_it_is_corrected(mode: Bootstrap) {
             ("certs/n1.key", "rm"),
             ("certs/n1.key", "chmod 644"),
             ("n1.toml", "echo 'unknown = 1' >"),
+            ("n1.toml", "sed -i -e '1i data = \"other\"' -e '/^data /d'"),
+            ("n1.toml", "sed -i -e '1i certs = \"other\"' -e '/^certs /d'"),
         ]
     };
     for (file, change) in changes {
