@@ -99,11 +99,14 @@ impl<'a> BackupReports<'a> {
         });
         let uploader = self.members.iter().find(|(_, report)| report.is_uploader);
         let active_ms = self.reports().map(|report| report.active_ms).max();
-        let errors = [
-            self.errors(|it| &it.target_error),
-            self.errors(|it| &it.backup_error),
-            self.errors(|it| &it.prune_error),
-        ];
+        let mut errors = self.errors(|it| &it.target_error);
+        for error in
+            [self.errors(|it| &it.backup_error), self.errors(|it| &it.prune_error)].concat()
+        {
+            if !errors.contains(&error) {
+                errors.push(error);
+            }
+        }
         BackupStatus {
             target: text::sanitize_line(&self.schedule.destination.target),
             interval_s: self.schedule.interval_s,
@@ -116,7 +119,7 @@ impl<'a> BackupReports<'a> {
             archive_lag_ms: self.lag_ms().or(active_ms).unwrap_or(0),
             gap: has_gap,
             running: self.reports().find_map(|report| report.running),
-            errors: errors.concat(),
+            errors,
         }
     }
 

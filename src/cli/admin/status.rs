@@ -134,6 +134,9 @@ const COLUMNS: [Column; 13] = [
 fn details(finding: &Finding) -> impl Iterator<Item = String> {
     let page = &finding.page;
     let next = match (&finding.command, &finding.place) {
+        (Some(command), Some(location)) if command.ends_with(page.as_str()) => {
+            Some(format!("next: {command} ({location})"))
+        }
         (Some(command), Some(location)) => {
             Some(format!("next: {command} ({location}; quicraft manual {page})"))
         }

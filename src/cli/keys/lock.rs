@@ -254,6 +254,8 @@ async fn report_holder(client: &Client, name: &[u8]) -> Infallible {
         sleep(pause).await;
         pause = POLL_INTERVAL;
         match client.leader_of(name).await {
+            // This process holds the lock, and is about to find that out.
+            Ok(Some(holder)) if holder.value == this_process() => {}
             Ok(Some(holder)) if is_unreachable || reported.as_ref() != Some(&holder.key) => {
                 eprint_line(format_args!(
                     "{shown}: waiting for {}",
