@@ -28,9 +28,6 @@ impl Subscription {
         caller: &Caller,
         watch: &Watch<'_>,
     ) -> Result<Subscription, Refusal> {
-        // A client returns to a node that has accepted its watch, even if that watch failed at once.
-        service.read_changes()?;
-
         let notifier = Arc::<Notifier>::default();
         // Boxed, so that a long-lived watch does not retain the memory of this setup future.
         let watching = Box::pin(service.watch(caller, watch, Arc::clone(&notifier), 0)).await?;

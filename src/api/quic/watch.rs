@@ -41,6 +41,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     let service = &stream.service;
     let (mut subscription, previous, has_stamps) = {
         let (watch, has_stamps) = decode(&frame.body)?;
+        // A client returns to a node that has accepted its watch, even if the watch ends at once.
+        service.read_changes()?;
         (Subscription::start(service, &stream.caller, &watch).await?, watch.previous, has_stamps)
     };
     drop(frame);

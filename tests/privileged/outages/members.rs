@@ -17,7 +17,7 @@ use serde_json::{Value as Json, json};
 pub(super) const MEMBERS: [usize; 3] = [1, 2, 3];
 /// The member that has the fault.
 pub(super) const FAULTY: usize = 3;
-pub(super) const WORKSTATION: usize = 4;
+const WORKSTATION: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Server {

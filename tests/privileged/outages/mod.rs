@@ -10,13 +10,14 @@ mod members;
 use std::time::Duration;
 use std::{env, fs, panic, thread};
 
+use harness::machines::Node;
 use harness::mounts::MEDIUM_EXT4;
 use harness::{test_size, until, web};
 use libtest_mimic::Trial;
 use serde_json::json;
 
 use self::load::{CLIENTS, Load};
-use self::members::{FAULTY, Members, Server, WORKSTATION};
+use self::members::{FAULTY, Members, Server};
 use crate::hung_disks::FreezeGuard;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +96,7 @@ async fn run(case: &Case, server: Server) {
     let mut _watch = None;
     if server == Server::Native {
         members.admin("quicraft put native value");
-        _watch = Some(members.machines.start(WORKSTATION, NATIVE_WATCH));
+        _watch = Some(Node::spawn(&members.workstation(), NATIVE_WATCH));
         until_watched(&members, 1).await;
     }
     let load = Load::start(&env::var("LOAD_PROGRAM").unwrap(), &members);
@@ -237,7 +238,7 @@ fn repair(members: &mut Members, fault: Fault) {
     }
 }
 
-const NATIVE_WATCH: &str = "sh -c 'exec quicraft watch native --present >watched'";
+const NATIVE_WATCH: &str = "exec quicraft watch native --present >watched";
 const FREQUENT_SNAPSHOTS: &str =
     "QUICRAFT_SNAPSHOT_AFTER=1MiB QUICRAFT_SEGMENT=1MiB ETCD_SNAPSHOT_COUNT=100";
 const LARGE_VALUES: usize = 12;
