@@ -97,6 +97,12 @@ impl FileCluster {
         self.until(ADMIN, "quicraft get key", "value");
     }
 
+    /// Like [`FileCluster::until_healthy`], after a restore that has suspended the backups.
+    pub(crate) fn disable_backups_until_healthy(&self, voters: &[usize]) {
+        self.until(ADMIN, "quicraft backup disable", "");
+        self.until_healthy(voters);
+    }
+
     pub(crate) fn ok(&self, number: usize, line: &str) -> String {
         let (is_ok, output) = run(&self.machines.machine(number), &self.localize(line));
         assert!(is_ok, "{line}: {output}");

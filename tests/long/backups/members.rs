@@ -103,7 +103,7 @@ fn each_kind_of_source_prints_a_list_that_can_be_pasted() {
     }
     cluster.restore(2, "--members-from-backup");
     cluster.start_all(&[1, 2, 3]);
-    cluster.until_healthy(&[1, 2, 3]);
+    cluster.disable_backups_until_healthy(&[1, 2, 3]);
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn assert_n2_stays_out(cluster: &mut FileCluster, restore: &str) {
     let output = cluster.ok(1, &format!("rm -r data && {restore}"));
     assert_contains(&output, N2_REVOKED);
     cluster.start_all(&[1]);
-    cluster.until_healthy(&[1]);
+    cluster.disable_backups_until_healthy(&[1]);
     assert_n2_cannot_join(cluster);
 }
 
@@ -264,7 +264,7 @@ fn a_removed_voter_stays_out_if_it_is_omitted_or_was_revoked() {
             cluster.ok(2, "rm -rf data");
         }
         cluster.start_all(&[1, 3]);
-        cluster.until_healthy(&[1, 3]);
+        cluster.disable_backups_until_healthy(&[1, 3]);
         assert_n2_cannot_join(&cluster);
     }
 }
