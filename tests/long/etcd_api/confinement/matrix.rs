@@ -167,6 +167,7 @@ async fn check_frame(native: &Native, kind: FrameKind) {
                 "Relay",
                 "Pass",
                 "Certificates(Renew",
+                "Certificates(OwnRanges",
                 "Certificates(Authority(Status))",
             ];
             for request in every::<AdminRequest>() {
