@@ -26,6 +26,13 @@ pub fn shorten(certs: &Path, name: &str, lifetime: Duration) -> SystemTime {
     let expiry = SystemTime::now() + lifetime;
     params.not_before = (SystemTime::now() - Duration::from_secs(60)).into();
     params.not_after = expiry.into();
+    if ca == "ca" {
+        // The serial number holds the issue time. Without it, the backdated certificate would
+        // precede its key, whose date revokes all earlier certificates.
+        let digits = |at| u8::from_str_radix(&old.serial[at..at + 2], 16).unwrap();
+        let serial: Vec<u8> = (0..old.serial.len()).step_by(2).map(digits).collect();
+        params.serial_number = Some(serial.into());
+    }
     let key = rcgen::KeyPair::from_pem(&read(&format!("{name}.key"))).unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
     replace(&certs.join(format!("{name}.crt")), (certificate.pem() + &chain).as_bytes());
