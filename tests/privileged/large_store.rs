@@ -92,9 +92,10 @@ async fn join_slowly(first: &mut DropIn) {
     first.call("cluster/member/add", json!({"peerURLs": [second.peer_url]})).await;
     second.start_with(binary(), |command| _ = command.arg("--initial-cluster-state=existing"));
     let put = "POST /v3/kv/put HTTP/1.0\r\ncontent-length: 14\r\n\r\n{\"key\":\"a2V5\"}";
-    let is_redirected =
-        || web::send(second.client, put).filter(|it| it.body.contains("no connection available"));
-    until("a retryable error", async || is_redirected()).await;
+    let is_rejected =
+        || web::send(second.client, put).filter(|it| it.body.contains("receiving a snapshot"));
+    let response = until("a retryable error", async || is_rejected()).await;
+    assert!(response.body.contains(r#""code":14"#), "{}", response.body);
     first.stop(Signal::KILL).await;
 }
 
