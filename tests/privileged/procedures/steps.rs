@@ -146,12 +146,22 @@ fn change_address(cluster: &mut Cluster) {
     cluster.nodes.remove(&old.machine).unwrap().stop();
     cluster.admin(&format!("mv -T ../{}/quicraft ../{machine}/quicraft", old.machine));
     cluster.erase(old.machine);
+    remove_outdated_entry(cluster, machine);
+
     let script = section("membership.md", "Change a node's address").block("sed");
     let script = old.substitute(&script.replace("10.0.0.5", "NEW"));
     let (edit, start) = script.rsplit_once('\n').unwrap();
     cluster.site.ok(machine, &edit.replace("NEW", &format!("10.0.0.{machine}")));
     cluster.start(machine, start);
     cluster.members.iter_mut().find(|it| **it == old).unwrap().machine = machine;
+}
+
+/// A node that has moved to this machine can still list the machine's former node.
+fn remove_outdated_entry(cluster: &Cluster, machine: usize) {
+    let address = format!("peer = \"10.0.0.{machine}:");
+    let config = cluster.site.ok(machine, "cat node.toml");
+    let kept: Vec<&str> = config.split("[[members]]").filter(|it| !it.contains(&address)).collect();
+    cluster.site.save(machine, "node.toml", &kept.join("[[members]]"));
 }
 
 /// Expands the manual's loops over three machines for these members.
