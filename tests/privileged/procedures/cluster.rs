@@ -25,9 +25,8 @@ pub(super) struct Cluster {
     pub(super) retired_clients: Vec<KeyCopy>,
     /// The state in the workstation's `cluster.snap`.
     pub(super) backup: Option<Backup>,
-    /// The offset of a correct clock from the real time, in seconds. It stays negative, so that
-    /// this process, which has the real time, accepts the certificates of every machine.
-    pub(super) time_s: i64,
+    /// Whether a wrong clock has dated a node's key in the future. Its later keys are dated later.
+    pub(super) has_future_keys: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +46,10 @@ pub(super) struct Backup {
 
 /// The machine of the client `app`. All lower numbers are for nodes.
 pub(super) const APPLICATION: usize = WORKSTATION - 1;
+
+/// The offset of a correct clock from the real time, in seconds. It is negative, so that this
+/// process, which has the real time, accepts the certificates of every machine.
+const CORRECT_TIME_S: i64 = -30 * 24 * 3600;
 
 impl Member {
     pub(super) fn endpoint(&self) -> String {
@@ -74,7 +77,7 @@ impl Cluster {
             retired_nodes: Vec::new(),
             retired_clients: Vec::new(),
             backup: None,
-            time_s: -30 * 24 * 3600,
+            has_future_keys: false,
         };
         cluster.set_clocks(0);
         cluster.site.machines.enter(WORKSTATION);
@@ -119,7 +122,7 @@ impl Cluster {
     }
 
     pub(super) fn set_clock(&self, machine: usize, ahead_s: i64) {
-        self.site.clock(machine).set(self.time_s + ahead_s);
+        self.site.clock(machine).set(CORRECT_TIME_S + ahead_s);
     }
 
     /// Gives the client `app` a new key.

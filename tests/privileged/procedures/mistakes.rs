@@ -74,6 +74,7 @@ fn start_with_a_clock_behind(cluster: &mut Cluster) {
 
 fn join_with_all_clocks_ahead(cluster: &mut Cluster) {
     cluster.set_clocks(ERROR_S);
+    cluster.has_future_keys = true;
     let member = lose_member(cluster);
     replace_machine(cluster, &member);
     cluster.until_healthy();

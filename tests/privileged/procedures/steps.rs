@@ -20,6 +20,7 @@ pub(super) fn run(cluster: &mut Cluster, procedure: Procedure) {
     if cluster.rng.permille(200) || !is_usable {
         back_up(cluster);
     }
+
     match procedure {
         Procedure::Grow => grow(cluster),
         Procedure::Shrink => shrink(cluster),
@@ -235,12 +236,15 @@ fn stop_cluster(cluster: &mut Cluster) {
 }
 
 fn restore(cluster: &mut Cluster) {
+    // Every procedure is followed by writes.
+    let is_current = cluster.backup.as_ref().unwrap().keys == cluster.keys;
     stop_cluster(cluster);
     if cluster.has_tokens() && cluster.rng.coin() {
         restore_all_machines(cluster);
     } else {
         restore_existing_nodes(cluster);
     }
+
     let backup = cluster.backup.as_ref().unwrap();
     cluster.keys.clone_from(&backup.keys);
     // The manual says to repeat the revocations that a backup file lacks.
@@ -254,6 +258,12 @@ fn restore(cluster: &mut Cluster) {
     }
     if backup.revoked_since.contains("app") {
         cluster.admit_application();
+    }
+
+    // Only the backup can show that a key from the future is older than the restore.
+    if cluster.has_future_keys && !is_current {
+        cluster.until_healthy();
+        rotate(cluster);
     }
 }
 
