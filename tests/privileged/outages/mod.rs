@@ -101,7 +101,7 @@ async fn run(case: &Case, server: Server) {
     }
     let load = Load::start(&env::var("LOAD_PROGRAM").unwrap(), &members);
 
-    inject(&mut members, fault).await;
+    inject(&mut members, server, fault).await;
     let frozen = (fault == Fault::HungDisk).then(|| FreezeGuard::new(&members.disk));
     until_unavailable(server).await;
 
@@ -118,7 +118,7 @@ async fn run(case: &Case, server: Server) {
     if !matches!(fault, Fault::HungDisk | Fault::SlowLink) {
         assert!(earlier.errors.len() <= CLIENTS, "a client has failed twice: {earlier:?}");
     }
-    check_other_protocols(&members, server, case.reason);
+    check_other_protocols(&members, server, case.reason).await;
     if server == Server::Native {
         until_watched(&members, 2).await;
     }
@@ -128,7 +128,7 @@ async fn run(case: &Case, server: Server) {
     until("the recovery", async || Members::serves(FAULTY).then_some(())).await;
 }
 
-async fn inject(members: &mut Members, fault: Fault) {
+async fn inject(members: &mut Members, server: Server, fault: Fault) {
     match fault {
         Fault::FullDisk | Fault::FullDiskOfLeader => exhaust_disk(members).await,
         Fault::HungDisk => {}
@@ -154,7 +154,10 @@ async fn inject(members: &mut Members, fault: Fault) {
             // The last snapshot has at least half of these.
             Members::write_large_values(0..2 * LARGE_VALUES).await;
             members.stop(FAULTY);
-            members.on_faulty("find data -type f -path '*/snap*' -exec shred -n 1 {} +");
+            // In Quicraft's directory, `db` is only a marker that keeps etcd from starting.
+            let spared = if server == Server::Etcd { "" } else { "! -name db" };
+            let find = format!("find data -type f -path '*/snap*' {spared}");
+            members.on_faulty(&format!("{find} -exec shred -n 1 {{}} +"));
             members.machines.limit_rate(FAULTY, SLOW_RATE);
             members.spawn(FAULTY, "");
         }
@@ -197,14 +200,17 @@ async fn exhaust_disk(members: &Members) {
 }
 
 /// JSON clients and load balancers learn of the outage, and native clients use another member.
-fn check_other_protocols(members: &Members, server: Server, reason: &str) {
-    let put = Members::call(FAULTY, "kv/put", &json!({"key": "Yg=="}));
-    for response in [Members::read(FAULTY), put] {
-        let response = response.unwrap();
-        // A slow link also delays the heartbeats.
-        let has_reason = [reason, "no leader"].iter().any(|it| response.body.contains(it));
-        assert!(response.code == 503 && has_reason, "{response:?}");
+async fn check_other_protocols(members: &Members, server: Server, reason: &str) {
+    // A slow link also delays heartbeats and interrupts transfers, so the reason can vary.
+    for method in ["kv/range", "kv/put"] {
+        until(&format!("{method} to report `{reason}`"), async || {
+            let response = Members::call(FAULTY, method, &json!({"key": "Yg=="})).unwrap();
+            assert!(response.code == 503 && !response.body.contains("timed out"), "{response:?}");
+            response.body.contains(reason).then_some(())
+        })
+        .await;
     }
+
     let rejected = Members::call(1, "kv/range", &json!({"key": "Yg=="})).unwrap();
     assert!(rejected.code == 200 && !rejected.body.contains("kvs"), "{rejected:?}");
     assert_eq!(web::get(Members::address(FAULTY), "/readyz").unwrap().code, 503);
