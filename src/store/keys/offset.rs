@@ -12,7 +12,6 @@ impl Offset {
         self == Offset::NULL
     }
 
-    #[cfg_attr(model_check, expect(dead_code, reason = "the loom arena does not use byte offsets"))]
     pub(crate) fn bytes(self) -> usize {
         self.0 as usize * UNIT_BYTES
     }
