@@ -127,7 +127,7 @@ impl NodeRestore {
             }
         }
         let restored = recorded(&settings.data, &self.arguments, || {
-            certificates::create(settings, old_ca.as_ref())?;
+            certificates::create(settings, old_ca.as_ref(), &backup.about)?;
             into_nodes(std::slice::from_ref(settings), backup, old_ca.is_some())
         })?;
         if let Some((file, text)) = &self.new_config {

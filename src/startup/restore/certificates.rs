@@ -10,9 +10,11 @@ use crate::pki::{
     has_signer,
 };
 use crate::proto::address::host_of;
+use crate::proto::users::{Revocations, all_nodes_before_ms};
 use crate::server::Settings;
 use crate::startup::error::{Error, Result};
 use crate::startup::first_start::{self, CLUSTER_NAME, certificate_hosts};
+use crate::store::snapshot::Preview;
 
 /// A CA that existed before the restore.
 pub(super) struct OldCa {
@@ -36,7 +38,7 @@ pub(super) fn find_ca(
 }
 
 /// Fills the node's certificate directory.
-pub(super) fn create(settings: &Settings, old: Option<&OldCa>) -> Result {
+pub(super) fn create(settings: &Settings, old: Option<&OldCa>, backup: &Preview) -> Result {
     let certs = &settings.certs;
     match old {
         None => Authority::load_or_create(certs, CLUSTER_NAME)?.create_signer()?,
@@ -45,7 +47,7 @@ pub(super) fn create(settings: &Settings, old: Option<&OldCa>) -> Result {
             root.iter().try_for_each(|root| root.create_signer_in(certs))?;
         }
     }
-    issue_certificates(settings, old.is_some())
+    issue_certificates(settings, old.map(|_| &*backup.metadata.enrollment.revocations))
 }
 
 /// Whether the certificate directory has a CA. Fails if it has only the CA's key.
@@ -114,22 +116,27 @@ pub(super) fn can_issue(certs: &Path) -> bool {
 }
 
 /// Issues a new certificate to the node, and one to an administrator unless there is a usable one.
-fn issue_certificates(settings: &Settings, has_old_ca: bool) -> Result {
+/// `revocations` are those of the old cluster, if its CA remains in use.
+fn issue_certificates(settings: &Settings, revocations: Option<&Revocations>) -> Result {
     let Settings { certs, name, members, certificate_life, .. } = settings;
     if !can_issue(certs) {
         return Ok(());
     }
     first_start::remember_signer(certs);
     let authority = Authority::load(certs)?;
+
     // Date the certificates after the old cluster's revocations, which allow for clock skew.
-    let ahead = if has_old_ca { CLOCK_SKEW_MAX } else { Duration::ZERO };
+    let ahead = if revocations.is_some() { CLOCK_SKEW_MAX } else { Duration::ZERO };
     let terms = IssueParams {
         issued_at: SystemTime::now() + ahead,
         ..IssueParams::now(*certificate_life, true)
     };
+    // The node's new key must also retire a key that a wrong clock has dated in the future.
+    let node_terms = terms.not_revoked_at(revocations.map_or(0, |it| all_nodes_before_ms(it, 0)));
+
     let own = members.iter().filter(|member| member.name == *name);
     let hosts: Vec<_> = own.flat_map(|it| certificate_hosts(host_of(&it.client_address))).collect();
-    authority.issue(&Identity::node(authority.cluster(), name), &hosts, terms, true)?;
+    authority.issue(&Identity::node(authority.cluster(), name), &hosts, node_terms, true)?;
     if Credentials::load(certs, "client").is_err() {
         let admin = Identity::client(authority.cluster(), "client", Role::Admin);
         authority.issue(&admin, &[], terms, true)?;
