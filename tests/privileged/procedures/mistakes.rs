@@ -23,11 +23,22 @@ pub(super) fn repeat_the_deployment(cluster: &mut Cluster) {
         members.iter().all(|it| status.contains(&format!("{} has unusable files", it.name)))
     });
 
-    if cluster.rng.coin() {
+    let has_restarted = cluster.rng.coin();
+    if has_restarted {
         cut_power(cluster);
     }
+
     let repair = section("recover.md", "Nodes reject each other").block("cert node");
     cluster.admin(&for_members(&members, &repair));
+    if has_restarted && cluster.has_future_keys {
+        // The workstation can read the revocations only from nodes that have a trusted CA again.
+        for member in &members {
+            let scan = format!("quicraft scan --local --endpoints {}", member.endpoint());
+            cluster.site.until(WORKSTATION, &scan, |_| true);
+        }
+        cluster.admin(&for_members(&members, &repair));
+    }
+
     if has_signer {
         cluster.site.until(WORKSTATION, "! quicraft status --check", |status| {
             status.contains("run `quicraft ca use`") && !status.contains("revoked")
