@@ -177,8 +177,9 @@ async fn a_clone_cannot_replace_a_running_node() {
     let before = members(&cluster).await;
     for node in 0..3 {
         let name = format!("n{}", node + 1);
-        let config = fs::read_to_string(cluster.path(&format!("{name}.toml"))).unwrap();
-        let config = config.replace(&format!("data/{name}"), "data/copy");
+        let path = cluster.path(&format!("{name}.toml"));
+        let original = fs::read_to_string(&path).unwrap();
+        let config = original.replace(&format!("data/{name}"), "data/copy");
         let (client, peer) = free_ports(1)[0];
         let moved = [
             (cluster.endpoint(node), format!("127.0.0.1:{client}")),
@@ -197,12 +198,13 @@ async fn a_clone_cannot_replace_a_running_node() {
         ];
         for (copy, code, reason) in copies {
             // Overwriting the file is safe, because the running node has already read it.
-            fs::write(cluster.path(&format!("{name}.toml")), copy).unwrap();
+            fs::write(&path, copy).unwrap();
             let output = run_until_exit(cluster.node_command(node).arg("--rejoin"));
             let (actual, text) = outcome(&output);
             assert!(actual == Some(code) && text.contains(reason), "{name}: {actual:?}: {text}");
             assert_eq!(members(&cluster).await, before);
         }
+        fs::write(&path, original).unwrap();
     }
     for node in 0..3 {
         assert!(cluster.is_running(node));
