@@ -59,7 +59,10 @@ impl Run {
             self.at(id, "grants a lease", abandon_lease).await?;
             self.at(id, "revokes a lease", async |it| self.clients.revoke_lease(it).await).await?;
             self.check_fsync_precedes_response(id).await?;
-            let full = self.state.with_bad_disk() - self.state.under(Condition::HungDisk);
+            // An isolated member receives no writes, so its full disk does not end its watches.
+            let waiting =
+                self.state.under(Condition::HungDisk) | self.state.under(Condition::Isolated);
+            let full = self.state.with_bad_disk() - waiting;
             self.check_watches(id, impaired - full).await?;
             self.check_native_client().await?;
             self.check_readers(serving - self.state.corrupt).await?;
