@@ -5,9 +5,10 @@
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use harness::documents::shell;
+use harness::documents::{self, shell};
 use harness::joiner::run_until_exit;
 use harness::ports::base_port;
+use harness::preload::Clock;
 use harness::supervisor::Supervisor;
 use harness::{binary, clear_env};
 use rustix::process::Signal;
@@ -214,4 +215,35 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     assert_eq!(refused(&first, &newer, "corrupt"), 4);
     let left = std::fs::read_dir(first.dir.join("newer")).unwrap();
     assert_eq!(left.map(|it| it.unwrap().file_name()).collect::<Vec<_>>(), ["restoring"]);
+}
+
+#[test]
+fn a_restore_revokes_an_old_node_key_that_is_dated_in_the_future() {
+    let old_dir = tempfile::tempdir().unwrap();
+    let clock = Clock::create(old_dir.path(), "ahead");
+    clock.set(1800);
+    let issue = format!("env {} quicraft cert node n1 --host 127.0.0.1", clock.variables());
+    let (is_issued, output) =
+        documents::run(old_dir.path(), &format!("quicraft cert init && {issue}"));
+    assert!(is_issued, "{output}");
+
+    let mut old = start(&old_dir, &["-n", "1", "--base-port", &base_port().to_string()]);
+    until_succeeds(&old, &["put", "greeting", "hello"]);
+    until_succeeds(&old, &["snapshot", "save", "cluster.snap"]);
+    terminate(&mut old);
+
+    let new_dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(new_dir.path().join("certs")).unwrap();
+    for file in ["certs/ca.crt", "certs/ca.key", "cluster.snap"] {
+        std::fs::copy(old.dir.join(file), new_dir.path().join(file)).unwrap();
+    }
+    let port = base_port().to_string();
+    let new = start(&new_dir, &["--base-port", &port, "--restore", "cluster.snap"]);
+    assert_eq!(until_succeeds(&new, &["get", "greeting"]), "hello");
+
+    std::fs::remove_dir_all(old.dir.join("data/n1")).unwrap();
+    let join = format!("exec quicraft node --config data/n1.toml --join 127.0.0.1:{port} --rejoin");
+    let output = run_until_exit(&mut shell(&old.dir, &join));
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(76) && message.contains("revoked"), "{message}");
 }

@@ -15,7 +15,8 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, source, write_text};
 use crate::cli::host::restore;
 use crate::config::{Config, MEMORY_BYTES_MIN};
-use crate::pki::{Authority, CA_CERT_FILE, Issue, Role};
+use crate::pki::{Authority, CA_CERT_FILE, Identity, Issue, IssueParams, Role};
+use crate::proto::users::all_nodes_before_ms;
 use crate::server::{Member, Settings};
 use crate::startup::{self, certificate_hosts};
 
@@ -62,7 +63,15 @@ pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Pla
 fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
     let NewCluster { members, reserved, note, backup, has_data } = new;
     let has_old_ca = exists(&args.certs.join(CA_CERT_FILE))?;
-    create_certificates(args, &members, has_data)?;
+    // A new key must also retire an old node's key that a wrong clock has dated in the future.
+    let newest_key_ms = match &backup {
+        Some(backup) if has_old_ca => {
+            all_nodes_before_ms(&backup.about.metadata.enrollment.revocations, 0)
+        }
+        _ => 0,
+    };
+    create_certificates(args, &members, has_data, newest_key_ms)?;
+
     if let (Some(backup), Some(request)) = (backup, args.restore.request()?) {
         let settings = |member: &Member| {
             let text = config_text(args, &members, member)?;
@@ -81,7 +90,7 @@ fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
 
 fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
     members::check_flags(args, &members)?;
-    create_certificates(args, &members, true)?;
+    create_certificates(args, &members, true, 0)?;
     let mut nodes = plan_nodes(args, &members)?;
     let mut notes = Vec::new();
     let n = u16::try_from(nodes.len()).unwrap_or(u16::MAX);
@@ -125,7 +134,13 @@ pub(super) fn create_directory(path: &Path) -> Result {
         .map_err(Failure::io("create the directory", path))
 }
 
-fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Result {
+/// Issues the missing certificates. Node keys are dated no earlier than `newest_key_ms`.
+fn create_certificates(
+    args: &ClusterArgs,
+    members: &[Member],
+    old: bool,
+    newest_key_ms: u64,
+) -> Result {
     let has = |name: &str| exists(&args.certs.join(name));
     let mut missing = Vec::new();
     for name in members.iter().map(|member| member.name.as_str()).chain([CLIENT_NAME]) {
@@ -157,7 +172,9 @@ fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Res
         };
         let address = member.client_address.parse::<SocketAddr>();
         let host = address.map_or_else(|_| "localhost".to_owned(), |it| it.ip().to_string());
-        authority.issue_node(name, &certificate_hosts(&host), how)?;
+        let identity = Identity::node(authority.cluster(), name);
+        let terms = IssueParams::manual(how.days)?.not_revoked_at(newest_key_ms);
+        authority.issue(&identity, &certificate_hosts(&host), terms, how.overwrite)?;
     }
     Ok(())
 }
