@@ -314,8 +314,8 @@ const EXPIRED: &str = "the token has expired (tokens are valid for 1 hour): crea
     with `quicraft token node` or `quicraft token client NAME`";
 const CA_ROTATED: &str = "the CA was rotated after the token was issued: create a new one \
     with `quicraft token node` or `quicraft token client NAME`";
-const USED: &str = "the token was already used by another machine (tokens are single-use): create \
-    a new one with `quicraft token node` or `quicraft token client NAME`";
+const USED: &str = "the token was already used by another machine, or earlier on this one (tokens \
+    are single-use): create a new one with `quicraft token node` or `quicraft token client NAME`";
 const LEADERLESS: &str =
     "cannot enroll because the cluster has no leader: run the same command again once it has one";
 /// Timeout for committing or redeeming a token.
