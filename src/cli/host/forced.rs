@@ -7,6 +7,8 @@ use crate::cli::console::{Result, eprint_line, keys, with_progress};
 use crate::pki::has_signer;
 use crate::server::Settings;
 use crate::startup::{self, Forced};
+use crate::store::snapshot::Preview;
+use crate::text::shell_quote;
 
 pub(crate) const ALREADY_FORCED: &str = "ignoring --force-new-cluster, which has already taken \
     effect: remove it from the command line. To force another new cluster, first start the node \
@@ -52,6 +54,7 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
             time.unwrap_or_default(),
             others.join(" or ")
         ));
+        lines.extend(backup_advice(old));
     }
     if let Some(corruption) = corruption {
         lines.push(format!("The entries after {} are lost: {corruption}.", old.index));
@@ -66,6 +69,16 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
     }
     lines.extend(suspension_note(old));
     lines
+}
+
+/// The lost members may have archived writes that never reached this node.
+fn backup_advice(old: &Preview) -> Option<String> {
+    let target = shell_quote(&old.metadata.backup_schedule()?.destination.target);
+    Some(format!(
+        "The backups may have those writes: if `quicraft backup list {target}` shows entries after \
+         {}, stop this node and restore them instead.",
+        old.index
+    ))
 }
 
 pub(super) fn how_to_add_nodes(settings: &Settings) -> String {
