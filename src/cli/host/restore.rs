@@ -11,7 +11,7 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
-use crate::pki::has_signer;
+use crate::pki::{CA_CERT_FILE, has_signer};
 use crate::server::{Settings, own_member};
 use crate::startup::{self, Backup, NodeRestore, Reservation, Restored};
 use crate::store::snapshot::Preview;
@@ -106,7 +106,13 @@ pub(super) async fn restore_node(
 ) -> Result<bool> {
     let (_, has_config) = flags.file();
     let planned = NodeRestore::plan(flags, host, ca_from, request.arguments())?;
-    let Some(restore) = planned else { return Ok(!has_config) };
+    let Some(restore) = planned else {
+        if let Some(ca_from) = ca_from {
+            warn_of_other_ca(ca_from, &flags.load()?.settings);
+        }
+        return Ok(!has_config);
+    };
+
     let reservation = Reservation::of_node(&restore.settings.data);
     let backup = request.open(&restore.limits, &reservation)?;
     restore.check_stopped(&backup).await.inspect_err(|error| reservation.on_error(error))?;
@@ -123,6 +129,21 @@ pub(super) async fn restore_node(
         eprint_line(how_to_add_nodes(&restore.settings));
     }
     Ok(has_tokens)
+}
+
+/// Reports that a finished restore does not have the CA in `ca_from`. This is not an error, because
+/// a service repeats its command after the CA has been rotated, or the directory removed.
+fn warn_of_other_ca(ca_from: &Path, Settings { data, certs, .. }: &Settings) {
+    let read = |dir: &Path| fs::read(dir.join(CA_CERT_FILE)).ok();
+    if read(ca_from).is_some_and(|wanted| Some(wanted) != read(certs)) {
+        eprint_line(format_args!(
+            "warning: ignoring --ca-from, because {data} is already restored and has another CA. \
+             To restore it again with the CA in {}, first move {data} and {} away",
+            ca_from.display(),
+            certs.display(),
+            data = data.display(),
+        ));
+    }
 }
 
 /// Lists the flags that a first start would have saved, but that the existing file lacks.

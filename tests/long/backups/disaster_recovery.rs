@@ -349,6 +349,29 @@ fn the_data_directory_of_a_stopped_node_is_restored() {
 }
 
 #[test]
+fn a_repeated_restore_reports_that_it_ignores_another_ca() {
+    let machines = Machines::on_loopback();
+    let node = machines.start(1, NEW);
+    put(&machines.machine(1), "key");
+    ok(&machines.machine(1), "quicraft snapshot save ../b.snap --overwrite");
+    drop(node);
+
+    let dir = machines.machine(2);
+    let restore = "quicraft node --new --host 10.0.0.2 --name n2 --restore ../b.snap";
+    drop(machines.start(2, restore));
+    let with_ca = format!("{restore} --ca-from ../1/certs");
+    let node = restart(&machines, 2, &with_ca);
+    let warning = ok(&dir, "grep 'ignoring --ca-from' log");
+    assert!(warning.contains("move data/n2 and certs away"), "{warning}");
+    drop(node);
+
+    ok(&dir, "mkdir away && mv data/n2 certs away");
+    let _node = restart(&machines, 2, &with_ca);
+    let old_client = format!("--certs ../1/certs --endpoints {}.2:7001", machines.net);
+    assert_eq!(ok(&dir, &format!("quicraft get key {old_client}")), "value");
+}
+
+#[test]
 fn a_restore_that_has_not_written_its_configuration_blocks_the_default_node() {
     let machines = Machines::on_loopback();
     quicraft::datadir::reserve_for_restore(&machines.machine(1).join("data/host")).unwrap();
