@@ -90,6 +90,20 @@ impl<'a> BackupReports<'a> {
         self.members.iter().filter_map(error).collect()
     }
 
+    /// Each distinct error of each member. The error of a full backup or of pruning remains until
+    /// the next attempt, so it is labeled unless the target still has it.
+    fn all_errors(&self) -> Vec<String> {
+        let mut all = self.errors(|it| &it.target_error);
+        let earlier = [self.errors(|it| &it.backup_error), self.errors(|it| &it.prune_error)];
+        for error in earlier.concat() {
+            let labeled = format!("{error} (at the last full backup or pruning)");
+            if !all.contains(&error) && !all.contains(&labeled) {
+                all.push(labeled);
+            }
+        }
+        all
+    }
+
     /// Combines the reports.
     pub fn status(&self) -> BackupStatus {
         let (archive, newest) = (self.archive(), self.newest());
@@ -99,14 +113,6 @@ impl<'a> BackupReports<'a> {
         });
         let uploader = self.members.iter().find(|(_, report)| report.is_uploader);
         let active_ms = self.reports().map(|report| report.active_ms).max();
-        let mut errors = self.errors(|it| &it.target_error);
-        for error in
-            [self.errors(|it| &it.backup_error), self.errors(|it| &it.prune_error)].concat()
-        {
-            if !errors.contains(&error) {
-                errors.push(error);
-            }
-        }
         BackupStatus {
             target: text::sanitize_line(&self.schedule.destination.target),
             interval_s: self.schedule.interval_s,
@@ -119,7 +125,7 @@ impl<'a> BackupReports<'a> {
             archive_lag_ms: self.lag_ms().or(active_ms).unwrap_or(0),
             gap: has_gap,
             running: self.reports().find_map(|report| report.running),
-            errors,
+            errors: self.all_errors(),
         }
     }
 

@@ -73,3 +73,13 @@ fn the_schedule_of_a_lagging_member_is_ignored() {
     (state.report(1).backup, state.report(1).status.applied_index) = (None, 101);
     assert_eq!(evaluate(&state).backup, None);
 }
+
+#[test]
+fn the_error_of_a_full_backup_is_labeled_once_the_target_works_again() {
+    let state = backed_up(|id, it| {
+        it.backup_error = (id < 3).then(|| "missing".to_owned());
+        it.target_error = (id == 1).then(|| "missing".to_owned());
+    });
+    let errors = evaluate(&state).backup.unwrap().errors;
+    assert_eq!(errors, ["n1: missing", "n2: missing (at the last full backup or pruning)"]);
+}
