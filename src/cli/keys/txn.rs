@@ -223,6 +223,7 @@ async fn dry_run(txn: &Txn, client: &Client, output: &Output) -> Result {
         print_line(output.json(&json))?;
     } else {
         print_line([vec![title], steps].concat().join("\n"))?;
+        eprint_line("dry run: nothing was changed");
     }
     if succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }

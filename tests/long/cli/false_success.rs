@@ -15,6 +15,7 @@ test_native_and_etcd! {
     endless_output_stops_at_a_closed_pipe,
     an_argument_that_looks_like_the_help_flag_is_rejected,
     a_revision_or_limit_of_zero_is_not_set,
+    a_dry_run_says_that_it_has_changed_nothing,
 }
 
 /// Commands that write, each with the resulting keys and values. They start with `a=1 b=1 c=1`.
@@ -144,4 +145,10 @@ async fn a_revision_or_limit_of_zero_is_not_set(mode: Bootstrap) {
         let (succeeded, text) = documents::run(&cluster.path(""), line);
         assert!(succeeded && text.contains("latest"), "{line}: {text}");
     }
+}
+
+async fn a_dry_run_says_that_it_has_changed_nothing(mode: Bootstrap) {
+    let (cluster, client) = start(mode).await;
+    let line = "txn script --dry-run 2>&1 | grep 'nothing was changed'";
+    assert_eq!(run(&cluster, &client, line, Stdio::null()).await, (0, "a=1 b=1 c=1".into()));
 }
