@@ -75,9 +75,8 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
 fn backup_advice(old: &Preview) -> Option<String> {
     let target = shell_quote(&old.metadata.backup_schedule()?.destination.target);
     Some(format!(
-        "The backups may have those writes: if `quicraft backup list {target}` shows entries after \
-         {}, stop this node and restore them instead.",
-        old.index
+        "If backups continued while this node was down or cut off, they may have those writes: \
+         check with `quicraft backup list {target}` before clients write to the new cluster."
     ))
 }
 
