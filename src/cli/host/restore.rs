@@ -137,8 +137,9 @@ fn warn_of_other_ca(ca_from: &Path, Settings { data, certs, .. }: &Settings) {
     let read = |dir: &Path| fs::read(dir.join(CA_CERT_FILE)).ok();
     if read(ca_from).is_some_and(|wanted| Some(wanted) != read(certs)) {
         eprint_line(format_args!(
-            "warning: ignoring --ca-from, because {data} is already restored and has another CA. \
-             To restore it again with the CA in {}, first move {data} and {} away",
+            "warning: ignoring --ca-from, because {data} is already restored and has another CA: \
+             remove the flag. To discard all writes since the restore and repeat it with the CA \
+             in {}, stop all nodes, and move {data} and {} away",
             ca_from.display(),
             certs.display(),
             data = data.display(),
