@@ -229,6 +229,8 @@ fn a_restore_revokes_an_old_node_key_that_is_dated_in_the_future() {
 
     let mut old = start(&old_dir, &["-n", "1", "--base-port", &base_port().to_string()]);
     until_succeeds(&old, &["put", "greeting", "hello"]);
+    // The node records the date of its key in the background.
+    documents::run_until(&old.dir, "quicraft ca status", |it| it.contains("revoked: node n1"));
     until_succeeds(&old, &["snapshot", "save", "cluster.snap"]);
     terminate(&mut old);
 
