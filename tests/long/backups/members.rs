@@ -294,8 +294,6 @@ fn a_voter_that_a_successor_has_left_out_is_revoked_unless_that_was_a_rehearsal(
     let original = cluster.ok(ADMIN, "ls ../backups").trim().to_owned();
     cluster.start(1, "quicraft node --force-new-cluster");
     cluster.until(ADMIN, "quicraft backup enable $(realpath ../backups)", "");
-    let report = cluster.ok(1, "grep 'may have those writes' log");
-    assert_contains(&cluster.ok(ADMIN, report.split('`').nth(1).unwrap()), &original);
     cluster.until(ADMIN, "quicraft backup now", "");
     cluster.nodes.clear();
     let later = cluster.ok(ADMIN, &format!("ls ../backups | grep -vxF {original}"));

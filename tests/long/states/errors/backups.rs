@@ -5,7 +5,7 @@ use std::fs;
 use harness::backups::printed;
 use harness::{Bootstrap, Cluster, until};
 
-use super::suggested;
+use super::{suggested, with_a_key};
 
 #[tokio::test]
 async fn the_advice_of_backup_commands_works() {
@@ -26,4 +26,27 @@ async fn the_advice_of_backup_commands_works() {
     fs::write(single.trim().rsplit(' ').next().unwrap(), "truncated").unwrap();
     let problem = advice("quicraft backup verify backups", "found ").await;
     follow(&problem, "backup now", "backed up revision").await;
+}
+
+#[tokio::test]
+async fn a_forced_cluster_points_to_the_backups_that_have_its_lost_writes() {
+    let mut deployment = with_a_key(Bootstrap::Configuration, 3).await;
+    let target = deployment.cluster.path("backups");
+    fs::create_dir(&target).unwrap();
+    deployment.printed_by(&format!("quicraft backup enable {}", target.display()));
+    deployment.cluster.converge().await;
+    deployment.cluster.term(2).await;
+    let revision = deployment.printed_by("quicraft put missed yes --timeout 30s");
+    deployment.printed_by("quicraft backup now");
+    deployment.cluster.kill9(0);
+    deployment.cluster.kill9(1);
+
+    let force = format!("{} --force-new-cluster", deployment.start_line(2));
+    deployment.start_node_with(2, &force);
+    let report = || Some(deployment.cluster.log(2)).filter(|it| it.contains("are suspended"));
+    let report = until("the report", async || report()).await;
+
+    let listing = deployment.printed_by(&suggested(&report, "backup list"));
+    let mut revisions = listing.lines().filter_map(|line| line.split_whitespace().nth(1));
+    assert!(revisions.any(|it| it == revision), "no backup at revision {revision}: {listing}");
 }
