@@ -54,7 +54,7 @@ impl Target {
 
     /// The metadata in the newest readable backup among `indexes`. The archive after an older
     /// backup also has the changes in an unreadable newer one.
-    fn newest_readable(
+    pub(super) fn newest_readable(
         &self,
         history: &History,
         indexes: Range<Index>,

@@ -28,6 +28,7 @@ mod metadata_replay;
 mod names;
 mod options;
 mod pack;
+mod passwords;
 mod recovery;
 mod replay;
 mod retention;

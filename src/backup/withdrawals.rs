@@ -41,9 +41,12 @@ enum Relation {
     Unknown,
 }
 
-/// The findings in the restored cluster's timeline that also apply to its successors.
-struct OwnTimeline {
+/// What applies to a later cluster from the timelines before it.
+struct Predecessors {
+    /// The restored cluster, followed by the successors whose withdrawals have been adopted.
+    histories: Vec<History>,
     former_nodes: FormerNodes,
+    /// The salvages of the restored cluster.
     salvages: Vec<Salvage>,
 }
 
@@ -78,31 +81,28 @@ impl Target {
         metadata.certificates.clone_from(&latest.metadata.certificates);
         metadata.read_only.clone_from(&latest.metadata.read_only);
 
-        let findings = OwnTimeline { former_nodes, salvages };
         let times = own.backups.iter().map(|backup| backup.time_ms);
         let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
-        for timeline in self.related_timelines(&own.timeline, options)? {
-            let is_successor = options.successors.contains(&timeline.to_string());
-            let other = match self.history(timeline) {
-                Ok(other) => other,
-                Err(error) => {
-                    report_missing(error.to_string(), options.allows_missing, warnings)?;
-                    continue;
-                }
-            };
-            let relation = if is_successor {
+        let others = self.related_histories(&own.timeline, options, warnings)?;
+        let mut earlier = Predecessors { histories: vec![own], former_nodes, salvages };
+        for other in others {
+            let relation = if options.successors.contains(&other.timeline.to_string()) {
                 Relation::Successor
             } else if other.backups.iter().all(|backup| backup.time_ms <= loaded.time_ms) {
                 continue;
-            } else if self.is_same_cluster(&own, &other)? {
+            } else if self.is_same_cluster(&earlier.histories[0], &other)? {
                 Relation::Successor
             } else if other.backups[0].time_ms < ended_ms {
                 Relation::Concurrent
             } else {
                 Relation::Unknown
             };
-            self.carry_from(&other, relation, options, &findings, &mut metadata, warnings)?;
+            self.carry_from(&other, relation, options, &earlier, &mut metadata, warnings)?;
+            if relation == Relation::Successor {
+                earlier.histories.push(other);
+            }
         }
+
         let withdrawals = metadata.withdrawals_since(store.metadata());
         store.replace_metadata(metadata);
         Ok(withdrawals)
@@ -118,12 +118,14 @@ impl Target {
         Ok(History { backups: self.backup_names(&timeline)?, timeline })
     }
 
-    /// The other timelines with the same CA, except the rehearsals.
-    fn related_timelines(
+    /// The other timelines with the same CA, except the rehearsals, in the order of their last
+    /// backups. The first backups would not show the order, because they are pruned.
+    fn related_histories(
         &self,
         own: &Timeline,
         options: &CarryOptions,
-    ) -> Result<Vec<Timeline>, Error> {
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<History>, Error> {
         let mut all = self.all_timelines()?;
         all.retain(|it| it.id != own.id && it.cluster == own.cluster);
         let check = |names: &[String], all: &[Timeline]| {
@@ -133,7 +135,16 @@ impl Target {
         check(&options.rehearsals, &all)?;
         all.retain(|it| !options.rehearsals.contains(&it.to_string()));
         check(&options.successors, &all)?;
-        Ok(all)
+
+        let mut histories = Vec::new();
+        for timeline in all {
+            match self.history(timeline) {
+                Ok(history) => histories.push(history),
+                Err(error) => report_missing(error.to_string(), options.allows_missing, warnings)?,
+            }
+        }
+        histories.sort_by_key(|history| history.backups.last().map(|name| name.time_ms));
+        Ok(histories)
     }
 
     /// Adopts the revocations of another cluster, and all withdrawals of a successor.
@@ -142,7 +153,7 @@ impl Target {
         other: &History,
         relation: Relation,
         options: &CarryOptions,
-        OwnTimeline { former_nodes, salvages }: &OwnTimeline,
+        Predecessors { histories, former_nodes, salvages }: &Predecessors,
         metadata: &mut ClusterMetadata,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
@@ -155,6 +166,7 @@ impl Target {
         for salvage in self.salvages(other, None, &mut latest)?.iter().chain(salvages) {
             salvage.repeat_withdrawals(&mut latest.metadata);
         }
+        self.replace_inherited_passwords(histories, metadata, &mut latest.metadata)?;
         latest.check(timeline, allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);

@@ -9,6 +9,7 @@ mod listings;
 mod merging;
 mod metadata;
 mod model;
+mod passwords;
 mod recovery;
 mod retention;
 mod salvage;

@@ -1,0 +1,92 @@
+//! A restore adopts the passwords that a later cluster has set, but none that it has inherited.
+
+use quicraft::backup::{CarryOptions, Error, RecoveryTarget, Target};
+use quicraft::proto::command::Op;
+use quicraft::proto::users::{MetadataOp, Secret};
+
+use crate::fixture::{Cluster, HOUR_MS, RECOVERY, Storage, assert_contains};
+
+const PASSWORDS: [&str; 4] = ["first", "second", "third", "last"];
+
+/// A cluster whose first backup has one user with this password.
+fn start(id: u64, hours: u64, hash: Option<&str>, target: &Target) -> Cluster {
+    let mut cluster = Cluster::new(id);
+    cluster.now_ms += hours * HOUR_MS;
+    target.prepare(&cluster.timeline).unwrap();
+    let password = hash.map(|hash| Secret(hash.to_owned()));
+    cluster.write(Op::Users(MetadataOp::AddUser { name: "ann".to_owned(), password }));
+    cluster.back_up(target).unwrap();
+    cluster
+}
+
+fn change_password(cluster: &mut Cluster, hash: &str, target: &Target) {
+    let (name, password) = ("ann".to_owned(), Secret(hash.to_owned()));
+    cluster.write(Op::Users(MetadataOp::ChangePassword { name, password }));
+    cluster.put_archived(1, target);
+}
+
+/// A cluster that has had all of [`PASSWORDS`]. Only its archive has the second and the last one.
+fn original(target: &Target) -> Cluster {
+    let mut cluster = start(5, 0, Some(PASSWORDS[0]), target);
+    change_password(&mut cluster, PASSWORDS[1], target);
+    change_password(&mut cluster, PASSWORDS[2], target);
+    cluster.back_up(target).unwrap();
+    cluster.put_archived(1, target);
+    cluster.back_up(target).unwrap();
+    change_password(&mut cluster, PASSWORDS[3], target);
+    cluster
+}
+
+/// The user's password after a restore of the `original` cluster.
+fn restored_password(
+    (storage, target): &(Storage, Target),
+    original: &Cluster,
+    successors: &[&Cluster],
+) -> Result<Option<String>, Error> {
+    let url = target.url_of(&target.backups(&original.timeline)?.backups[0]);
+    let own = storage.open(url.rsplit_once("/backups/").unwrap().0);
+    let mut recovered = own.recover(RecoveryTarget::Latest, &RECOVERY)?;
+    let successors = successors.iter().map(|cluster| cluster.timeline.to_string()).collect();
+    own.carry_withdrawals(&mut recovered, &CarryOptions { successors, ..CarryOptions::default() })?;
+    Ok(recovered.store.metadata().users["ann"].password.clone().map(|Secret(hash)| hash))
+}
+
+#[test]
+fn a_password_that_a_later_cluster_has_inherited_is_no_withdrawal() {
+    for inherited in PASSWORDS {
+        let backups = Storage::directory();
+        let original = original(&backups.1);
+        let later = start(6, 1, Some(inherited), &backups.1);
+        for successors in [&[][..], &[&later]] {
+            let password = restored_password(&backups, &original, successors).unwrap();
+            assert_eq!(password.as_deref(), Some("last"), "inherited {inherited}");
+        }
+    }
+}
+
+#[test]
+fn a_password_that_a_later_cluster_has_set_or_removed_is_a_withdrawal() {
+    for new in [Some("new"), None] {
+        let backups = Storage::directory();
+        let original = original(&backups.1);
+        let later = start(6, 1, new, &backups.1);
+        assert_contains(restored_password(&backups, &original, &[]).unwrap_err(), "--successor");
+        assert_eq!(restored_password(&backups, &original, &[&later]).unwrap().as_deref(), new);
+    }
+}
+
+#[test]
+fn the_password_that_was_set_last_is_adopted_from_several_successors() {
+    let cases = [("first", "older"), ("last", "older"), ("older", "older"), ("newer", "newer")];
+    for (older_id, newer_id) in [(1, 9), (9, 1)] {
+        for (in_newer, expected) in cases {
+            let backups = Storage::directory();
+            let original = original(&backups.1);
+            let mut older = start(older_id, 1, Some("second"), &backups.1);
+            change_password(&mut older, "older", &backups.1);
+            let newer = start(newer_id, 2, Some(in_newer), &backups.1);
+            let password = restored_password(&backups, &original, &[&older, &newer]).unwrap();
+            assert_eq!(password.as_deref(), Some(expected), "cluster {newer_id} has {in_newer}");
+        }
+    }
+}
