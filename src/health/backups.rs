@@ -140,7 +140,9 @@ impl<'a> BackupReports<'a> {
         let archive = self.archive_finding(&status, accepts_writes);
         let target = archive.is_none().then(|| self.target_finding()).flatten();
         let summary = finding(Name::Backups, Severity::Good, Vec::new(), status.summary());
-        let summary = Finding { reasons: self.errors(|it| &it.prune_error), ..summary };
+        let prune_errors = self.errors(|it| &it.prune_error).into_iter();
+        let reasons = prune_errors.map(|error| format!("{error} (at the last pruning)")).collect();
+        let summary = Finding { reasons, ..summary };
         [archive, self.overdue_finding(), target, Some(summary)].into_iter().flatten().collect()
     }
 

@@ -83,3 +83,10 @@ fn the_error_of_a_full_backup_is_labeled_once_the_target_works_again() {
     let errors = evaluate(&state).backup.unwrap().errors;
     assert_eq!(errors, ["n1: missing", "n2: missing (at the last full backup or pruning)"]);
 }
+
+#[test]
+fn the_summary_labels_the_error_of_the_last_pruning() {
+    let state = backed_up(|id, it| it.prune_error = (id == 2).then(|| "missing".to_owned()));
+    let summary = evaluate(&state).findings.pop().unwrap();
+    assert_eq!(summary.reasons, ["n2: missing (at the last pruning)"]);
+}
