@@ -47,6 +47,9 @@ async fn a_forced_cluster_points_to_the_backups_that_have_its_lost_writes() {
     let report = until("the report", async || report()).await;
 
     let listing = deployment.printed_by(&suggested(&report, "backup list"));
-    let mut revisions = listing.lines().filter_map(|line| line.split_whitespace().nth(1));
-    assert!(revisions.any(|it| it == revision), "no backup at revision {revision}: {listing}");
+    let rows = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let backup = rows.rev().find(|row| row.get(1) == Some(&revision.as_str()));
+    let backup = backup.unwrap_or_else(|| panic!("no backup at revision {revision}: {listing}"));
+    let (kept, _) = report.split_once("after entry ").unwrap().1.split_once(',').unwrap();
+    assert!(backup[2].parse::<u64>().unwrap() > kept.parse().unwrap(), "{report}\n{listing}");
 }
