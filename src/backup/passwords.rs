@@ -1,77 +1,107 @@
-//! Distinguishes the passwords that a later cluster has set from those that it has inherited.
+//! Finds the outdated passwords that a later cluster has inherited.
 //!
-//! A cluster that starts from an outdated survivor or from a backup file can inherit a password
-//! that its predecessor has already replaced. Every hash has a random salt, so a password is
-//! inherited if an earlier cluster had the same hash.
-
-use std::collections::BTreeSet;
+//! A cluster that starts from a lagging survivor or from a backup file can inherit a password that
+//! its predecessor has already replaced. Such a password differs from the current one, but is no
+//! withdrawal.
 
 use super::error::Error;
-use super::metadata_replay::END;
+use super::metadata_replay::{END, MetadataReplay};
+use super::names::BackupName;
 use super::selection::History;
 use super::target::Target;
 use crate::proto::users::{MetadataOp, Secret};
 use crate::store::ClusterMetadata;
 
+/// A user's name and password hash.
+type Password = (String, Secret);
+
 impl Target {
-    /// Replaces each password that `later` has inherited from one of the `earlier` clusters with
-    /// the user's password in `current`.
-    pub(super) fn replace_inherited_passwords(
+    /// Replaces a password in `latest`, the last state of the cluster `later`, with the `current`
+    /// one if that cluster started with it, and the `earlier` clusters had it before the current one.
+    pub(super) fn replace_outdated_passwords(
         &self,
-        earlier: &[History],
+        earlier: &[&History],
         current: &ClusterMetadata,
-        later: &mut ClusterMetadata,
+        later: &History,
+        latest: &mut ClusterMetadata,
     ) -> Result<(), Error> {
-        let users = later.users.iter_mut();
-        let differing: Vec<_> = users
-            .filter_map(|(name, user)| Some((user, current.users.get(name)?)))
-            .filter(|(user, current)| user.password != current.password)
-            .collect();
-        if differing.is_empty() {
+        let mut suspects = passwords_in(latest);
+        suspects.retain(|(name, hash)| {
+            current.users.get(name).is_some_and(|user| user.password.as_ref() != Some(hash))
+        });
+        if let Some(first) = later.backups.first()
+            && let Some(first) = self.metadata_in(later, first)?
+        {
+            let initial = passwords_in(&first.metadata);
+            suspects.retain(|password| initial.contains(password));
+        }
+        if suspects.is_empty() {
             return Ok(());
         }
 
-        let mut hashes = BTreeSet::new();
+        let mut known = Vec::new();
         for history in earlier {
-            hashes.extend(self.passwords(history)?.into_iter().map(|Secret(hash)| hash));
+            known.extend(self.passwords_of(history)?);
         }
 
-        for (user, current) in differing {
-            if user.password.as_ref().is_some_and(|Secret(hash)| hashes.contains(hash)) {
-                user.password.clone_from(&current.password);
+        for (name, suspect) in suspects {
+            let current = &current.users[&name].password;
+            let hashes = known.iter().filter(|(user, _)| *user == name).map(|(_, hash)| hash);
+            let mut older = hashes.take_while(|hash| current.as_ref() != Some(hash));
+            if older.any(|hash| *hash == suspect) {
+                latest.users.entry(name).or_default().password.clone_from(current);
             }
         }
         Ok(())
     }
 
-    /// The passwords in the readable backups and archived entries of a timeline, with repetitions.
-    fn passwords(&self, history: &History) -> Result<Vec<Secret>, Error> {
-        let mut passwords = Vec::new();
-        let mut end = END;
-        let mut end_revision = None;
-        for name in history.backups.iter().rev() {
-            let Some(backup) = self.newest_readable(history, name.index..name.index.next())? else {
-                continue;
-            };
-            passwords.extend(backup.metadata.users.values().filter_map(|it| it.password.clone()));
+    /// The passwords in the readable backups and archived entries of a timeline, oldest first and
+    /// with repetitions.
+    fn passwords_of(&self, history: &History) -> Result<Vec<Password>, Error> {
+        let mut backups = Vec::new();
+        for name in &history.backups {
+            backups.extend(self.metadata_in(history, name)?);
+        }
 
-            // Reading the archive is slow, and no user has changed between equal revisions.
-            let revision = Some(backup.metadata.revision);
-            if revision != end_revision {
-                let changes = self.replay_metadata(history, backup, end)?.changes;
-                passwords.extend(changes.into_iter().filter_map(password_of));
+        let mut passwords = Vec::new();
+        let mut backups = backups.into_iter().peekable();
+        while let Some(backup) = backups.next() {
+            let initial = passwords_in(&backup.metadata);
+            // Reading the archive is slow. A salvage can have discarded a change without a trace.
+            let is_unchanged = backups.peek().is_some_and(|next| {
+                passwords_in(&next.metadata) == initial
+                    && next.metadata.last_restore == backup.metadata.last_restore
+            });
+            if is_unchanged {
+                continue;
             }
-            end = name.index;
-            end_revision = revision;
+            let end = backups.peek().map_or(END, |next| next.index);
+            let changes = self.replay_metadata(history, backup, end)?.changes;
+            passwords.extend(initial);
+            passwords.extend(changes.into_iter().filter_map(password_set_by));
         }
         Ok(passwords)
     }
+
+    /// The metadata in one backup, if that backup is readable.
+    fn metadata_in(
+        &self,
+        history: &History,
+        name: &BackupName,
+    ) -> Result<Option<MetadataReplay>, Error> {
+        self.newest_readable(history, name.index..name.index.next())
+    }
 }
 
-fn password_of(op: MetadataOp) -> Option<Secret> {
+fn passwords_in(metadata: &ClusterMetadata) -> Vec<Password> {
+    let users = metadata.users.iter();
+    users.filter_map(|(name, user)| Some((name.clone(), user.password.clone()?))).collect()
+}
+
+fn password_set_by(op: MetadataOp) -> Option<Password> {
     match op {
-        MetadataOp::AddUser { password, .. } => password,
-        MetadataOp::ChangePassword { password, .. } => Some(password),
+        MetadataOp::AddUser { name, password } => Some((name, password?)),
+        MetadataOp::ChangePassword { name, password } => Some((name, password)),
         _ => None,
     }
 }

@@ -42,9 +42,9 @@ enum Relation {
 }
 
 /// What applies to a later cluster from the timelines before it.
-struct Predecessors {
-    /// The restored cluster, followed by the successors whose withdrawals have been adopted.
-    histories: Vec<History>,
+struct Predecessors<'a> {
+    /// The older clusters, the restored cluster, and its successors so far, in this order.
+    histories: Vec<&'a History>,
     former_nodes: FormerNodes,
     /// The salvages of the restored cluster.
     salvages: Vec<Salvage>,
@@ -84,20 +84,22 @@ impl Target {
         let times = own.backups.iter().map(|backup| backup.time_ms);
         let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
         let others = self.related_histories(&own.timeline, options, warnings)?;
-        let mut earlier = Predecessors { histories: vec![own], former_nodes, salvages };
-        for other in others {
-            let relation = if options.successors.contains(&other.timeline.to_string()) {
-                Relation::Successor
-            } else if other.backups.iter().all(|backup| backup.time_ms <= loaded.time_ms) {
-                continue;
-            } else if self.is_same_cluster(&earlier.histories[0], &other)? {
+        let is_declared =
+            |other: &History| options.successors.contains(&other.timeline.to_string());
+        let (mut histories, later): (Vec<_>, Vec<_>) = others.iter().partition(|other| {
+            !is_declared(other) && other.backups.iter().all(|it| it.time_ms <= loaded.time_ms)
+        });
+        histories.push(&own);
+        let mut earlier = Predecessors { histories, former_nodes, salvages };
+        for other in later {
+            let relation = if is_declared(other) || self.is_same_cluster(&own, other)? {
                 Relation::Successor
             } else if other.backups[0].time_ms < ended_ms {
                 Relation::Concurrent
             } else {
                 Relation::Unknown
             };
-            self.carry_from(&other, relation, options, &earlier, &mut metadata, warnings)?;
+            self.carry_from(other, relation, options, &earlier, &mut metadata, warnings)?;
             if relation == Relation::Successor {
                 earlier.histories.push(other);
             }
@@ -118,8 +120,7 @@ impl Target {
         Ok(History { backups: self.backup_names(&timeline)?, timeline })
     }
 
-    /// The other timelines with the same CA, except the rehearsals, in the order of their last
-    /// backups. The first backups would not show the order, because they are pruned.
+    /// The other timelines with the same CA, except the rehearsals, oldest first.
     fn related_histories(
         &self,
         own: &Timeline,
@@ -143,7 +144,7 @@ impl Target {
                 Err(error) => report_missing(error.to_string(), options.allows_missing, warnings)?,
             }
         }
-        histories.sort_by_key(|history| history.backups.last().map(|name| name.time_ms));
+        histories.sort_by_key(|history| history.backups.first().map(|name| name.time_ms));
         Ok(histories)
     }
 
@@ -153,7 +154,7 @@ impl Target {
         other: &History,
         relation: Relation,
         options: &CarryOptions,
-        Predecessors { histories, former_nodes, salvages }: &Predecessors,
+        Predecessors { histories, former_nodes, salvages }: &Predecessors<'_>,
         metadata: &mut ClusterMetadata,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
@@ -163,11 +164,18 @@ impl Target {
             let cause = format!("{timeline} has no readable backup");
             return report_missing(cause, allows_missing, warnings);
         };
-        for salvage in self.salvages(other, None, &mut latest)?.iter().chain(salvages) {
+        for salvage in self.salvages(other, None, &mut latest)? {
             salvage.repeat_withdrawals(&mut latest.metadata);
         }
-        self.replace_inherited_passwords(histories, metadata, &mut latest.metadata)?;
+        // This reads old backups, and the passwords of a concurrent cluster are never adopted.
+        if relation != Relation::Concurrent {
+            self.replace_outdated_passwords(histories, metadata, other, &mut latest.metadata)?;
+        }
+        for salvage in salvages {
+            salvage.repeat_withdrawals(&mut latest.metadata);
+        }
         latest.check(timeline, allows_missing, warnings)?;
+
         metadata.carry_revocations(&latest.metadata);
         let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
         let mut ignored = Vec::new();

@@ -1,4 +1,4 @@
-//! A restore adopts the passwords that a later cluster has set, but none that it has inherited.
+//! A restore adopts the passwords that a later cluster has set, but no outdated one.
 
 use quicraft::backup::{CarryOptions, Error, RecoveryTarget, Target};
 use quicraft::proto::command::Op;
@@ -65,7 +65,7 @@ fn a_password_that_a_later_cluster_has_inherited_is_no_withdrawal() {
 }
 
 #[test]
-fn a_password_that_a_later_cluster_has_set_or_removed_is_a_withdrawal() {
+fn an_unknown_or_a_removed_password_in_a_later_cluster_is_a_withdrawal() {
     for new in [Some("new"), None] {
         let backups = Storage::directory();
         let original = original(&backups.1);
@@ -84,9 +84,46 @@ fn the_password_that_was_set_last_is_adopted_from_several_successors() {
             let original = original(&backups.1);
             let mut older = start(older_id, 1, Some("second"), &backups.1);
             change_password(&mut older, "older", &backups.1);
+            // The older cluster continues in a partition.
+            older.now_ms += 2 * HOUR_MS;
+            older.back_up(&backups.1).unwrap();
             let newer = start(newer_id, 2, Some(in_newer), &backups.1);
             let password = restored_password(&backups, &original, &[&older, &newer]).unwrap();
             assert_eq!(password.as_deref(), Some(expected), "cluster {newer_id} has {in_newer}");
         }
     }
+}
+
+#[test]
+fn an_old_password_that_a_successor_has_set_again_is_adopted() {
+    let backups = Storage::directory();
+    let original = original(&backups.1);
+    let mut later = start(6, 1, Some("last"), &backups.1);
+    change_password(&mut later, "first", &backups.1);
+    assert_eq!(restored_password(&backups, &original, &[&later]).unwrap().unwrap(), "first");
+}
+
+#[test]
+fn a_password_that_an_older_cluster_has_replaced_is_not_adopted() {
+    let backups = Storage::directory();
+    original(&backups.1);
+    let restored = start(6, 1, Some("last"), &backups.1);
+    let later = start(7, 2, Some("second"), &backups.1);
+    assert_eq!(restored_password(&backups, &restored, &[&later]).unwrap().unwrap(), "last");
+}
+
+#[test]
+fn a_password_that_a_salvage_has_discarded_is_adopted_unless_another_was_set_later() {
+    let backups = Storage::directory();
+    let mut original = start(5, 0, Some("first"), &backups.1);
+    original.put_archived(1, &backups.1);
+    let kept = original.store.revision();
+    original.put_archived(1, &backups.1);
+    change_password(&mut original, "discarded", &backups.1);
+    original.salvage(kept, &backups.1);
+    let later = start(6, 1, Some("discarded"), &backups.1);
+    assert_eq!(restored_password(&backups, &original, &[&later]).unwrap().unwrap(), "discarded");
+
+    change_password(&mut original, "last", &backups.1);
+    assert_eq!(restored_password(&backups, &original, &[&later]).unwrap().unwrap(), "last");
 }
