@@ -75,9 +75,10 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
 fn backup_advice(old: &Preview) -> Option<String> {
     let target = shell_quote(&old.metadata.backup_schedule()?.destination.target);
     Some(format!(
-        "If `quicraft backup list {target}` shows a backup or archived entries of the old cluster \
-         after entry {}, they may have those writes. To keep them, stop this node before clients \
-         write to it, and restore the old cluster (see `quicraft manual restore.md`).",
+        "If `quicraft backup list {target}` shows entries of the old cluster after entry {}, or if \
+         backups continued while this node was cut off, the backups may have those writes. To keep \
+         them, stop this node before clients write to it, and restore the old cluster (see \
+         `quicraft manual restore.md`).",
         old.index
     ))
 }
