@@ -5,6 +5,10 @@ use super::*;
 /// Two WALs with the same 60 entries in three terms. Their bytes on disk differ, and one also
 /// contains entries that were truncated and replaced.
 fn replicas() -> [(MemDisk, Rig); 2] {
+    replicas_with_replaced_entries(7)
+}
+
+fn replicas_with_replaced_entries(count: u64) -> [(MemDisk, Rig); 2] {
     [1, 2].map(|number| {
         let disk = MemDisk::new();
         let options = Options { salt_seed: number, ..options(LogIo::Write) };
@@ -15,7 +19,7 @@ fn replicas() -> [(MemDisk, Rig); 2] {
         rig.sync();
         if number == 1 {
             // These entries are later replaced by a new leader.
-            rig.append(7, 1, 500);
+            rig.append(count, 1, 500);
             rig.sync();
             rig.log.truncate(Index(21));
         }
@@ -82,7 +86,18 @@ fn repair(disk: &MemDisk, rig: &Rig, replica: &Rig, chunk: usize) -> RepairOutco
 
 #[test]
 fn a_corrupt_wal_is_repaired_from_a_replica() {
-    let [(disk, rig), (_, replica)] = replicas();
+    repair_each_sector(replicas());
+}
+
+/// If a truncation is lost with all entries that replaced the truncated ones, the indexes of the
+/// intact entries continue to increase, and only the number of lost records reveals the truncation.
+#[test]
+fn a_repair_does_not_keep_the_entries_of_a_lost_truncation() {
+    repair_each_sector(replicas_with_replaced_entries(2));
+}
+
+/// Corrupts and repairs 512 bytes, and then 4,096 bytes, at each written sector.
+fn repair_each_sector([(disk, rig), (_, replica)]: [(MemDisk, Rig); 2]) {
     assert_eq!(rig.contents(), replica.contents());
     let (mut with, mut unknown) = (0, 0);
     for name in rig.files(".wal") {
