@@ -105,8 +105,8 @@ pub enum Error {
     )]
     UnknownRelation(String),
     #[error(
-        "{0:?} is not another cluster with the same CA in this target, or is given as both a \
-         successor and a rehearsal"
+        "{0:?} is not the name of another cluster in this target, or is given as both a successor \
+         and a rehearsal"
     )]
     UnrelatedTimeline(String),
     #[error("the operation was cancelled")]

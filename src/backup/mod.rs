@@ -30,6 +30,7 @@ mod options;
 mod pack;
 mod passwords;
 mod recovery;
+mod relatives;
 mod replay;
 mod retention;
 mod salvages;

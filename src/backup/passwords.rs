@@ -29,7 +29,11 @@ impl Target {
         suspects.retain(|(name, hash)| {
             current.users.get(name).is_some_and(|user| user.password.as_ref() != Some(hash))
         });
-        if let Some(first) = later.backups.first()
+        // The operator can also declare an older cluster a successor. It has inherited nothing.
+        let is_newest = |first: &BackupName| {
+            earlier.iter().filter_map(|it| it.backups.first()).all(|it| it.time_ms <= first.time_ms)
+        };
+        if let Some(first) = later.backups.first().filter(|first| is_newest(first))
             && let Some(first) = self.metadata_in(later, first)?
         {
             let initial = passwords_in(&first.metadata);

@@ -31,7 +31,7 @@ pub struct CarryOptions {
     pub members: Option<Vec<String>>,
 }
 
-/// How another cluster with the same CA relates to the restored one.
+/// How another cluster relates to the restored one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Relation {
     Successor,
@@ -51,8 +51,8 @@ struct Predecessors<'a> {
 }
 
 impl Target {
-    /// Withdraws from a recovered state all access that its cluster, or a successor with the same
-    /// CA, has withdrawn since. Returns what was withdrawn.
+    /// Withdraws from a recovered state all access that its cluster or a successor has withdrawn
+    /// since. Returns what was withdrawn.
     ///
     /// # Errors
     /// If the target cannot be read, or leaves a doubt that `options` does not resolve.
@@ -116,36 +116,8 @@ impl Target {
         Ok(self.metadata_before(&history, None, END)?.is_some_and(|latest| latest.gap.is_some()))
     }
 
-    fn history(&self, timeline: Timeline) -> Result<History, Error> {
+    pub(super) fn history(&self, timeline: Timeline) -> Result<History, Error> {
         Ok(History { backups: self.backup_names(&timeline)?, timeline })
-    }
-
-    /// The other timelines with the same CA, except the rehearsals, oldest first.
-    fn related_histories(
-        &self,
-        own: &Timeline,
-        options: &CarryOptions,
-        warnings: &mut Vec<String>,
-    ) -> Result<Vec<History>, Error> {
-        let mut all = self.all_timelines()?;
-        all.retain(|it| it.id != own.id && it.cluster == own.cluster);
-        let check = |names: &[String], all: &[Timeline]| {
-            let unknown = names.iter().find(|name| all.iter().all(|it| it.to_string() != **name));
-            unknown.map_or(Ok(()), |name| Err(Error::UnrelatedTimeline(name.clone())))
-        };
-        check(&options.rehearsals, &all)?;
-        all.retain(|it| !options.rehearsals.contains(&it.to_string()));
-        check(&options.successors, &all)?;
-
-        let mut histories = Vec::new();
-        for timeline in all {
-            match self.history(timeline) {
-                Ok(history) => histories.push(history),
-                Err(error) => report_missing(error.to_string(), options.allows_missing, warnings)?,
-            }
-        }
-        histories.sort_by_key(|history| history.backups.first().map(|name| name.time_ms));
-        Ok(histories)
     }
 
     /// Adopts the revocations of another cluster, and all withdrawals of a successor.
@@ -223,7 +195,7 @@ impl Listing {
     }
 }
 
-fn report_missing(
+pub(super) fn report_missing(
     cause: String,
     is_allowed: bool,
     warnings: &mut Vec<String>,

@@ -10,7 +10,10 @@ const PASSWORDS: [&str; 4] = ["first", "second", "third", "last"];
 
 /// A cluster whose first backup has one user with this password.
 fn start(id: u64, hours: u64, hash: Option<&str>, target: &Target) -> Cluster {
-    let mut cluster = Cluster::new(id);
+    start_as(Cluster::new(id), hours, hash, target)
+}
+
+fn start_as(mut cluster: Cluster, hours: u64, hash: Option<&str>, target: &Target) -> Cluster {
     cluster.now_ms += hours * HOUR_MS;
     target.prepare(&cluster.timeline).unwrap();
     let password = hash.map(|hash| Secret(hash.to_owned()));
@@ -126,4 +129,38 @@ fn a_password_that_a_salvage_has_discarded_is_adopted_unless_another_was_set_lat
 
     change_password(&mut original, "last", &backups.1);
     assert_eq!(restored_password(&backups, &original, &[&later]).unwrap().unwrap(), "last");
+}
+
+#[test]
+fn an_older_cluster_that_is_declared_a_successor_does_not_revert_a_password() {
+    let backups = Storage::directory();
+    let original = original(&backups.1);
+    let mut restored = start(6, 1, Some("last"), &backups.1);
+    change_password(&mut restored, "new", &backups.1);
+    assert_eq!(restored_password(&backups, &restored, &[&original]).unwrap().unwrap(), "new");
+}
+
+#[test]
+fn a_later_cluster_with_another_name_is_examined_if_restores_connect_it_or_it_is_declared() {
+    // The parents of two later clusters, and whether the second is related to the original.
+    let cases = [([None, None], false), ([None, Some(6)], false), ([None, Some(5)], true)];
+    for (parents, is_related) in cases.into_iter().chain([([Some(5), Some(6)], true)]) {
+        let backups = Storage::directory();
+        let original = original(&backups.1);
+        let [_, last] =
+            [(6, parents[0], "last"), (7, parents[1], "new")].map(|(id, parent, hash)| {
+                let mut cluster = Cluster::new(id);
+                cluster.timeline.cluster = format!("renamed-{id}");
+                cluster.parent = parent;
+                start_as(cluster, id, Some(hash), &backups.1)
+            });
+
+        let undeclared = restored_password(&backups, &original, &[]);
+        if is_related {
+            assert_contains(undeclared.unwrap_err(), &format!("--successor {}", last.timeline));
+        } else {
+            assert_eq!(undeclared.unwrap().unwrap(), "last");
+        }
+        assert_eq!(restored_password(&backups, &original, &[&last]).unwrap().unwrap(), "new");
+    }
 }

@@ -280,6 +280,44 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
 }
 
 #[tokio::test]
+async fn a_restore_finds_the_withdrawals_of_a_restored_cluster_although_its_name_differs() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let [mut member] = DropIn::cluster();
+    member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
+    let flags = format!("--data-dir data --name n1 --initial-cluster {}", member.initial_cluster);
+    let restore = async |member: &mut DropIn, source: &str| {
+        if member.is_running() {
+            run(member, "root", "backup now");
+            member.stop(Signal::TERM).await;
+        }
+        fs::remove_dir_all(member.data()).unwrap();
+        try_run(member, "", &format!("snapshot restore {source} {flags}"))
+    };
+
+    member.start(binary());
+    until_prints(&member, "", "backup status", " ago").await;
+    member.enable_auth().await;
+    member.call("auth/user/add", json!({"name": "eve", "password": "secret"})).await;
+    restore(&mut member, &target).await.unwrap();
+    let original = fs::read_dir(&target).unwrap().next().unwrap().unwrap().path();
+    let original = original.display().to_string();
+
+    member.start(binary());
+    member.login("root").await;
+    until_prints(&member, "root", "backup status", " ago").await;
+    member.call("auth/user/delete", json!({"name": "eve"})).await;
+    let refusal = restore(&mut member, &original).await.unwrap_err();
+
+    let successor = refusal.split_once("--successor ").unwrap().1.split(' ').next().unwrap();
+    restore(&mut member, &format!("{original} --successor {successor}")).await.unwrap();
+    member.start(binary());
+    member.login("root").await;
+    let users = member.list("auth/user/list", "users").await;
+    assert!(users.contains(&json!("root")) && !users.contains(&json!("eve")), "{users:?}");
+}
+
+#[tokio::test]
 async fn single_backups_of_a_wiped_cluster_and_its_replacement_are_not_mixed() {
     let [mut member] = DropIn::cluster();
     fs::create_dir(member.data().with_file_name("target")).unwrap();

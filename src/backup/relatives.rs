@@ -1,0 +1,89 @@
+//! Finds the other clusters in a target whose withdrawals can apply to a restored cluster.
+//!
+//! Two clusters are related if they have the same name, or if one continues the other. The name
+//! alone is not enough, because a restore with etcd's flags or with a new CA changes it.
+
+use super::error::Error;
+use super::names::Timeline;
+use super::selection::History;
+use super::target::Target;
+use super::withdrawals::{CarryOptions, report_missing};
+
+/// A timeline, and the ID of the timeline that it continues.
+struct Link {
+    timeline: Timeline,
+    parent: Option<u64>,
+}
+
+impl Link {
+    fn is_related_to(&self, other: &Link) -> bool {
+        self.timeline.cluster == other.timeline.cluster
+            || self.parent == Some(other.timeline.id)
+            || other.parent == Some(self.timeline.id)
+    }
+}
+
+impl Target {
+    /// The declared successors and all relatives of `own`, except the rehearsals, oldest first.
+    pub(super) fn related_histories(
+        &self,
+        own: &Timeline,
+        options: &CarryOptions,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<History>, Error> {
+        let mut others = self.all_timelines()?;
+        others.retain(|it| it.id != own.id);
+        for name in options.rehearsals.iter().chain(&options.successors) {
+            let is_both = options.rehearsals.contains(name) && options.successors.contains(name);
+            if is_both || others.iter().all(|it| it.to_string() != *name) {
+                return Err(Error::UnrelatedTimeline(name.clone()));
+            }
+        }
+
+        let mut histories = Vec::new();
+        for timeline in self.relatives(own, others, options, warnings) {
+            if options.rehearsals.contains(&timeline.to_string()) {
+                continue;
+            }
+            match self.history(timeline) {
+                Ok(history) => histories.push(history),
+                Err(error) => report_missing(error.to_string(), options.allows_missing, warnings)?,
+            }
+        }
+        histories.sort_by_key(|history| history.backups.first().map(|name| name.time_ms));
+        Ok(histories)
+    }
+
+    /// The timelines among `others` that are related to `own` or to a declared successor, directly
+    /// or through other timelines.
+    fn relatives(
+        &self,
+        own: &Timeline,
+        others: Vec<Timeline>,
+        options: &CarryOptions,
+        warnings: &mut Vec<String>,
+    ) -> Vec<Timeline> {
+        if others.iter().all(|it| it.cluster == own.cluster) {
+            return others;
+        }
+
+        let mut link = |timeline: Timeline| {
+            // Another cluster's backups may belong to another user, so this is no error.
+            let span = self.backup_span(&timeline).unwrap_or_else(|error| {
+                warnings.push(format!("cannot tell which cluster {timeline} continues: {error}"));
+                None
+            });
+            Link { timeline, parent: span.and_then(|(_, newest)| newest.parent) }
+        };
+        let mut related = vec![link(own.clone())];
+        let mut unrelated: Vec<Link> = others.into_iter().map(link).collect();
+
+        while let Some(position) = unrelated.iter().position(|it| {
+            options.successors.contains(&it.timeline.to_string())
+                || related.iter().any(|known| known.is_related_to(it))
+        }) {
+            related.push(unrelated.remove(position));
+        }
+        related.into_iter().skip(1).map(|link| link.timeline).collect()
+    }
+}
