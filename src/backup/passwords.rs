@@ -12,12 +12,12 @@ use super::target::Target;
 use crate::proto::users::{MetadataOp, Secret};
 use crate::store::ClusterMetadata;
 
-/// A user's name and password hash.
-type Password = (String, Secret);
+/// A user's name and password hash, if the user has a password.
+type Password = (String, Option<Secret>);
 
 impl Target {
     /// Replaces a password in `latest`, the last state of the cluster `later`, with the `current`
-    /// one if that cluster started with it, and the `earlier` clusters had it before the current one.
+    /// one if that cluster started with it, and the `earlier` clusters show that it was replaced.
     pub(super) fn replace_outdated_passwords(
         &self,
         earlier: &[&History],
@@ -27,7 +27,7 @@ impl Target {
     ) -> Result<(), Error> {
         let mut suspects = passwords_in(latest);
         suspects.retain(|(name, hash)| {
-            current.users.get(name).is_some_and(|user| user.password.as_ref() != Some(hash))
+            hash.is_some() && current.users.get(name).is_some_and(|user| user.password != *hash)
         });
         // The operator can also declare an older cluster a successor. It has inherited nothing.
         let is_newest = |first: &BackupName| {
@@ -43,16 +43,11 @@ impl Target {
             return Ok(());
         }
 
-        let mut known = Vec::new();
-        for history in earlier {
-            known.extend(self.passwords_of(history)?);
-        }
-
+        let known = earlier.iter().map(|history| self.passwords_of(history));
+        let known = known.collect::<Result<Vec<_>, _>>()?;
         for (name, suspect) in suspects {
             let current = &current.users[&name].password;
-            let hashes = known.iter().filter(|(user, _)| *user == name).map(|(_, hash)| hash);
-            let mut older = hashes.take_while(|hash| current.as_ref() != Some(hash));
-            if older.any(|hash| *hash == suspect) {
+            if lineage(&name, current, &known).contains(&&suspect) {
                 latest.users.entry(name).or_default().password.clone_from(current);
             }
         }
@@ -97,15 +92,33 @@ impl Target {
     }
 }
 
+/// The `current` hash of a user, and the hashes that it has replaced directly or indirectly.
+/// `timelines` has the passwords of each cluster, oldest first.
+fn lineage<'a>(
+    name: &str,
+    current: &'a Option<Secret>,
+    timelines: &'a [Vec<Password>],
+) -> Vec<&'a Option<Secret>> {
+    let mut lineage = vec![current];
+    for passwords in timelines.iter().rev() {
+        let of_user = passwords.iter().filter(|(user, _)| user == name);
+        let hashes: Vec<_> = of_user.map(|(_, hash)| hash).collect();
+        // The first occurrence counts, because a salvage can return to an older password.
+        if let Some(position) = hashes.iter().position(|hash| lineage.contains(hash)) {
+            lineage.extend(&hashes[..position]);
+        }
+    }
+    lineage
+}
+
 fn passwords_in(metadata: &ClusterMetadata) -> Vec<Password> {
-    let users = metadata.users.iter();
-    users.filter_map(|(name, user)| Some((name.clone(), user.password.clone()?))).collect()
+    metadata.users.iter().map(|(name, user)| (name.clone(), user.password.clone())).collect()
 }
 
 fn password_set_by(op: MetadataOp) -> Option<Password> {
     match op {
-        MetadataOp::AddUser { name, password } => Some((name, password?)),
-        MetadataOp::ChangePassword { name, password } => Some((name, password)),
+        MetadataOp::AddUser { name, password } => Some((name, password)),
+        MetadataOp::ChangePassword { name, password } => Some((name, Some(password))),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the other clusters in a target whose withdrawals can apply to a restored cluster.
 //!
-//! Two clusters are related if they have the same name, or if one continues the other. The name
-//! alone is not enough, because a restore with etcd's flags or with a new CA changes it.
+//! Two clusters are related if they have the same name or parent, or if one continues the other.
+//! The name alone is not enough, because a restore with etcd's flags or with a new CA changes it.
 
 use super::error::Error;
 use super::names::Timeline;
@@ -20,6 +20,7 @@ impl Link {
         self.timeline.cluster == other.timeline.cluster
             || self.parent == Some(other.timeline.id)
             || other.parent == Some(self.timeline.id)
+            || (self.parent.is_some() && self.parent == other.parent)
     }
 }
 
@@ -67,17 +68,8 @@ impl Target {
             return others;
         }
 
-        let mut link = |timeline: Timeline| {
-            // Another cluster's backups may belong to another user, so this is no error.
-            let span = self.backup_span(&timeline).unwrap_or_else(|error| {
-                warnings.push(format!("cannot tell which cluster {timeline} continues: {error}"));
-                None
-            });
-            Link { timeline, parent: span.and_then(|(_, newest)| newest.parent) }
-        };
-        let mut related = vec![link(own.clone())];
-        let mut unrelated: Vec<Link> = others.into_iter().map(link).collect();
-
+        let mut related = vec![self.link(own.clone(), warnings)];
+        let mut unrelated: Vec<_> = others.into_iter().map(|it| self.link(it, warnings)).collect();
         while let Some(position) = unrelated.iter().position(|it| {
             options.successors.contains(&it.timeline.to_string())
                 || related.iter().any(|known| known.is_related_to(it))
@@ -85,5 +77,20 @@ impl Target {
             related.push(unrelated.remove(position));
         }
         related.into_iter().skip(1).map(|link| link.timeline).collect()
+    }
+
+    /// Reads the parent of a timeline. An unreadable timeline is no error, because another
+    /// cluster's backups may belong to another user.
+    fn link(&self, timeline: Timeline, warnings: &mut Vec<String>) -> Link {
+        let newest = self.backup_span(&timeline).ok().flatten().map(|(_, newest)| newest);
+        if newest.is_none() && !self.backup_names(&timeline).is_ok_and(|all| all.is_empty()) {
+            warnings.push(format!(
+                "{timeline} has no readable backup. If it has replaced this cluster, repeat its \
+                 revocations and withdrawals of permissions"
+            ));
+        }
+        // All clusters that started empty have the parent 0.
+        let parent = newest.and_then(|backup| backup.parent).filter(|id| *id != 0);
+        Link { timeline, parent }
     }
 }

@@ -91,7 +91,8 @@ impl Target {
     ) -> Result<bool, Error> {
         let spans = (self.backup_span(&single.timeline)?, self.backup_span(&scheduled.timeline)?);
         let (Some((_, earlier)), Some((first, later))) = spans else { return Ok(false) };
-        Ok(earlier.parent.is_none()
+        Ok(single.timeline.cluster == scheduled.timeline.cluster
+            && earlier.parent.is_none()
             && later.parent == Some(single.timeline.id)
             && earlier.index <= first
             && earlier.time_ms <= scheduled.backups[0].time_ms

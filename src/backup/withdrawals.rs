@@ -45,6 +45,8 @@ enum Relation {
 struct Predecessors<'a> {
     /// The older clusters, the restored cluster, and its successors so far, in this order.
     histories: Vec<&'a History>,
+    /// The name of the restored cluster.
+    cluster: &'a str,
     former_nodes: FormerNodes,
     /// The salvages of the restored cluster.
     salvages: Vec<Salvage>,
@@ -90,7 +92,8 @@ impl Target {
             !is_declared(other) && other.backups.iter().all(|it| it.time_ms <= loaded.time_ms)
         });
         histories.push(&own);
-        let mut earlier = Predecessors { histories, former_nodes, salvages };
+        let cluster = &own.timeline.cluster;
+        let mut earlier = Predecessors { histories, cluster, former_nodes, salvages };
         for other in later {
             let relation = if is_declared(other) || self.is_same_cluster(&own, other)? {
                 Relation::Successor
@@ -120,13 +123,13 @@ impl Target {
         Ok(History { backups: self.backup_names(&timeline)?, timeline })
     }
 
-    /// Adopts the revocations of another cluster, and all withdrawals of a successor.
+    /// Adopts the revocations of a cluster with the same name, and all withdrawals of a successor.
     fn carry_from(
         &self,
         other: &History,
         relation: Relation,
         options: &CarryOptions,
-        Predecessors { histories, former_nodes, salvages }: &Predecessors<'_>,
+        Predecessors { histories, cluster, former_nodes, salvages }: &Predecessors<'_>,
         metadata: &mut ClusterMetadata,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
@@ -140,37 +143,22 @@ impl Target {
             salvage.repeat_withdrawals(&mut latest.metadata);
         }
         // This reads old backups, and the passwords of a concurrent cluster are never adopted.
-        if relation != Relation::Concurrent {
-            self.replace_outdated_passwords(histories, metadata, other, &mut latest.metadata)?;
+        if relation != Relation::Concurrent
+            && let Err(error) =
+                self.replace_outdated_passwords(histories, metadata, other, &mut latest.metadata)
+        {
+            report_missing(error.to_string(), allows_missing, warnings)?;
         }
         for salvage in salvages {
             salvage.repeat_withdrawals(&mut latest.metadata);
         }
         latest.check(timeline, allows_missing, warnings)?;
 
-        metadata.carry_revocations(&latest.metadata);
-        let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
-        let mut ignored = Vec::new();
-        for (owner, revocation) in nodes {
-            // A rehearsal on other machines revokes the certificates of the real members.
-            let is_adopted = match relation {
-                Relation::Successor => true,
-                Relation::Unknown => !former_nodes.is_restored(&owner.name),
-                Relation::Concurrent => false,
-            };
-            if is_adopted {
-                Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
-            } else {
-                ignored.push(owner.name);
-            }
+        // A revocation has only a name and a time, and another name can mean another CA.
+        if relation == Relation::Successor || timeline.cluster == *cluster {
+            warnings.extend(carry_revocations(metadata, timeline, &latest, relation, former_nodes));
         }
-        if !ignored.is_empty() {
-            warnings.push(format!(
-                "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless \
-                 it was a rehearsal, restore with --successor {timeline}",
-                ignored.join(", ")
-            ));
-        }
+
         match relation {
             Relation::Successor => metadata.carry_permissions(&latest.metadata),
             _ if !metadata.allows_more_than(&latest.metadata) => {}
@@ -182,6 +170,40 @@ impl Target {
         }
         Ok(())
     }
+}
+
+/// Adopts the revocations of another cluster. Returns a warning about those that do not apply.
+fn carry_revocations(
+    metadata: &mut ClusterMetadata,
+    timeline: &Timeline,
+    latest: &MetadataReplay,
+    relation: Relation,
+    former_nodes: &FormerNodes,
+) -> Option<String> {
+    metadata.carry_revocations(&latest.metadata);
+    let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
+    let mut ignored = Vec::new();
+    for (owner, revocation) in nodes {
+        // A rehearsal on other machines revokes the certificates of the real members.
+        let is_adopted = match relation {
+            Relation::Successor => true,
+            Relation::Unknown => !former_nodes.is_restored(&owner.name),
+            Relation::Concurrent => false,
+        };
+        if is_adopted {
+            Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
+        } else {
+            ignored.push(owner.name);
+        }
+    }
+
+    (!ignored.is_empty()).then(|| {
+        format!(
+            "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless it \
+             was a rehearsal, restore with --successor {timeline}",
+            ignored.join(", ")
+        )
+    })
 }
 
 impl Listing {

@@ -49,7 +49,8 @@ pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
         let time = (old.time_ms > 0).then(|| format!(" (about {})", time_text(old.time_ms)));
         lines.push(format!(
             "Any writes after revision {}{} that reached only {} are lost, even if they were \
-             acknowledged. This includes certificate revocations and changes of users and permissions.",
+             acknowledged. This includes certificate revocations and changes of users and \
+             permissions.",
             old.revision,
             time.unwrap_or_default(),
             others.join(" or ")

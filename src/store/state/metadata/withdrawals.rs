@@ -84,9 +84,10 @@ impl ClusterMetadata {
         }
     }
 
-    /// Whether this state has any permission or password that `other` lacks.
+    /// Whether this state has any permission, password or client certificate that `other` lacks.
     pub(crate) fn allows_more_than(&self, other: &ClusterMetadata) -> bool {
         let mut narrowed = self.clone();
+        narrowed.carry_revocations(other);
         narrowed.carry_permissions(other);
         !narrowed.withdrawals_since(self).is_empty()
     }

@@ -1,8 +1,9 @@
 //! A restore adopts the passwords that a later cluster has set, but no outdated one.
+//! It finds that cluster even under another name.
 
 use quicraft::backup::{CarryOptions, Error, RecoveryTarget, Target};
 use quicraft::proto::command::Op;
-use quicraft::proto::users::{MetadataOp, Secret};
+use quicraft::proto::users::{CertificateOwner, MetadataOp, Revocation, Secret};
 
 use crate::fixture::{Cluster, HOUR_MS, RECOVERY, Storage, assert_contains};
 
@@ -80,7 +81,7 @@ fn an_unknown_or_a_removed_password_in_a_later_cluster_is_a_withdrawal() {
 
 #[test]
 fn the_password_that_was_set_last_is_adopted_from_several_successors() {
-    let cases = [("first", "older"), ("last", "older"), ("older", "older"), ("newer", "newer")];
+    let cases = [("first", "older"), ("last", "last"), ("older", "older"), ("newer", "newer")];
     for (older_id, newer_id) in [(1, 9), (9, 1)] {
         for (in_newer, expected) in cases {
             let backups = Storage::directory();
@@ -143,8 +144,13 @@ fn an_older_cluster_that_is_declared_a_successor_does_not_revert_a_password() {
 #[test]
 fn a_later_cluster_with_another_name_is_examined_if_restores_connect_it_or_it_is_declared() {
     // The parents of two later clusters, and whether the second is related to the original.
-    let cases = [([None, None], false), ([None, Some(6)], false), ([None, Some(5)], true)];
-    for (parents, is_related) in cases.into_iter().chain([([Some(5), Some(6)], true)]) {
+    let cases = [
+        ([None, None], false),
+        ([None, Some(6)], false),
+        ([None, Some(5)], true),
+        ([Some(5), Some(6)], true),
+    ];
+    for (parents, is_related) in cases {
         let backups = Storage::directory();
         let original = original(&backups.1);
         let [_, last] =
@@ -163,4 +169,40 @@ fn a_later_cluster_with_another_name_is_examined_if_restores_connect_it_or_it_is
         }
         assert_eq!(restored_password(&backups, &original, &[&last]).unwrap().unwrap(), "new");
     }
+}
+
+#[test]
+fn a_password_that_no_cluster_has_replaced_is_adopted_after_an_outdated_successor() {
+    let backups = Storage::directory();
+    let original = start(5, 0, Some("last"), &backups.1);
+    let outdated = start(6, 1, Some("pruned"), &backups.1);
+    let later = start(7, 2, Some("last"), &backups.1);
+    let password = restored_password(&backups, &original, &[&outdated, &later]);
+    assert_eq!(password.unwrap().unwrap(), "last");
+}
+
+#[test]
+fn clusters_that_started_empty_are_not_related_through_their_origin() {
+    let backups = Storage::directory();
+    let without_schedule = start(0, 0, Some("own"), &backups.1);
+    let mut other = Cluster::new(6);
+    other.timeline.cluster = "staging".to_owned();
+    other.parent = Some(0);
+    start_as(other, 1, Some("other"), &backups.1);
+    assert_eq!(restored_password(&backups, &without_schedule, &[]).unwrap().unwrap(), "own");
+}
+
+#[test]
+fn a_revocation_in_a_cluster_with_another_name_requires_a_decision() {
+    let backups = Storage::directory();
+    let original = original(&backups.1);
+    let mut later = Cluster::new(6);
+    later.timeline.cluster = "renamed".to_owned();
+    later.parent = Some(5);
+    let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
+    let revocation = Revocation { before_ms: 1, until_ms: u64::MAX };
+    later.write(Op::Users(MetadataOp::RevokeCertificates { owner, revocation }));
+    let later = start_as(later, 1, Some("last"), &backups.1);
+    assert_contains(restored_password(&backups, &original, &[]).unwrap_err(), "--rehearsal");
+    restored_password(&backups, &original, &[&later]).unwrap();
 }
