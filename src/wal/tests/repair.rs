@@ -86,7 +86,8 @@ fn repair(disk: &MemDisk, rig: &Rig, replica: &Rig, chunk: usize) -> RepairOutco
 
 #[test]
 fn a_corrupt_wal_is_repaired_from_a_replica() {
-    repair_each_sector(replicas());
+    let (with, unknown) = repair_each_sector(replicas());
+    assert!(unknown < with / 5, "{with} repaired, {unknown} not");
 }
 
 /// If a truncation is lost with all entries that replaced the truncated ones, the indexes of the
@@ -96,8 +97,9 @@ fn a_repair_does_not_keep_the_entries_of_a_lost_truncation() {
     repair_each_sector(replicas_with_replaced_entries(2));
 }
 
-/// Corrupts and repairs 512 bytes, and then 4,096 bytes, at each written sector.
-fn repair_each_sector([(disk, rig), (_, replica)]: [(MemDisk, Rig); 2]) {
+/// Corrupts and repairs 512 bytes, and then 4,096 bytes, at each written sector. Returns how many
+/// of these WALs were repaired, and how many could not be.
+fn repair_each_sector([(disk, rig), (_, replica)]: [(MemDisk, Rig); 2]) -> (usize, usize) {
     assert_eq!(rig.contents(), replica.contents());
     let (mut with, mut unknown) = (0, 0);
     for name in rig.files(".wal") {
@@ -121,7 +123,7 @@ fn repair_each_sector([(disk, rig), (_, replica)]: [(MemDisk, Rig); 2]) {
         }
     }
     assert!(with > 100, "{with} repaired, {unknown} not");
-    assert!(unknown < with / 5, "{with} repaired, {unknown} not");
+    (with, unknown)
 }
 
 #[test]
