@@ -7,7 +7,7 @@ use std::time::Duration;
 use harness::drop_in::DropIn;
 use harness::mounts::{Mount, TMPFS};
 use harness::values::seeded;
-use harness::{Cluster, WAIT_TIMEOUT, binary, until};
+use harness::{Cluster, Printed, WAIT_TIMEOUT, binary, until, until_output};
 use quicraft::client::{Client, EtcdCredentials, Manage};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -177,6 +177,9 @@ async fn start(size: usize, rate: &str) -> (Cluster, Mount, Client) {
     let client = cluster.client_for(vec![cluster.endpoint(0)], WAIT_TIMEOUT).await;
     let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
     until("the feature level", is_raised).await;
+    // When a node records its key, all nodes replace their connections, which ends a transfer.
+    let has_keys = |it: &Printed| it.stdout.matches("revoked: node").count() == size;
+    until_output(cluster.command().args(["ca", "status"]), has_keys).await;
     (cluster, disk, client)
 }
 
