@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::node::{MemoryLimits, Retention};
+use crate::proto::client::Refusal;
 use crate::proto::level::Levels;
 use crate::proto::size::PlainBytes;
 use crate::raft::Term;
@@ -240,4 +241,13 @@ fn an_installed_snapshot_does_not_prolong_the_wait_for_released_space() {
     planner.advance(200);
     planner.update_disk_space(&usage);
     assert_eq!(planner.disk.headroom.bytes(), 0);
+}
+
+#[test]
+fn a_write_that_fits_in_the_store_waits_for_the_memory_that_readers_hold() {
+    let (planner, mut usage) = settled();
+    for (retired, expected) in [(500 * MIB, Ok(())), (1000 * MIB, Err(Refusal::BUSY))] {
+        usage.store.retired = retired;
+        assert_eq!(planner.check_memory(&usage, Growth::default(), 100, 0), expected);
+    }
 }
