@@ -17,7 +17,7 @@ use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{
     CertificateOwner, JoinTokenRecord, Login, MetadataOp, Permission, ROOT, Revocation,
 };
-use quicraft::raft::NodeId;
+use quicraft::raft::{NodeId, RoleKind};
 
 use crate::cluster::Cluster;
 use crate::responses::Response;
@@ -98,6 +98,31 @@ fn a_revocation_takes_effect_when_it_is_appended() {
     cluster.run(20);
     assert_eq!(cluster.put_as(leader, ann(99)), denied(Denial::Revoked));
     assert!(is_applied(&cluster.put_as(leader, ann(100))), "a newer certificate");
+}
+
+#[test]
+fn a_new_leader_respects_a_revocation_that_it_has_not_applied() {
+    let mut cluster = Cluster::new(3);
+    let old = start(&mut cluster);
+    cluster.send_change(old, revoke_ann());
+    cluster.turn(old);
+    cluster.isolate(old);
+
+    // Single turns stop the election before the new leader can commit anything.
+    let mut followers = (0..3).filter(|node| *node != old).cycle().take(1000);
+    let new = followers.find(|&node| {
+        cluster.cells[node].input.ticks += 1;
+        cluster.turn(node);
+        cluster.cells[node].running.as_ref().unwrap().0.role() == RoleKind::Leader
+    });
+    let new = new.expect("no leader");
+
+    // A put would prove nothing, because a new leader delays it until its memory use is known.
+    let request = cluster.send_op(new, ann(99), Op::Delete { key: b"k" });
+    cluster.turn(new);
+    assert_eq!(cluster.response(new, request), Some(BUSY));
+    cluster.run(20);
+    assert_eq!(cluster.put_as(new, ann(99)), denied(Denial::Revoked));
 }
 
 #[test]
