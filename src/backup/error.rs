@@ -100,8 +100,8 @@ pub enum Error {
     MissingWithdrawals(String),
     #[error(
         "nothing was restored, because the later cluster {0} has fewer permissions, other \
-         passwords or a dropped CA. If it replaced this cluster, add --successor {0} to adopt \
-         these changes; otherwise add --rehearsal {0}"
+         passwords, a revocation or a dropped CA. If it replaced this cluster, add --successor {0} \
+         to adopt these changes; otherwise add --rehearsal {0}"
     )]
     UnknownRelation(String),
     #[error(

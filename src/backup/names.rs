@@ -20,6 +20,9 @@ use crate::raft::{INDEX_MAX, Index};
 use crate::random;
 use crate::unix_time::unix_ms;
 
+/// The timeline ID that all clusters which started empty have until they enable a schedule.
+pub(super) const EMPTY_ORIGIN: u64 = 0;
+
 /// The history of one cluster. A restored cluster starts a new timeline, even under the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timeline {

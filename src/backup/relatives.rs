@@ -4,7 +4,7 @@
 //! The name alone is not enough, because a restore with etcd's flags or with a new CA changes it.
 
 use super::error::Error;
-use super::names::Timeline;
+use super::names::{EMPTY_ORIGIN, Timeline};
 use super::selection::History;
 use super::target::Target;
 use super::withdrawals::{CarryOptions, report_missing};
@@ -13,6 +13,10 @@ use super::withdrawals::{CarryOptions, report_missing};
 struct Link {
     timeline: Timeline,
     parent: Option<u64>,
+    /// Whether the cluster started with the data of another one.
+    is_restored: bool,
+    /// The time of the newest backup.
+    time_ms: u64,
 }
 
 impl Link {
@@ -76,6 +80,18 @@ impl Target {
         }) {
             related.push(unrelated.remove(position));
         }
+
+        // A backup that was taken without a schedule does not pass on its timeline.
+        for Link { timeline, parent, is_restored, time_ms } in &unrelated {
+            let is_known = options.rehearsals.contains(&timeline.to_string())
+                || unrelated.iter().any(|it| Some(it.timeline.id) == *parent);
+            if *is_restored && !is_known && *time_ms > related[0].time_ms {
+                warnings.push(format!(
+                    "{timeline} was restored from an unknown cluster. If it has replaced this \
+                     one, restore with --successor {timeline}, so that its withdrawals apply"
+                ));
+            }
+        }
         related.into_iter().skip(1).map(|link| link.timeline).collect()
     }
 
@@ -89,8 +105,10 @@ impl Target {
                  revocations and withdrawals of permissions"
             ));
         }
-        // All clusters that started empty have the parent 0.
-        let parent = newest.and_then(|backup| backup.parent).filter(|id| *id != 0);
-        Link { timeline, parent }
+
+        let time_ms = newest.as_ref().map_or(0, |backup| backup.time_ms);
+        let parent = newest.and_then(|backup| backup.parent);
+        let is_restored = parent.unwrap_or(timeline.id) != EMPTY_ORIGIN;
+        Link { timeline, parent: parent.filter(|id| *id != EMPTY_ORIGIN), is_restored, time_ms }
     }
 }

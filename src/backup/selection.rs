@@ -5,7 +5,7 @@
 //! cluster existed at the recovery target.
 
 use super::error::Error;
-use super::names::{BackupName, Timeline, format_time};
+use super::names::{BackupName, EMPTY_ORIGIN, Timeline, format_time};
 use super::replay::RecoveryTarget;
 use super::target::Target;
 use crate::raft::Index;
@@ -106,7 +106,10 @@ impl Target {
     /// The timeline among `all` that `history` is known to continue.
     fn parent_of<'a>(&self, history: &History, all: &'a [History]) -> Option<&'a Timeline> {
         let (_, newest) = self.backup_span(&history.timeline).ok()??;
-        all.iter().map(|it| &it.timeline).find(|it| Some(it.id) == newest.parent)
+        all.iter().map(|it| &it.timeline).find(|it| {
+            Some(it.id) == newest.parent
+                && (it.id != EMPTY_ORIGIN || it.cluster == history.timeline.cluster)
+        })
     }
 
     fn describe(&self, history: &History, all: &[History]) -> String {

@@ -190,6 +190,25 @@ fn clusters_that_started_empty_are_not_related_through_their_origin() {
     other.parent = Some(0);
     start_as(other, 1, Some("other"), &backups.1);
     assert_eq!(restored_password(&backups, &without_schedule, &[]).unwrap().unwrap(), "own");
+    let choices = format!("{:?}", backups.1.recover(RecoveryTarget::Latest, &RECOVERY).err());
+    assert!(choices.contains("staging") && !choices.contains("continues"), "{choices}");
+}
+
+#[test]
+fn a_later_cluster_of_unknown_origin_causes_a_warning_unless_it_started_empty() {
+    for (parent, has_warning) in [(0, false), (77, true)] {
+        let (_storage, target) = Storage::directory();
+        start(0, 0, Some("own"), &target);
+        let mut recovered = target.recover(RecoveryTarget::Latest, &RECOVERY).unwrap();
+        let mut other = Cluster::new(6);
+        other.timeline.cluster = "renamed".to_owned();
+        other.parent = Some(parent);
+        let other = start_as(other, 1, Some("other"), &target);
+
+        assert_eq!(target.carry_withdrawals(&mut recovered, &CarryOptions::default()).unwrap(), []);
+        let advice = format!("--successor {}", other.timeline);
+        assert_eq!(recovered.warnings.concat().contains(&advice), has_warning);
+    }
 }
 
 #[test]
