@@ -24,7 +24,7 @@ pub struct Recovered {
     pub replayed: u64,
     /// The time of the recovered state, in Unix milliseconds.
     pub time_ms: u64,
-    /// The highest revision that a cluster of this name is known to have reached.
+    /// The highest revision that this cluster or a related one is known to have reached.
     pub highest_revision: Revision,
     /// Messages for the operator, such as the corrupt backups that were skipped.
     pub warnings: Vec<String>,
@@ -85,9 +85,9 @@ impl Target {
             )
         }));
         let Replay { store, meta, time_ms, .. } = replay;
-        let namesakes =
-            histories.iter().filter(|it| it.timeline.cluster == history.timeline.cluster);
-        let revisions = namesakes.filter_map(|history| Some(history.backups.last()?.revision));
+        let related = self.related_timelines(&history.timeline, &histories);
+        let related = histories.iter().filter(|it| related.contains(&it.timeline));
+        let revisions = related.filter_map(|history| Some(history.backups.last()?.revision));
         let highest_revision = revisions.fold(store.revision(), Revision::max);
         let replayed = meta.index.0 - backup.index.0;
         Ok(Recovered { store, meta, backup, replayed, time_ms, highest_revision, warnings })

@@ -1,4 +1,4 @@
-//! Finds the other clusters in a target whose withdrawals can apply to a restored cluster.
+//! Finds the other clusters in a target whose withdrawals and revisions a restore must respect.
 //!
 //! Two clusters are related if they have the same name or parent, or if one continues the other.
 //! The name alone is not enough, because a restore with etcd's flags or with a new CA changes it.
@@ -57,6 +57,15 @@ impl Target {
         }
         histories.sort_by_key(|history| history.backups.first().map(|name| name.time_ms));
         Ok(histories)
+    }
+
+    /// The timelines among `all` that are related to `own`, including `own`.
+    pub(super) fn related_timelines(&self, own: &Timeline, all: &[History]) -> Vec<Timeline> {
+        let others = all.iter().map(|it| it.timeline.clone()).filter(|it| it != own).collect();
+        // The search for withdrawals reports the same warnings.
+        let mut related = self.relatives(own, others, &CarryOptions::default(), &mut Vec::new());
+        related.push(own.clone());
+        related
     }
 
     /// The timelines among `others` that are related to `own` or to a declared successor, directly

@@ -225,3 +225,22 @@ fn a_revocation_in_a_cluster_with_another_name_requires_a_decision() {
     assert_contains(restored_password(&backups, &original, &[]).unwrap_err(), "--rehearsal");
     restored_password(&backups, &original, &[&later]).unwrap();
 }
+
+#[test]
+fn the_revisions_of_a_later_cluster_with_another_name_count_only_if_it_is_related() {
+    for (parent, is_related) in [(5, true), (0, false)] {
+        let (storage, target) = Storage::directory();
+        let original = original(&target);
+        let mut later = Cluster::new(6);
+        later.timeline.cluster = "renamed".to_owned();
+        later.parent = Some(parent);
+        later.put_some(20);
+        let later = start_as(later, 1, None, &target);
+
+        let url = target.url_of(&target.backups(&original.timeline).unwrap().backups[0]);
+        let own = storage.open(url.rsplit_once("/backups/").unwrap().0);
+        let highest = own.recover(RecoveryTarget::Latest, &RECOVERY).unwrap().highest_revision;
+        let expected = if is_related { &later } else { &original };
+        assert_eq!(highest, expected.store.revision());
+    }
+}
