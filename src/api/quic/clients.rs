@@ -73,12 +73,10 @@ pub(super) async fn serve_streams(
         service.limits.value_bytes_max.max(2 * KEY_BYTES_MAX) + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = WindowReservation::new(Arc::clone(&caller.account));
     widen(&mut window, connection);
-    // Small requests share the first stream. Large ones and scans use others, at lower priority.
+    // Small requests share the first stream. Large ones and scans use others.
     let mut is_shared = true;
     while let Ok((send, recv)) = connection.accept_bi().await {
         widen(&mut window, connection);
-        // Setting the priority fails only if the stream is closed, which the first write detects.
-        let _ = send.set_priority(i32::from(is_shared));
         let stream = start(streams, send, is_shared, caller, &limits, &unread);
         let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
         let (connection, site) = (connection.clone(), Arc::clone(&frontend.site));

@@ -3,7 +3,8 @@
 //! A [`Frontend`] serves the native port, and the upgraded connections of the etcd port.
 //!
 //! The first stream of a connection carries all small requests.
-//! Large requests, scans, watches and snapshots each use a dedicated stream, at a lower priority.
+//! Large requests, scans, watches and snapshots each use a dedicated stream. No stream has
+//! priority, because a client can keep any of them busy.
 //!
 //! Each stream has two tasks: `requests` reads frames and calls the service, and `streams` sends
 //! the responses. While a client does not read its replies, its requests are not read either, and

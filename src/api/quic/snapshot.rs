@@ -1,5 +1,5 @@
 //! Streams a backup to a client: a snapshot taken after the request arrived. It is sent on the
-//! request's dedicated stream, at the lowest priority and a limited rate.
+//! request's dedicated stream, at a limited rate.
 
 use std::pin::pin;
 use std::sync::Arc;

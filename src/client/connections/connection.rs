@@ -235,8 +235,6 @@ impl Link {
         let (send, receive) = self.connection.open_bi().await.map_err(|error| lost(&error))?;
         let mut guard = ResetOnDrop { send, is_complete: false };
         let send = &mut guard.send;
-        // Fails only for a closed stream, which the first write reports.
-        let _ = send.set_priority(-1);
         let dedicated = DedicatedStream {
             guard: self.register_dedicated(),
             reader: reader(receive),

@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
+use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint, SendStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -354,7 +354,10 @@ impl Dialler {
     }
 
     async fn open_streams(&self, connection: Connection) -> Result<Established, quic::Error> {
-        let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
+        let control = open(&connection).await?;
+        // Ignore the error: it means that the stream is closed, which the first write reports.
+        let _ = control.set_priority(CONTROL_PRIORITY);
+        let control = start_writer(control, CONTROL_BYTES_MAX);
         // The peer may have been bound to its data directory since the link was created.
         let bound = || self.context.service.membership.admission.borrow().data_of(self.to);
         let hello = self.context.hello(self.to, self.data.or_else(bound));
@@ -362,26 +365,23 @@ impl Dialler {
             encode_frame(buffer, FrameKind::PeerHello, 0, |body| proto::encode(&hello, body));
         });
         sent.map_err(|_| quic::Error::Truncated)?;
-        let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
+        let append = start_writer(open(&connection).await?, APPEND_BYTES_MAX);
         Ok(Established { connection, control, append, is_bound: hello.to_data.is_some() })
     }
 }
 
-async fn open(
-    connection: &Connection,
-    priority: i32,
-    bytes_max: usize,
-) -> Result<FrameWriter, quic::Error> {
+async fn open(connection: &Connection) -> Result<SendStream, quic::Error> {
     let addr = connection.remote_address();
     let opened = timeout(OPEN_TIMEOUT, connection.open_uni()).await;
     let lost = |error| quic::Error::Lost(quic::explain(&error));
-    let stream = opened.map_err(|_| quic::Error::TimedOut { addr })?.map_err(lost)?;
-    // Ignore the error: it means that the stream is closed, which the first write reports.
-    let _ = stream.set_priority(priority);
+    opened.map_err(|_| quic::Error::TimedOut { addr })?.map_err(lost)
+}
+
+fn start_writer(stream: SendStream, bytes_max: usize) -> FrameWriter {
     let (writer, driver) = FrameWriter::new(bytes_max);
     // The writer task fails only when the connection closes, which the dialler detects itself.
     task::spawn(driver.drive(stream));
-    Ok(writer)
+    writer
 }
 
 /// Returns 50% to 100% of `wait`, so that nodes disconnected together do not redial in lockstep.
@@ -437,9 +437,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Number of extra connection attempts started while the first is in progress.
 const HEDGES: usize = 3;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Heartbeats and votes take priority over log entries.
-const CONTROL_PRIORITY: i32 = 20;
-const APPEND_PRIORITY: i32 = 10;
+/// Priorities are strict, so only a stream of bounded volume may have one. All other streams have
+/// the default of 0, and send one packet each in turn.
+const CONTROL_PRIORITY: i32 = 1;
 /// Queue limit of the control stream. Its messages are small, so a full queue means a dead peer.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Queue limit of the append stream: the Raft replication window plus one maximum-size entry.

@@ -150,7 +150,6 @@ async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Ser
     spawn_blocking(move || {
         export.send(|page| pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok());
     });
-    streams::deprioritize(&send);
     let transfer = async move {
         let mut throttle = service.snapshots.throttle();
         while let Some(page) = next.recv().await {

@@ -174,7 +174,6 @@ async fn send_snapshot(
     let mut file = SnapshotReader::open(service, index).await?;
     let header =
         SnapshotHeader { term: Term(0), index, bytes: file.bytes(), digest: file.digest() };
-    streams::deprioritize(&send);
     send.write_all(&framed(FrameKind::Snapshot, &header)).await?;
     snapshots::send_chunks(&mut file, &mut send, skips, service.snapshots.throttle()).await
 }

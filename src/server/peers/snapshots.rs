@@ -1,10 +1,10 @@
 //! Sends snapshots to peers, and defines the transfer errors of both sides.
 //!
-//! A snapshot uses a dedicated, rate-limited stream with the lowest priority, so it does not delay
-//! other traffic. The sender identifies the file by its digest. The receiver keeps what arrived
-//! before a connection broke, and requests only the remainder. It also lists the shared files that
-//! it already has, and the sender skips them. If writes need the space of its files, a transfer
-//! continues with the newest snapshot. It completes if it outpaces the changes to the files.
+//! A snapshot uses a dedicated, rate-limited stream, so other traffic does not queue behind it. The
+//! sender identifies the file by its digest. The receiver keeps what arrived before a connection
+//! broke, and requests only the remainder. It also lists the shared files that it already has, and
+//! the sender skips them. If writes need the space of its files, a transfer continues with the
+//! newest snapshot. It completes if it outpaces the changes to the files.
 //!
 //! The receiver checks for space once it has the file list, and verifies the whole snapshot before
 //! it acknowledges the transfer.
@@ -16,7 +16,7 @@ use quinn::{Connection, SendStream};
 use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 
-use super::streams::{self, Frames, framed};
+use super::streams::{Frames, framed};
 use crate::lock::Mutex;
 use crate::node::{self, SendResult};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
@@ -181,7 +181,6 @@ async fn send_to(
     let bytes = file.bytes();
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut stream, response) = connection.open_bi().await.map_err(lost)?;
-    streams::deprioritize(&stream);
     let responses = Frames::of(response, FRAME_OVERHEAD_BYTES_MAX);
     let sent = send_file(&mut file, &mut stream, responses, term, source.throttle()).await;
     match sent {

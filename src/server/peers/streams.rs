@@ -46,12 +46,6 @@ pub(super) async fn request_stream(
     Ok(Frames::of(receive, response_bytes_max))
 }
 
-/// Gives a bulk transfer's stream the lowest priority, so that it does not delay other traffic.
-pub(super) fn deprioritize(stream: &SendStream) {
-    // Ignore the error: it means that the stream is closed, which the first write reports.
-    let _ = stream.set_priority(-10);
-}
-
 /// Sends a response and finishes the stream. If the response is lost, the peer retries.
 pub(crate) async fn respond(mut send: SendStream, response: &[u8]) {
     if send.write_all(response).await.is_ok() && send.finish().is_ok() {
