@@ -1,10 +1,10 @@
 //! Follower side of forwarding: sends client writes, lease requests and membership changes to the
 //! leader, which authorizes them (`forwarded`).
 //!
-//! The requests of a turn are sent as one buffer on a single stream. Responses return on the same
-//! stream, and are matched to their clients by request ID. They are delivered at the end of the
-//! next turn, which applies the commit notice that preceded them, so that a client that reads its
-//! write from this node needs no ReadIndex round.
+//! Each [`Class`] of requests has one stream, on which the requests of a turn are sent as one
+//! buffer. Responses return on the same stream, and are matched to their clients by request ID.
+//! They are delivered at the end of the next turn, which applies the commit notice that accompanied
+//! them, so that a client that reads its write from this node needs no ReadIndex round.
 //!
 //! # Invariants
 //!
@@ -13,6 +13,7 @@
 //!   session can determine whether they were applied.
 //! - Pending writes and queued bytes are bounded. Above the limits, clients get `Busy`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,13 +35,37 @@ use crate::task;
 
 /// Forwards client requests to the current leader.
 pub(crate) struct Forwarder {
-    stream: Option<ForwardStream>,
-    /// Membership changes use this node's connection, because the leader closes its own connection
-    /// to a removed member before it responds.
-    management: Option<ForwardStream>,
+    streams: BTreeMap<Class, ForwardStream>,
     /// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
     queue_bytes_max: usize,
     responses: Arc<Responses>,
+}
+
+/// The requests that share a stream.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Writes,
+    /// Keep-alives, lease queries and authorization checks, which must not wait behind writes.
+    Queries,
+    Management,
+}
+
+impl Class {
+    fn of(request: &Forwarded) -> Class {
+        match request {
+            Forwarded::Write(_) => Class::Writes,
+            Forwarded::Lease(_) | Forwarded::Authorize => Class::Queries,
+            Forwarded::Manage(_) => Class::Management,
+        }
+    }
+
+    fn connection(self, links: &Links, leader: NodeId) -> Option<Connection> {
+        match self {
+            Class::Writes | Class::Queries => links.connection(leader),
+            // The leader closes its own connection to a removed member before it responds.
+            Class::Management => links.own_connection(leader),
+        }
+    }
 }
 
 /// The leader's responses that wait for the end of a turn.
@@ -59,7 +84,7 @@ impl Responses {
 impl Forwarder {
     pub(crate) fn new(queue_bytes_max: usize, notifier: Notifier) -> Forwarder {
         let responses = Arc::new(Responses { arrived: Mutex::default(), notifier });
-        Forwarder { stream: None, management: None, queue_bytes_max, responses }
+        Forwarder { streams: BTreeMap::new(), queue_bytes_max, responses }
     }
 
     /// The responses that have arrived, for the caller to deliver.
@@ -69,34 +94,36 @@ impl Forwarder {
 
     /// The number of writes and lease requests that the leader has yet to respond to.
     pub(crate) fn pending(&self) -> usize {
-        self.stream.as_ref().map_or(0, |stream| stream.open.0.lock().len())
+        let streams = self.streams.iter().filter(|(class, _)| **class != Class::Management);
+        streams.map(|(_, stream)| stream.open.0.lock().len()).sum()
     }
 
     /// Drops the streams if their target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
-        self.stream.take_if(|stream| Some(stream.to) != leader);
-        self.management.take_if(|stream| Some(stream.to) != leader);
+        self.streams.retain(|_, stream| Some(stream.to) == leader);
     }
 
     /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        self.stream.take_if(|stream| stream.is_outdated(links.connection(stream.to)));
-        self.management.take_if(|stream| stream.is_outdated(links.own_connection(stream.to)));
+        self.streams.retain(|class, stream| !stream.is_outdated(class.connection(links, stream.to)));
         for forward in forwards.drain(..) {
-            let is_management = matches!(forward.what, Forwarded::Manage(_));
-            let stream = if is_management { &mut self.management } else { &mut self.stream };
-            if stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
-                let connect = if is_management { Links::own_connection } else { Links::connection };
-                let responses = Arc::clone(&self.responses);
-                let open =
-                    |it| ForwardStream::open(forward.to, it, self.queue_bytes_max, responses);
-                *stream = connect(links, forward.to).map(open);
-            }
-            match stream {
+            match self.stream(links, Class::of(&forward.what), forward.to) {
                 Some(stream) => stream.send(forward),
                 None => forward.responder.refuse(Refusal::NotLeader { leader: None }),
             }
         }
+    }
+
+    /// The stream of a class to the leader `to`, which this opens if there is a connection.
+    fn stream(&mut self, links: &Links, class: Class, to: NodeId) -> Option<&mut ForwardStream> {
+        if self.streams.get(&class).is_none_or(|stream| stream.to != to) {
+            self.streams.remove(&class);
+            let connection = class.connection(links, to)?;
+            let responses = Arc::clone(&self.responses);
+            let stream = ForwardStream::open(to, connection, self.queue_bytes_max, responses);
+            self.streams.insert(class, stream);
+        }
+        self.streams.get_mut(&class)
     }
 }
 
