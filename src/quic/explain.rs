@@ -17,8 +17,8 @@ pub enum Disconnect {
     /// No packet arrived within the idle timeout.
     #[error("timed out: the peer is down, paused or partitioned")]
     TimedOut,
-    /// The peer has restarted.
-    #[error("the peer has restarted")]
+    /// The peer no longer knows the connection: it has restarted, or its idle timeout has expired.
+    #[error("the peer has restarted or timed out")]
     Restarted,
     /// The peer requires a certificate and received none.
     #[error("refused: the peer requires a certificate")]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::fetch::{KEYS_TIMEOUT, decode_request};
 use super::intake;
 use super::snapshots::{self, Error, Skips};
-use super::streams::{self, Frames, framed};
+use super::streams::{Frames, framed};
 use crate::node::{RequestBody, Response, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::FRAME_BYTES_MAX;
