@@ -10,7 +10,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -34,9 +34,7 @@ impl Runtime for EndpointRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let state = UdpSocketState::new((&socket).into())?;
-        let socket = register(socket, Interest::READABLE)?;
-        Ok(Arc::new(Socket { socket, state, is_full: AtomicBool::new(false) }))
+        Ok(Arc::new(Socket::new(socket)?))
     }
 
     fn now(&self) -> Instant {
@@ -70,6 +68,36 @@ struct Socket {
     state: UdpSocketState,
     /// Whether a send has found the send buffer full, and no connection has waited for it yet.
     is_full: AtomicBool,
+    /// The datagrams per send. `state` would give up segmentation offload after any `EINVAL`, which
+    /// a missing route also causes.
+    segments_max: AtomicUsize,
+}
+
+impl Socket {
+    fn new(socket: UdpSocket) -> io::Result<Socket> {
+        let state = UdpSocketState::new((&socket).into())?;
+        let segments_max = AtomicUsize::new(state.max_gso_segments());
+        let socket = register(socket, Interest::READABLE)?;
+        Ok(Socket { socket, state, is_full: AtomicBool::new(false), segments_max })
+    }
+
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.state.try_send(self.socket.get_ref().into(), transmit)
+    }
+
+    /// Sends the datagrams of a rejected batch one at a time. QUIC lowers its MTU only if smaller
+    /// datagrams still arrive, so a short last one must not be lost with the others.
+    fn send_separately(&self, batch: &Transmit<'_>, segment_bytes: usize) {
+        let mut has_failed = false;
+        for contents in batch.contents.chunks(segment_bytes) {
+            let sent = self.send(&Transmit { contents, segment_size: None, ..batch.clone() });
+            has_failed |= sent.is_err();
+        }
+        if !has_failed {
+            tracing::debug!("the network device does not support UDP segmentation offload");
+            self.segments_max.store(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl AsyncUdpSocket for Socket {
@@ -78,29 +106,18 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.state.try_send(self.socket.get_ref().into(), transmit) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.is_full.store(true, Ordering::Relaxed);
-                Err(error)
-            }
-            // QUIC lowers its MTU only if smaller datagrams still arrive, so a short last segment
-            // must not be lost with the others. A connection exceeds the MTU after its return from
-            // TCP.
-            Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                let segments =
-                    transmit.segment_size.map(|size| transmit.contents.chunks_exact(size));
-                match segments.map_or(&[][..], |segments| segments.remainder()) {
-                    [] => Ok(()),
-                    contents => self.try_send(&Transmit {
-                        contents,
-                        segment_size: None,
-                        ..transmit.clone()
-                    }),
-                }
-            }
-            // Other errors, such as a rejection by a local firewall, amount to a lost datagram.
-            Ok(()) | Err(_) => Ok(()),
+        let Err(error) = self.send(transmit) else { return Ok(()) };
+        if error.kind() == io::ErrorKind::WouldBlock {
+            self.is_full.store(true, Ordering::Relaxed);
+            return Err(error);
         }
+        if let Some(libc::EMSGSIZE | libc::EINVAL | libc::EIO) = error.raw_os_error()
+            && let Some(segment_bytes) = transmit.segment_size
+        {
+            self.send_separately(transmit, segment_bytes);
+        }
+        // Other errors, such as a rejection by a local firewall, amount to a lost datagram.
+        Ok(())
     }
 
     fn poll_recv(
@@ -130,7 +147,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        self.segments_max.load(Ordering::Relaxed)
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -177,10 +194,35 @@ mod tests {
     use super::*;
 
     fn socket() -> Arc<Socket> {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let state = UdpSocketState::new((&socket).into()).unwrap();
-        let socket = register(socket, Interest::READABLE).unwrap();
-        Arc::new(Socket { socket, state, is_full: AtomicBool::new(false) })
+        Arc::new(Socket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap())
+    }
+
+    fn batch(destination: SocketAddr, contents: &[u8], segment_bytes: usize) -> Transmit<'_> {
+        let segment_size = Some(segment_bytes);
+        Transmit { destination, ecn: None, contents, segment_size, src_ip: None }
+    }
+
+    #[tokio::test]
+    async fn an_invalid_destination_does_not_disable_segmentation_offload() {
+        let socket = socket();
+        let segments = socket.max_transmit_segments();
+        let transmit = batch("127.0.0.1:0".parse().unwrap(), &[0; 2400], 1200);
+        assert_eq!(socket.send(&transmit).unwrap_err().raw_os_error(), Some(libc::EINVAL));
+        socket.try_send(&transmit).unwrap();
+        assert_eq!(socket.max_transmit_segments(), segments);
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_only_offload_rejects_arrives_and_disables_offload() {
+        let (socket, receiver) = (socket(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        // Linux accepts at most 128 segments.
+        let contents: Vec<u8> = (0..130).collect();
+        socket.try_send(&batch(receiver.local_addr().unwrap(), &contents, 1)).unwrap();
+        assert_eq!(socket.max_transmit_segments(), 1);
+        for expected in contents {
+            let mut datagram = [0; 2];
+            assert_eq!((receiver.recv(&mut datagram).unwrap(), datagram[0]), (1, expected));
+        }
     }
 
     #[tokio::test]
