@@ -14,7 +14,7 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::congestion::{Bounded, CEILING_BYTES_MAX, FLOOR_BYTES};
+use super::congestion::{CEILING_BYTES_MAX, PeerCubicFactory, SMALL_WINDOW_PACKETS};
 use super::{Error, PortKind};
 
 /// The datagram size that every path must support (RFC 9000, 14.1).
@@ -53,8 +53,8 @@ const PEER_UNACKED_PACKETS: u32 = 8;
 const PEER_KEEP_ALIVE: Duration = Duration::from_millis(900);
 
 const _: () = assert!(MTU_BYTES_MAX <= 6550);
-// A sender must never wait for a delayed acknowledgment.
-const _: () = assert!(2 * (PEER_UNACKED_PACKETS as u64 + 1) * MTU_BYTES_MAX as u64 <= FLOOR_BYTES);
+// Only a congested sender may have to wait for a delayed acknowledgment.
+const _: () = assert!(PEER_UNACKED_PACKETS as u64 + 2 <= SMALL_WINDOW_PACKETS);
 
 /// How an endpoint chooses the size of its datagrams, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +82,10 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool, mtu: Mtu) -> Arc<Trans
     config
         .initial_mtu(MTU_BYTES_MIN)
         .mtu_discovery_config(Some(discovery))
+        // A count of later packets would take reordering for loss. Time alone decides, with the
+        // reordering window of TCP's RACK (RFC 8985, 6.2).
+        .packet_threshold(u32::MAX)
+        .time_threshold(1.25)
         .datagram_receive_buffer_size(None);
     match kind {
         PortKind::Peer => {
@@ -92,7 +96,7 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool, mtu: Mtu) -> Arc<Trans
             acks.reordering_threshold(VarInt::from_u32(1));
             config
                 .ack_frequency_config(Some(acks))
-                .congestion_controller_factory(Arc::new(Bounded::new()))
+                .congestion_controller_factory(Arc::new(PeerCubicFactory))
                 .stream_receive_window(VarInt::from_u32(PEER_STREAM_WINDOW_BYTES))
                 .receive_window(VarInt::from_u32(window))
                 .send_window(PEER_WINDOW_BYTES.into())
@@ -164,10 +168,10 @@ pub fn bind(addr: SocketAddr, is_server: bool) -> Result<UdpSocket, Error> {
         if addr.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // The kernel silently caps the size at net.core.rmem_max, so read it back below.
+        // The kernel silently caps the size at net.core.rmem_max and wmem_max.
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
-        let granted = socket.recv_buffer_size()?;
+        let granted = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
         if is_server && granted < SOCKET_BUFFER_BYTES {
             tracing::warn!(
                 granted,
