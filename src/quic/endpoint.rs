@@ -15,12 +15,16 @@ use std::time::Duration;
 #[cfg(not(feature = "server"))]
 use quinn::TokioRuntime as EndpointRuntime;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{AsyncUdpSocket, Connection, ConnectionError, Endpoint, Incoming, Runtime};
+use quinn::{
+    AsyncUdpSocket, Connection, ConnectionError, Endpoint, EndpointConfig, Incoming, Runtime,
+};
 use rustls::pki_types::CertificateDer;
 use tokio::time::{sleep, timeout};
 
+use super::backpressure::WithBackpressure;
 use super::fallback::wire::canonical;
 use super::fallback::{self, FallbackSocket};
+use super::network::{ANY_SOURCE, Network, OsNetwork};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
 use super::runtime::EndpointRuntime;
@@ -32,7 +36,8 @@ use crate::tls;
 pub const CONNECTIONS_MAX_DEFAULT: usize = 1024;
 /// The time allowed from a connection's first packet to the end of its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The dial timeout for peers. It is short because peers redial continuously.
+/// The time for a peer's host to respond, and again for the handshake. It is short because peers
+/// redial continuously.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_DIAL_STEPS: u32 = 20;
 
@@ -183,15 +188,41 @@ pub(super) fn open(
 ) -> Result<Endpoint, Error> {
     let socket = transport::bind(addr, server.is_some())?;
     let config = transport::endpoint(secret.as_ref(), mtu)?;
-    let runtime = Arc::new(EndpointRuntime);
     let failed = |source| Error::Bind { addr, source };
-    let udp = runtime.wrap_udp_socket(socket).map_err(failed)?;
-    let mut socket: Arc<dyn AsyncUdpSocket> =
-        FallbackSocket::new(udp, server.is_some()).map_err(failed)?;
+    let udp = EndpointRuntime.wrap_udp_socket(socket).map_err(failed)?;
+    assemble(udp, Arc::new(OsNetwork), config, server, secret, ignored).map_err(failed)
+}
+
+/// Opens a listening endpoint on a simulated network. `seed` replaces its secret and its entropy.
+#[cfg(test)]
+#[cfg(feature = "server")]
+pub(crate) fn simulated_endpoint(
+    kind: PortKind,
+    udp: Arc<dyn AsyncUdpSocket>,
+    network: Arc<dyn Network>,
+    credentials: &Credentials,
+    seed: [u8; 32],
+) -> Endpoint {
+    let mut config = transport::endpoint(Some(&seed), Mtu::Discovered).unwrap();
+    config.rng_seed(Some(seed));
+    let server = server_config(kind, credentials).unwrap();
+    assemble(udp, network, config, Some(server), Some(seed), &Arc::default()).unwrap()
+}
+
+fn assemble(
+    udp: Arc<dyn AsyncUdpSocket>,
+    network: Arc<dyn Network>,
+    config: EndpointConfig,
+    server: Option<quinn::ServerConfig>,
+    secret: Option<[u8; 32]>,
+    ignored: &Arc<AtomicU64>,
+) -> io::Result<Endpoint> {
+    let mut socket: Arc<dyn AsyncUdpSocket> = FallbackSocket::new(udp, network, server.is_some())?;
     if let Some(secret) = &secret {
         socket = Arc::new(RateLimit::new(socket, transport::id_key(secret), Arc::clone(ignored)));
     }
-    Endpoint::new_with_abstract_socket(config, server, socket, runtime).map_err(failed)
+    let runtime = Arc::new(WithBackpressure(EndpointRuntime));
+    Endpoint::new_with_abstract_socket(config, server, socket, runtime)
 }
 
 /// Dials the node `node_name`, or else any node of this cluster.
@@ -230,10 +261,22 @@ pub(super) async fn connect(
         let connecting = endpoint.connect_with(config.clone(), addr, server_name);
         connecting.map_err(|error| Error::Dial { addr, reason: error.to_string() })
     };
+    let is_peer = matches!(kind, PortKind::Peer);
+    let routes = fallback::routes(endpoint);
+
+    if is_peer && let Some(routes) = &routes {
+        tokio::select! {
+            biased;
+            () = routes.wait_for_host(addr) => {}
+            () = peer_dial_timeout() => return Err(Error::TimedOut { addr }),
+        }
+    }
+
     let on_any_path = async {
-        let Some(routes) = fallback::routes(endpoint) else { return Ok(start()?.await) };
+        let Some(routes) = &routes else { return Ok(start()?.await) };
         loop {
             routes.wait_for_switch(addr).await;
+            let udp_error = unreachable_on(&*routes.network, addr);
             tokio::select! {
                 biased;
                 outcome = start()? => {
@@ -242,11 +285,10 @@ pub(super) async fn connect(
                     }
                     return Ok::<_, Error>(outcome);
                 }
-                changed = routes.wait_for_new_path(addr, unreachable(addr)) => changed?,
+                changed = routes.wait_for_new_path(addr, udp_error) => changed?,
             }
         }
     };
-    let is_peer = matches!(kind, PortKind::Peer);
     let outcome = tokio::select! {
         biased;
         outcome = on_any_path => outcome?,
@@ -275,13 +317,16 @@ async fn peer_dial_timeout() {
 /// port is closed, or there is no route. QUIC ignores such ICMP errors because they can be forged,
 /// but here a forged one fails only a single dial.
 pub async fn unreachable(addr: SocketAddr) -> Error {
-    // Convert an IPv4-mapped address to IPv4, because the probe is more reliable that way.
-    let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
+    unreachable_on(&OsNetwork, addr).await
+}
+
+pub(crate) async fn unreachable_on(network: &dyn Network, addr: SocketAddr) -> Error {
+    let addr = canonical(addr);
     let probe = async || -> io::Result<()> {
-        let socket = connected_socket(addr).await?;
+        let socket = network.probe_socket(ANY_SOURCE, addr)?;
         // Send one byte, which is too short for a QUIC packet, so a listening node ignores it.
-        socket.send(&[0]).await?;
-        socket.recv(&mut [0; 1]).await.map(|_| ())
+        socket.send(&[0])?;
+        socket.receive().await
     };
     use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable};
     match probe().await {
@@ -293,17 +338,6 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
         }
         Ok(()) | Err(_) => pending().await,
     }
-}
-
-/// Creates a UDP socket with a route to `addr`, without sending anything.
-pub(super) async fn connected_socket(addr: SocketAddr) -> io::Result<tokio::net::UdpSocket> {
-    let unspecified = match addr.ip() {
-        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = tokio::net::UdpSocket::bind((unspecified, 0)).await?;
-    socket.connect(addr).await?;
-    Ok(socket)
 }
 
 /// The error for credentials that TLS rejects.

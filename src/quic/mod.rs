@@ -17,6 +17,7 @@
 
 #![warn(missing_docs)]
 
+mod backpressure;
 mod congestion;
 #[cfg(feature = "server")]
 mod descriptors;
@@ -28,6 +29,7 @@ mod explain;
 pub(crate) mod fallback;
 mod ids;
 mod meter;
+pub(crate) mod network;
 mod partial_frames;
 mod race;
 mod rate_limit;
@@ -49,6 +51,9 @@ use std::io;
 use std::net::SocketAddr;
 
 pub(crate) use dns::{connect_tcp, lookup};
+#[cfg(test)]
+#[cfg(feature = "server")]
+pub(crate) use endpoint::simulated_endpoint;
 pub use endpoint::{
     accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
 };
@@ -80,7 +85,7 @@ pub use self::{
 #[cfg(feature = "server")]
 pub(crate) use self::{
     descriptors::{Descriptor, DescriptorBudget},
-    endpoint::handshake,
+    endpoint::{handshake, unreachable_on},
     etcd_peers::{EtcdPeers, Purpose},
 };
 use crate::pki::Problem;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use quinn::{Connection, Endpoint};
 
+use super::network::{ANY_SOURCE, connected_socket};
 use super::{Error, PortKind, dial, lookup, race};
 use crate::pki::Credentials;
 use crate::proto::address::check_resolved;
@@ -63,7 +64,7 @@ pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAdd
 pub(crate) async fn is_own_interface(address: &str) -> bool {
     let found = lookup(address).await.unwrap_or_default();
     for addr in &found {
-        let source = super::endpoint::connected_socket(*addr).await.and_then(|it| it.local_addr());
+        let source = connected_socket(ANY_SOURCE, *addr).and_then(|it| it.local_addr());
         if addr.ip().is_loopback() || !source.is_ok_and(|source| source.ip() == addr.ip()) {
             return false;
         }

@@ -6,8 +6,8 @@
 //! | n     | The datagram, of 1 to 6500 bytes           |
 //!
 //! A pump writes all queued datagrams with one call, and passes on all datagrams of one read
-//! together. A full send queue drops datagrams, as a router does, so that QUIC's congestion control
-//! slows down. A full receive queue pauses reading.
+//! together. Connections wait while there is a backlog (`backpressure`), and a send queue that
+//! fills nevertheless drops datagrams. A full receive queue pauses reading.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -22,6 +22,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
 
+use super::backpressure::{self, Poller};
 use super::transport::MTU_BYTES_MAX;
 use crate::lock::Mutex;
 
@@ -50,12 +51,15 @@ pub(super) struct Tunnel {
     local_ip: Option<IpAddr>,
     state: Mutex<State>,
     changed: Notify,
+    written: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The send queue.
     frames: Vec<u8>,
+    /// The bytes that the pump has taken from the queue, and is writing.
+    writing_bytes: usize,
     is_closed: bool,
     /// An untrusted tunnel has small buffers, and is read slowly.
     is_trusted: bool,
@@ -72,7 +76,8 @@ pub(super) struct Activity {
 
 impl Tunnel {
     pub(super) fn untrusted(remote: SocketAddr, local_ip: Option<IpAddr>) -> Arc<Tunnel> {
-        Arc::new(Tunnel { remote, local_ip, state: Mutex::default(), changed: Notify::new() })
+        let (changed, written) = (Notify::new(), Notify::new());
+        Arc::new(Tunnel { remote, local_ip, state: Mutex::default(), changed, written })
     }
 
     pub(super) fn trusted(remote: SocketAddr) -> Arc<Tunnel> {
@@ -93,6 +98,21 @@ impl Tunnel {
     /// The activity since the previous call.
     pub(super) fn take_activity(&self) -> Activity {
         std::mem::take(&mut self.state.lock().activity)
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        let state = self.state.lock();
+        state.frames.len() + state.writing_bytes >= BACKLOG_BYTES
+    }
+
+    pub(super) async fn wait_for_space(&self) {
+        loop {
+            let written = self.written.notified();
+            if !self.has_backlog() {
+                return;
+            }
+            written.await;
+        }
     }
 
     /// Queues the datagrams, or drops them if the queue is full.
@@ -129,6 +149,7 @@ impl Tunnel {
     ) -> io::Result<()> {
         let (reader, writer) = tokio::io::split(stream);
         tokio::select! {
+            biased;
             result = self.write_frames(writer) => result,
             result = self.read_frames(reader, received) => result,
         }
@@ -141,10 +162,13 @@ impl Tunnel {
             let is_closed = {
                 let mut state = self.state.lock();
                 std::mem::swap(&mut state.frames, &mut frames);
+                state.writing_bytes = frames.len();
                 state.is_closed
             };
             writer.write_all(&frames).await?;
             writer.flush().await?;
+            self.state.lock().writing_bytes = 0;
+            self.written.notify_waiters();
             if is_closed {
                 return writer.shutdown().await;
             }
@@ -265,12 +289,11 @@ struct StreamSocket {
 
 impl AsyncUdpSocket for StreamSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritable)
+        Poller::boxed(None)
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.tunnel.send(transmit);
-        Ok(())
+        backpressure::send(&self.tunnel, transmit)
     }
 
     fn poll_recv(
@@ -289,10 +312,6 @@ impl AsyncUdpSocket for StreamSocket {
         Ok(self.local)
     }
 
-    fn max_transmit_segments(&self) -> usize {
-        SEGMENTS_MAX
-    }
-
     fn may_fragment(&self) -> bool {
         false
     }
@@ -304,15 +323,8 @@ impl Drop for StreamSocket {
     }
 }
 
-#[derive(Debug)]
-struct AlwaysWritable;
-
-impl UdpPoller for AlwaysWritable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-}
-
+/// The unwritten bytes from which connections wait. A heartbeat waits behind them.
+const BACKLOG_BYTES: usize = 16 << 10;
 /// The limit of a send queue. The pump holds at most as many bytes again while it writes.
 const QUEUE_BYTES_MAX: usize = 512 << 10;
 const BUFFER_BYTES_MIN: usize = 4 << 10;
@@ -320,5 +332,3 @@ const READ_BYTES_MAX: usize = 64 << 10;
 /// The send queue and the read buffer of an untrusted tunnel: enough for a handshake.
 const UNTRUSTED_BYTES_MAX: usize = 16 << 10;
 const UNTRUSTED_READ_DELAY: Duration = Duration::from_millis(10);
-/// The datagrams that quinn may pass in one call.
-const SEGMENTS_MAX: usize = 10;

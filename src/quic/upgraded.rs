@@ -13,6 +13,7 @@ use quinn::{Connection, Endpoint, TokioRuntime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
+use super::backpressure::WithBackpressure;
 use super::{Mtu, PortKind, socket_over, transport};
 use crate::proto::closing::Closing;
 use crate::task::Boxed;
@@ -83,7 +84,7 @@ impl Upgraded {
     ) -> io::Result<Upgraded> {
         let (socket, pump) = socket_over(stream, ADDRESS, ADDRESS);
         let config = transport::endpoint(None, Mtu::Discovered).map_err(io::Error::other)?;
-        let runtime = Arc::new(TokioRuntime);
+        let runtime = Arc::new(WithBackpressure(TokioRuntime));
         let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         Ok(Upgraded { endpoint, pump: Box::pin(pump) })
     }

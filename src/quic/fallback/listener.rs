@@ -13,15 +13,14 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use quinn::Connection;
-use quinn::udp::Transmit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::wire;
 use crate::lock::Mutex;
 use crate::proto::PROBE_ALPN;
+use crate::quic::network::{BoxedStream, Listener, Network};
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::quic::{Descriptor, DescriptorBudget};
 use crate::task;
@@ -29,6 +28,7 @@ use crate::task;
 /// The TCP port of an endpoint.
 pub(crate) struct TcpPort {
     local: SocketAddr,
+    network: Arc<dyn Network>,
     received: mpsc::Sender<Batch>,
     opened: Once,
     is_listening: watch::Sender<bool>,
@@ -74,9 +74,14 @@ fn tag_of(addr: SocketAddr) -> u32 {
 }
 
 impl TcpPort {
-    pub(super) fn new(local: SocketAddr, received: mpsc::Sender<Batch>) -> TcpPort {
+    pub(super) fn new(
+        local: SocketAddr,
+        network: Arc<dyn Network>,
+        received: mpsc::Sender<Batch>,
+    ) -> TcpPort {
         TcpPort {
             local,
+            network,
             received,
             opened: Once::new(),
             is_listening: watch::Sender::new(false),
@@ -91,7 +96,7 @@ impl TcpPort {
     /// Listens until the socket is dropped. If the port is unavailable, only UDP is served.
     pub(super) fn open(self: &Arc<Self>) {
         self.opened.call_once(|| {
-            let (port, bound) = (Arc::clone(self), wire::listen(self.local));
+            let (port, bound) = (Arc::clone(self), self.network.listen(self.local));
             task::spawn(async move {
                 tokio::select! {
                     () = port.listen(bound) => {}
@@ -131,20 +136,17 @@ impl TcpPort {
         receiver
     }
 
-    /// Queues the datagrams, or drops them if their TCP connection is closed.
-    pub(super) fn send(&self, transmit: &Transmit<'_>) {
-        let tag = tag_of(transmit.destination);
-        if let Some(Stream { tunnel: Some(tunnel), .. }) = self.streams.lock().get(&tag) {
-            tunnel.send(transmit);
-        }
+    /// The tunnel of the TCP connection with this remote address, unless it is closed.
+    pub(super) fn tunnel(&self, addr: SocketAddr) -> Option<Arc<Tunnel>> {
+        self.streams.lock().get(&tag_of(addr))?.tunnel.clone()
     }
 
-    async fn listen(self: &Arc<Self>, mut bound: io::Result<TcpListener>) {
+    async fn listen(self: &Arc<Self>, mut bound: io::Result<Box<dyn Listener>>) {
         // The previous endpoint at this address may still be closing.
         let deadline = Instant::now() + BIND_TIMEOUT;
         while bound.is_err() && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
-            bound = wire::listen(self.local);
+            bound = self.network.listen(self.local);
         }
         match bound {
             Ok(listener) => self.accept(listener).await,
@@ -156,7 +158,7 @@ impl TcpPort {
         }
     }
 
-    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+    async fn accept(self: &Arc<Self>, listener: Box<dyn Listener>) {
         self.is_listening.send_replace(true);
         let mut next_review = Instant::now();
         for tag in (1..=u32::MAX).cycle() {
@@ -165,7 +167,7 @@ impl TcpPort {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         if self.make_space().await {
-                            self.admit(stream, from.ip(), tag);
+                            self.admit(stream, from, tag);
                         }
                         next_review = next_review.min(Instant::now() + AGE_BEFORE_EVICTION);
                     }
@@ -234,7 +236,7 @@ impl TcpPort {
         chosen.map(|(_, tag, since)| (tag, since))
     }
 
-    fn admit(self: &Arc<Self>, stream: TcpStream, ip: IpAddr, tag: u32) {
+    fn admit(self: &Arc<Self>, stream: BoxedStream, ip: IpAddr, tag: u32) {
         let (close, closed) = oneshot::channel();
         let (release, released) = oneshot::channel();
         let descriptor = Descriptor::track();
@@ -273,12 +275,11 @@ impl TcpPort {
         }
     }
 
-    async fn serve(&self, mut stream: TcpStream, ip: IpAddr, tag: u32) -> io::Result<()> {
-        let mut first = [0];
-        stream.peek(&mut first).await?;
+    async fn serve(&self, mut stream: BoxedStream, ip: IpAddr, tag: u32) -> io::Result<()> {
+        let first = stream.peek().await?;
         let handler = match first {
-            [TLS_HANDSHAKE] => self.tls_handler.lock().clone(),
-            [b'G'] => self.http_handler.lock().clone(),
+            TLS_HANDSHAKE => self.tls_handler.lock().clone(),
+            b'G' => self.http_handler.lock().clone(),
             _ => None,
         };
         if let Some(handler) = handler {
@@ -286,7 +287,7 @@ impl TcpPort {
             let _ = handler.send(stream.into_std()?).await;
             return Ok(());
         }
-        if first == [TLS_HANDSHAKE] {
+        if first == TLS_HANDSHAKE {
             // A TLS record has a type, a version and a length (RFC 8446, 5.1).
             stream.read_exact(&mut [0; 3]).await?;
             let (bytes, mut hello) = (stream.read_u16().await?, Vec::new());
@@ -304,11 +305,10 @@ impl TcpPort {
             IpAddr::V6(ip) => ip,
         };
         let remote = SocketAddrV6::new(ip, udp_port, tag, 0).into();
-        let tunnel = Tunnel::untrusted(remote, Some(stream.local_addr()?.ip()));
+        let tunnel = Tunnel::untrusted(remote, Some(stream.configure()?));
         if let Some(state) = self.streams.lock().get_mut(&tag) {
             state.tunnel = Some(Arc::clone(&tunnel));
         }
-        wire::configure(&stream)?;
         stream.write_all(wire::GREETING).await?;
         tunnel.pump(stream, self.received.clone()).await
     }

@@ -7,8 +7,10 @@
 //! unauthenticated sender cannot redirect them.
 //!
 //! `monitor` decides when the path of a connection is tested, `wire` has the greeting and the UDP
-//! probes, and `stalls` overrules probes that pass while QUIC makes no progress.
+//! probes, and `stalls` overrules probes that pass while QUIC makes no progress. `host_probe` keeps
+//! handshakes with dead hosts off the socket.
 
+mod host_probe;
 #[cfg(feature = "server")]
 mod listener;
 mod monitor;
@@ -29,6 +31,8 @@ use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 pub(crate) use self::listener::{Authenticated, TcpPort, address_group, is_tcp};
 pub(crate) use self::monitor::PathMonitor;
 pub(crate) use self::routes::Routes;
+use super::backpressure::{self, Poller};
+use super::network::Network;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;
 
@@ -48,14 +52,15 @@ pub(super) struct FallbackSocket {
 impl FallbackSocket {
     pub(super) fn new(
         udp: Arc<dyn AsyncUdpSocket>,
+        network: Arc<dyn Network>,
         is_server: bool,
     ) -> io::Result<Arc<FallbackSocket>> {
         let local = udp.local_addr()?;
         let (sender, received) = ReceiveQueue::new(BATCHES_MAX);
         let socket = Arc::new(FallbackSocket {
             #[cfg(feature = "server")]
-            port: Arc::new(TcpPort::new(local, sender.clone())),
-            routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), sender, is_server)),
+            port: Arc::new(TcpPort::new(local, Arc::clone(&network), sender.clone())),
+            routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), network, sender, is_server)),
             received: Mutex::new(received),
             udp,
         });
@@ -97,20 +102,24 @@ pub(crate) fn uses_tcp(endpoint: &Endpoint, connection: &quinn::Connection) -> b
 
 impl AsyncUdpSocket for FallbackSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.udp).create_io_poller()
+        Poller::boxed(Some(Arc::clone(&self.udp).create_io_poller()))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         #[cfg(feature = "server")]
         if is_tcp(transmit.destination) {
-            self.port.send(transmit);
-            return Ok(());
+            // The datagrams of a closed TCP connection are lost.
+            let send = |tunnel| backpressure::send(&tunnel, transmit);
+            return self.port.tunnel(transmit.destination).map_or(Ok(()), send);
         }
         // A peer's address is the same for dialed and accepted connections, but only the accepted
         // ones specify a source address.
-        if transmit.src_ip.is_none() && self.routes.send(transmit) {
-            return Ok(());
+        if transmit.src_ip.is_none()
+            && let Some(tunnel) = self.routes.tunnel(transmit.destination)
+        {
+            return backpressure::send(&tunnel, transmit);
         }
+        backpressure::on_udp_send();
         match wire::pad_probe_response(transmit.contents) {
             Some(padded) => self.udp.try_send(&Transmit { contents: &padded, ..transmit.clone() }),
             None => self.udp.try_send(transmit),
@@ -155,7 +164,7 @@ impl AsyncUdpSocket for FallbackSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.udp.max_transmit_segments()
+        if backpressure::uses_tunnel() { 1 } else { self.udp.max_transmit_segments() }
     }
 
     fn max_receive_segments(&self) -> usize {

@@ -6,10 +6,10 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quinn::{Connection, ConnectionStats};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::routes::Routes;
 

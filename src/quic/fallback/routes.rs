@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
-use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::stalls::{Stalls, Traffic};
 use super::wire::{self, Probe};
 use crate::lock::Mutex;
 use crate::quic::Error;
+use crate::quic::network::{ANY_SOURCE, BoxedStream, Network};
 use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::random;
@@ -30,13 +30,16 @@ use crate::task;
 
 /// The routes of one endpoint.
 pub(crate) struct Routes {
-    local: SocketAddr,
+    pub(super) local: SocketAddr,
     udp: Weak<dyn AsyncUdpSocket>,
+    pub(crate) network: Arc<dyn Network>,
     received: mpsc::Sender<Batch>,
     runtime: Handle,
     policy: Policy,
     routes: Mutex<BTreeMap<SocketAddr, Arc<Route>>>,
     stalls: Mutex<Stalls>,
+    /// The senders of probe responses.
+    responders: broadcast::Sender<SocketAddr>,
 }
 
 /// The parameters of the fallback that depend on the links that an endpoint may have.
@@ -110,22 +113,25 @@ impl Routes {
     pub(super) fn new(
         local: SocketAddr,
         udp: Weak<dyn AsyncUdpSocket>,
+        network: Arc<dyn Network>,
         received: mpsc::Sender<Batch>,
         is_server: bool,
     ) -> Routes {
         Routes {
             local,
             udp,
+            network,
             received,
             runtime: Handle::current(),
             policy: if is_server { Policy::NODE } else { Policy::CLIENT },
             routes: Mutex::default(),
             stalls: Mutex::default(),
+            responders: broadcast::Sender::new(RESPONDERS_MAX),
         }
     }
 
     pub(crate) fn uses_tcp(&self, addr: SocketAddr) -> bool {
-        self.get(addr).is_some_and(|route| matches!(*route.state.borrow(), State::Tcp(_)))
+        self.tunnel(addr).is_some()
     }
 
     /// Moves the connections to `addr` to TCP, unless it responds over UDP.
@@ -190,6 +196,7 @@ impl Routes {
                 State::Switching | State::Tcp(_) | State::Removed => true,
             };
             tokio::select! {
+                biased;
                 rejected = &mut udp_error, if !is_rejected => error = Some(rejected),
                 state = route.wait_for(is_decided) => match (state, error.take()) {
                     (State::Switching | State::Tcp(_), _) => return Ok(()),
@@ -198,7 +205,7 @@ impl Routes {
                         return route.wait_for_tcp(TCP_ROUND_TRIPS * rtt).await.ok_or(error);
                     }
                     (_, Some((error, _))) => return Err(error),
-                    (_, None) if route.is_closed(started.elapsed()).await => {
+                    (_, None) if route.is_closed(&*self.network, started.elapsed()).await => {
                         return Err(Error::NothingListening { addr: wire::canonical(addr) });
                     }
                     (_, None) => sleep(RETRY_DELAY).await,
@@ -207,15 +214,22 @@ impl Routes {
         }
     }
 
-    /// Queues the datagrams and returns `true` if their destination uses TCP.
-    pub(super) fn send(&self, transmit: &Transmit<'_>) -> bool {
-        let Some(route) = self.get(transmit.destination) else { return false };
-        let State::Tcp(tunnel) = &*route.state.borrow() else { return false };
-        tunnel.send(transmit);
-        true
+    /// The tunnel to `addr`, if it uses TCP.
+    pub(super) fn tunnel(&self, addr: SocketAddr) -> Option<Arc<Tunnel>> {
+        let route = self.get(addr)?;
+        let State::Tcp(tunnel) = &*route.state.borrow() else { return None };
+        Some(Arc::clone(tunnel))
+    }
+
+    /// Completes when `addr` responds to any probe from the endpoint's socket.
+    pub(super) async fn wait_for_probe_response(&self, addr: SocketAddr) {
+        let mut responders = self.responders.subscribe();
+        while responders.recv().await != Ok(self.as_sent(addr)) {}
     }
 
     pub(super) fn on_probe_response(&self, from: SocketAddr, probe: Probe, id: u64) {
+        // Fails only if no dial is waiting.
+        let _ = self.responders.send(self.as_sent(from));
         if let Some(route) = self.get(from).filter(|route| route.probe_id == id)
             && !self.stalls.lock().is_held_down(route.addr, Instant::now())
         {
@@ -267,7 +281,8 @@ impl Routes {
                 && self.carry(&route, stream).await
             {
                 route.state.send_replace(State::Testing);
-                let reconnected = self.await_connection(&route, reconnect(self.local, route.addr));
+                let reconnected = self
+                    .await_connection(&route, reconnect(&*self.network, self.local, route.addr));
                 next = tokio::select! {
                     biased;
                     () = self.probe(&route, Traffic::Handshake) => None,
@@ -287,7 +302,7 @@ impl Routes {
     }
 
     /// Returns a TCP connection if it is established before UDP responds.
-    async fn choose(&self, route: &Route, test: Test) -> Option<TcpStream> {
+    async fn choose(&self, route: &Route, test: Test) -> Option<BoxedStream> {
         let rtt = test.rtt.min(RTT_MAX);
         let over_tcp = async {
             sleep(test.head_start + 2 * rtt).await;
@@ -297,6 +312,7 @@ impl Routes {
                 std::future::pending().await
             };
             let stream = tokio::select! {
+                biased;
                 connected = self.connect(route) => connected?,
                 never = repeat => never,
             };
@@ -325,9 +341,9 @@ impl Routes {
     }
 
     /// Connects and exchanges greetings. The error is the time to wait before another attempt.
-    async fn connect(&self, route: &Route) -> Result<TcpStream, Duration> {
+    async fn connect(&self, route: &Route) -> Result<BoxedStream, Duration> {
         let connecting = async {
-            let connected = wire::connect(self.local, route.addr).await;
+            let connected = self.network.connect(self.local, route.addr).await;
             let is_refused = connected.as_ref().is_err_and(|it| it.kind() == ConnectionRefused);
             route.is_tcp_refused.store(is_refused, Ordering::Relaxed);
             connected.ok()
@@ -347,8 +363,8 @@ impl Routes {
     async fn await_connection(
         &self,
         route: &Route,
-        connecting: impl Future<Output = Option<TcpStream>>,
-    ) -> Option<TcpStream> {
+        connecting: impl Future<Output = Option<BoxedStream>>,
+    ) -> Option<BoxedStream> {
         let mut connecting = pin!(connecting);
         if let Ok(stream) = timeout(RETRY_DELAY, &mut connecting).await {
             return stream;
@@ -359,7 +375,7 @@ impl Routes {
     }
 
     /// Sends the route's datagrams over `stream`. Returns whether another connection is needed.
-    async fn carry(&self, route: &Route, stream: TcpStream) -> bool {
+    async fn carry(&self, route: &Route, stream: BoxedStream) -> bool {
         route.state.send_replace(State::Switching);
         sleep(SWITCH_DELAY).await;
         tracing::debug!("using TCP to {}, which does not respond over UDP", route.addr);
@@ -377,6 +393,7 @@ impl Routes {
             }
         };
         tokio::select! {
+            biased;
             _ = &mut pump => tunnel.was_used(),
             is_used = went_silent => is_used,
             () = self.wait_for_udp(route) => {
@@ -417,16 +434,19 @@ impl Routes {
     /// Sends two probes in one call, as QUIC sends its data, because some packet filters and
     /// drivers drop only such batches.
     fn send_probes(&self, route: &Route, traffic: Traffic) {
-        let Some(udp) = self.udp.upgrade() else { return };
         let second = match traffic {
             Traffic::Handshake => wire::handshake_probe(route.probe_id),
             Traffic::Data => wire::probe(route.probe_id),
         };
-        let probes = [wire::probe(route.probe_id), second].concat();
+        self.send_from_endpoint(route.addr, &[wire::probe(route.probe_id), second].concat());
+    }
+
+    pub(super) fn send_from_endpoint(&self, addr: SocketAddr, probes: &[u8]) {
+        let Some(udp) = self.udp.upgrade() else { return };
         for contents in probes.chunks(udp.max_transmit_segments() * wire::PROBE_BYTES) {
             // A probe that cannot be sent is treated as lost.
             let _ = udp.try_send(&Transmit {
-                destination: route.addr,
+                destination: self.as_sent(addr),
                 ecn: None,
                 contents,
                 segment_size: Some(wire::PROBE_BYTES).filter(|bytes| *bytes < contents.len()),
@@ -440,20 +460,18 @@ impl Route {
     /// Whether the port is closed although no ICMP error has reported it. Except on loopback, Linux
     /// sends about one such error per second to each machine, but it refuses every TCP connection.
     /// A refusal alone is not proof, because a firewall or a port mapping may pass only UDP.
-    async fn is_closed(&self, rtt: Duration) -> bool {
+    async fn is_closed(&self, network: &dyn Network, rtt: Duration) -> bool {
         let addr = wire::canonical(self.addr);
         if !self.is_tcp_refused.load(Ordering::Relaxed) || addr.ip().is_loopback() {
             return false;
         }
-        let local = if addr.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let Ok(socket) = UdpSocket::bind(local).await else { return false };
+        let Ok(socket) = network.probe_socket(ANY_SOURCE, addr) else { return false };
         let mut deadline = Instant::now();
         for _ in 0..SILENT_PROBES {
             deadline += (SILENT_FOR + rtt) / SILENT_PROBES;
             let exchange = async {
-                socket.connect(addr).await?;
-                socket.send(&wire::probe(self.probe_id)).await?;
-                socket.recv(&mut [0; 1]).await
+                socket.send(&wire::probe(self.probe_id))?;
+                socket.receive().await
             };
             if let Ok(result) = timeout_at(deadline, exchange).await {
                 return result.is_err_and(|error| error.kind() == ConnectionRefused);
@@ -476,9 +494,13 @@ impl Route {
 
 /// Replaces a TCP connection that has worked. The attempts overlap, because TCP retransmits a lost
 /// SYN only after a second, which is the default election timeout.
-async fn reconnect(local: SocketAddr, addr: SocketAddr) -> Option<TcpStream> {
+async fn reconnect(
+    network: &dyn Network,
+    local: SocketAddr,
+    addr: SocketAddr,
+) -> Option<BoxedStream> {
     let attempt = move |_: &()| async move {
-        let mut stream = wire::connect(local, addr).await?;
+        let mut stream = network.connect(local, addr).await?;
         let greeted = wire::greet(&mut stream, local.port()).await;
         if greeted.is_err() {
             sleep(RESET_DELAY).await;
@@ -490,7 +512,7 @@ async fn reconnect(local: SocketAddr, addr: SocketAddr) -> Option<TcpStream> {
 }
 
 /// The time from the start of a dial to its first probe, and from a probe to the TCP connection.
-const UDP_HEAD_START: Duration = Duration::from_millis(50);
+pub(super) const UDP_HEAD_START: Duration = Duration::from_millis(50);
 /// Limits the delay of a test, because a pause inflates the estimate of the round-trip time.
 const RTT_MAX: Duration = Duration::from_millis(500);
 /// The time over which repeated probes are spread.
@@ -520,13 +542,16 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The consecutive probes that must succeed, so that a lossy path does not alternate.
 const RESPONSES_BEFORE_RETURN: usize = 3;
+/// The probe responses that may arrive before a waiting dial has run.
+const RESPONDERS_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::quic::network::OsNetwork;
 
     #[tokio::test]
     async fn a_reconnection_passes_a_closed_and_a_stalled_attempt() {
@@ -535,11 +560,12 @@ mod tests {
         let server = async {
             drop(listener.accept().await.unwrap());
             let stalled = listener.accept().await.unwrap();
-            let (mut stream, from) = listener.accept().await.unwrap();
+            let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(wire::GREETING).await.unwrap();
-            (from, stream, stalled)
+            stream.write_u8(3).await.unwrap();
+            (stream, stalled)
         };
-        let (stream, (from, ..)) = tokio::join!(reconnect(addr, addr), server);
-        assert_eq!(stream.unwrap().local_addr().unwrap(), from);
+        let (stream, _accepted) = tokio::join!(reconnect(&OsNetwork, addr, addr), server);
+        assert_eq!(stream.unwrap().read_u8().await.unwrap(), 3);
     }
 }

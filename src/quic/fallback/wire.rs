@@ -14,10 +14,13 @@
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 pub(crate) const GREETING: &[u8; 14] = b"QUICRAFT/1\r\n\r\n";
+/// The unsent bytes of a TCP connection from which the kernel accepts no further write.
+#[cfg(target_os = "linux")]
+pub(crate) const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 /// Connects from the IP address of `local`, which a peer may compare with the certificate.
 pub(crate) async fn connect(local: SocketAddr, addr: SocketAddr) -> io::Result<TcpStream> {
@@ -52,24 +55,27 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<tokio::net::TcpListener> {
 }
 
 /// Sends the dialer's greeting, and reads the response.
-pub(crate) async fn greet(stream: &mut TcpStream, udp_port: u16) -> io::Result<()> {
+pub(crate) async fn greet(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    udp_port: u16,
+) -> io::Result<()> {
     stream.write_all(&[&GREETING[..], &udp_port.to_be_bytes()].concat()).await?;
     read_greeting(stream).await
 }
 
-pub(crate) async fn read_greeting(stream: &mut TcpStream) -> io::Result<()> {
+pub(crate) async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut greeting = [0; GREETING.len()];
     stream.read_exact(&mut greeting).await?;
     if greeting == *GREETING { Ok(()) } else { Err(io::Error::other("it uses another protocol")) }
 }
 
-pub(super) fn configure(stream: &TcpStream) -> io::Result<()> {
+pub(in crate::quic) fn configure(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
         // Both are optimizations, which some sandboxes do not support. Heartbeats should not wait
-        // behind megabytes in the kernel, nor for TCP's backoff after a partition.
+        // behind data in the kernel, nor for TCP's backoff after a partition.
         let socket = socket2::SockRef::from(stream);
-        let _ = socket.set_tcp_notsent_lowat(64 << 10);
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let _ = socket.set_tcp_user_timeout(Some(std::time::Duration::from_secs(2)));
     }
     stream.set_nodelay(true)

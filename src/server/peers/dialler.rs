@@ -13,13 +13,12 @@
 mod exit;
 mod reverse;
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint, SendStream};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::schemes::Schemes;
 use crate::health::Unreachable;
@@ -31,12 +30,11 @@ use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{PeerExtensions, PeerHello};
 use crate::proto::restore::OriginOffer;
-use crate::quic::fallback::{self, PathMonitor};
+use crate::quic::fallback::{PathMonitor, Routes};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::service::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
-use crate::unix_time::unix_time;
 use crate::{proto, server, task, text};
 
 /// State shared by all peer links.
@@ -151,6 +149,7 @@ impl Error {
 /// The task that keeps one peer link connected.
 pub(crate) struct Dialler {
     pub(crate) context: Arc<LinkContext>,
+    pub(crate) routes: Arc<Routes>,
     pub(crate) to: NodeId,
     pub(crate) name: String,
     pub(crate) data: Option<DataId>,
@@ -176,7 +175,7 @@ impl Dialler {
         loop {
             let connected = match next.take() {
                 Some(up) => Ok(up),
-                None => hedged(|| self.connect(), HEDGES).await,
+                None => self.connect().await,
             };
             match connected {
                 Ok(up) => {
@@ -188,6 +187,7 @@ impl Dialler {
                     service.inbox.update(|input| input.has_connected = true);
                     self.on_messages_lost();
                     let reason = tokio::select! {
+                        biased;
                         reason = connection.closed() => reason,
                         never = self.detect_exit(&connection) => match never {},
                         (up, why) = self.dial_replacement(&connection) => {
@@ -230,7 +230,7 @@ impl Dialler {
                     }
                 }
             }
-            sleep(jittered(wait)).await;
+            sleep(self.staggered(wait)).await;
             wait = (wait * 2).min(BACKOFF_MAX);
         }
     }
@@ -268,41 +268,67 @@ impl Dialler {
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
         let keyring = &self.context.service.keyring;
         let pulse = &self.context.service.pulse;
-        let mut monitor = PathMonitor::new(fallback::routes(&self.context.endpoint), connection);
+        let mut monitor = PathMonitor::new(Some(Arc::clone(&self.routes)), connection);
         let with = keyring.current();
-        // The keyring cannot verify etcd's peer certificates; see `Schemes::dial`.
-        let uses_keyring = self.context.etcd_peers.is_none();
         loop {
-            let (why, pause) = tokio::select! {
-                () = wait_silent(&mut monitor, pulse) => (SILENT, BACKOFF_MAX),
-                () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
-                _ = quic::invalidated(connection, keyring), if uses_keyring => {
-                    ("certificate is invalid", STABLE_AFTER)
+            let why = tokio::select! {
+                biased;
+                () = wait_silent(&mut monitor, pulse) => SILENT,
+                () = keyring.changed(&with) => "certificates were reloaded",
+                _ = quic::invalidated(connection, keyring), if self.uses_keyring() => {
+                    "certificate is invalid"
                 }
             };
             if why == SILENT {
                 self.set_unreachable(Some(Unreachable::timed_out(connection.remote_address())));
-            }
-            tokio::select! {
-                () = wait_responsive(&mut monitor, pulse), if why == SILENT => {
-                    self.set_unreachable(None);
+                tokio::select! {
+                    biased;
+                    () = wait_responsive(&mut monitor, pulse) => self.set_unreachable(None),
+                    up = self.redial_silent(connection) => return (up, why),
                 }
-                connected = hedged(|| self.connect(), HEDGES) => match connected {
+            } else {
+                match self.connect().await {
                     Ok(up) => return (up, why),
-                    Err(error) => {
-                        if why == SILENT {
-                            let own = &self.context.advertised.name;
-                            self.set_unreachable(Some(error.unreachable_reason(own)));
-                        }
-                        sleep(jittered(pause)).await;
-                    }
+                    Err(_) => sleep(self.staggered(STABLE_AFTER)).await,
                 }
             }
-            if uses_keyring && let Some(invalid) = quic::revalidate(connection, &keyring.current())
-            {
-                invalid.close(connection);
-            }
+            self.close_if_invalid(connection);
         }
+    }
+
+    /// Dials the peer of an unresponsive connection until it succeeds.
+    async fn redial_silent(&self, connection: &Connection) -> Established {
+        loop {
+            match self.connect().await {
+                Ok(up) => return up,
+                Err(error) => {
+                    let own = &self.context.advertised.name;
+                    self.set_unreachable(Some(error.unreachable_reason(own)));
+                }
+            }
+            sleep(self.staggered(BACKOFF_MAX)).await;
+            self.close_if_invalid(connection);
+        }
+    }
+
+    fn close_if_invalid(&self, connection: &Connection) {
+        if self.uses_keyring()
+            && let Some(invalid) = quic::revalidate(connection, &self.context.service.credentials())
+        {
+            invalid.close(connection);
+        }
+    }
+
+    /// The keyring cannot verify etcd's peer certificates; see `Schemes::dial`.
+    fn uses_keyring(&self) -> bool {
+        self.context.etcd_peers.is_none()
+    }
+
+    /// Returns 50% to 100% of `wait`, by the link, so that nodes that were disconnected together do
+    /// not redial in lockstep.
+    fn staggered(&self, wait: Duration) -> Duration {
+        let slot = self.context.own.0.wrapping_mul(7).wrapping_add(self.to.0) % 16;
+        wait / 32 * (16 + slot as u32)
     }
 
     /// Notifies Raft that the dialed connection has changed, if the link sends on it.
@@ -384,12 +410,6 @@ fn start_writer(stream: SendStream, bytes_max: usize) -> FrameWriter {
     writer
 }
 
-/// Returns 50% to 100% of `wait`, so that nodes disconnected together do not redial in lockstep.
-fn jittered(wait: Duration) -> Duration {
-    let nanos = unix_time(std::time::SystemTime::now()).subsec_nanos();
-    wait / 2 + wait.mul_f64(f64::from(nanos % 1000) / 2000.0)
-}
-
 /// Completes once sent frames have gone unacknowledged for [`SILENCE`]. The monitor starts the
 /// fallback to TCP earlier, so that it can save the connection and prevent an election.
 async fn wait_silent(monitor: &mut PathMonitor, pulse: &Pulse) {
@@ -405,27 +425,6 @@ async fn wait_responsive(monitor: &mut PathMonitor, pulse: &Pulse) {
     }
 }
 
-/// Starts overlapping connection attempts at fixed intervals, returns the first result, and cancels
-/// the rest. This retries sooner than the backed-off retransmissions of a single handshake.
-fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
-    attempt: impl Fn() -> F + Copy + Send + 'a,
-    hedges: usize,
-) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
-    Box::pin(async move {
-        if hedges == 0 {
-            return attempt().await;
-        }
-        let later = async move {
-            sleep(HEDGE_AFTER).await;
-            hedged(attempt, hedges - 1).await
-        };
-        tokio::select! {
-            result = attempt() => result,
-            result = later => result,
-        }
-    })
-}
-
 const SILENT: &str = "the connection is unresponsive";
 /// Number of recent log messages remembered for deduplication.
 const REPORTED_MAX: usize = 8;
@@ -434,8 +433,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A connection that stays open this long is considered stable.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// Number of extra connection attempts started while the first is in progress.
-const HEDGES: usize = 3;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Priorities are strict, so only a stream of bounded volume may have one. All other streams have
 /// the default of 0, and send one packet each in turn.
@@ -446,27 +443,3 @@ const CONTROL_BYTES_MAX: usize = 1 << 20;
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);
 /// A connection is unresponsive after this long without an ACK. Exceeds most RTTs and pauses.
 const SILENCE: Duration = Duration::from_millis(400);
-/// Delay between the starts of overlapping attempts to connect to a peer.
-const HEDGE_AFTER: Duration = Duration::from_millis(250);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_later_attempt_wins_where_an_earlier_one_hangs() {
-        use std::sync::atomic::{AtomicUsize, Ordering};
-        let started = AtomicUsize::new(0);
-        let attempt = || {
-            let number = started.fetch_add(1, Ordering::Relaxed);
-            async move {
-                if number < 2 {
-                    std::future::pending::<()>().await;
-                }
-                number
-            }
-        };
-        assert_eq!(hedged(attempt, 2).await, 2);
-        assert_eq!(started.load(Ordering::Relaxed), 3);
-    }
-}

@@ -105,7 +105,8 @@ impl Forwarder {
 
     /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        self.streams.retain(|class, stream| !stream.is_outdated(class.connection(links, stream.to)));
+        self.streams
+            .retain(|class, stream| !stream.is_outdated(class.connection(links, stream.to)));
         for forward in forwards.drain(..) {
             match self.stream(links, Class::of(&forward.what), forward.to) {
                 Some(stream) => stream.send(forward),

@@ -25,6 +25,7 @@ use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, HEADER_BYTES, encode_frame, encode_header};
 use crate::proto::peer::{ResourceReport, StateHash, SyncTime, encode_message};
+use crate::quic::fallback::{self, Routes};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::{Body, DataId, Message, NOTICE_ROUND, NodeId};
 use crate::task;
@@ -34,6 +35,7 @@ use crate::wal::Batch;
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
     context: Arc<LinkContext>,
+    routes: Arc<Routes>,
 }
 
 struct Link {
@@ -47,7 +49,8 @@ struct Link {
 
 impl Links {
     pub(crate) fn new(context: LinkContext) -> Links {
-        Links { links: BTreeMap::new(), context: Arc::new(context) }
+        let routes = fallback::routes(&context.endpoint).expect("`quic` has opened the endpoint");
+        Links { links: BTreeMap::new(), context: Arc::new(context), routes }
     }
 
     /// Updates the links to exactly these peers and their current addresses.
@@ -73,6 +76,7 @@ impl Links {
             let addresses = Arc::new(Mutex::new(addresses));
             let dialler = Dialler {
                 context: Arc::clone(&self.context),
+                routes: Arc::clone(&self.routes),
                 to: id,
                 name: name.clone(),
                 data,

@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use quinn::Connection;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::Dialler;
+use crate::quic::network::BoxedStream;
 use crate::quic::{self, fallback, fallback::wire};
 use crate::raft::ExitHint;
 
 /// The result of connecting to a peer's TCP port.
 enum PortState {
-    Open(TcpStream),
+    Open(BoxedStream),
     Closed,
     Unknown,
 }
@@ -59,7 +59,7 @@ impl Dialler {
     }
 
     /// Keeps a TCP connection open for as long as the port accepts one.
-    async fn monitor_tcp(&self, connection: &Connection, mut stream: TcpStream) {
+    async fn monitor_tcp(&self, connection: &Connection, mut stream: BoxedStream) {
         loop {
             let _ = tokio::join!(timeout(LIFETIME_MAX, stream.read_u8()), sleep(LIFETIME_MIN));
             stream = match self.connect_tcp(connection.remote_address()).await {
@@ -82,7 +82,7 @@ impl Dialler {
             if !is_silent_leader || fallback::uses_tcp(&self.context.endpoint, connection) {
                 continue;
             }
-            let probe = quic::unreachable(connection.remote_address());
+            let probe = quic::unreachable_on(&*self.routes.network, connection.remote_address());
             let error = timeout(ICMP_TIMEOUT + connection.rtt(), probe).await;
             if matches!(error, Ok(quic::Error::NothingListening { .. })) {
                 return self.report_exit(connection);
@@ -95,7 +95,7 @@ impl Dialler {
         // A proxy accepts a connection even if the node is down, so only the greeting is proof.
         let connect = || async {
             let local = self.context.endpoint.local_addr()?;
-            let mut stream = wire::connect(local, addr).await?;
+            let mut stream = self.routes.network.connect(local, addr).await?;
             wire::greet(&mut stream, local.port()).await.map(|()| stream)
         };
         for _ in 0..ATTEMPTS {

@@ -1,0 +1,60 @@
+//! Waits for a sign that a host is up, before a handshake is sent to it.
+//!
+//! While a host on the same subnet does not respond to ARP, the kernel holds the datagrams for it,
+//! and charges them to the socket that has sent them. All peers share the endpoint's socket, so a
+//! few dead hosts would block the sends to the others. The probes therefore use separate sockets.
+
+use std::future::pending;
+use std::io::ErrorKind::{ConnectionRefused, WouldBlock};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::routes::{Routes, UDP_HEAD_START};
+use super::wire;
+use crate::quic::network::ProbeSocket;
+
+impl Routes {
+    /// Completes when the host responds over UDP or TCP, even with an error, or if it cannot be
+    /// probed. The handshake then finds the reason.
+    pub(in crate::quic) async fn wait_for_host(&self, addr: SocketAddr) {
+        let Ok(socket) = self.network.probe_socket(self.local.ip(), addr) else { return };
+        let over_tcp = async {
+            sleep(UDP_HEAD_START).await;
+            let connected = self.network.connect(self.local, addr).await;
+            if connected.is_err_and(|error| error.kind() != ConnectionRefused) {
+                pending().await
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = socket.receive() => {}
+            () = self.wait_for_probe_response(addr) => {}
+            () = self.send_host_probes(&*socket, addr) => {}
+            () = over_tcp => {}
+        }
+    }
+
+    /// Sends probes until the socket reports an error.
+    async fn send_host_probes(&self, socket: &dyn ProbeSocket, addr: SocketAddr) {
+        let probe = wire::probe(0);
+        let mut departed = 0;
+        loop {
+            match socket.send(&probe) {
+                Ok(()) => departed += 1,
+                Err(error) if error.kind() == WouldBlock => departed = 0,
+                Err(_) => return,
+            }
+            // The probes leave this machine, so a firewall may pass only the endpoint's own port.
+            if departed == PROBES_BEFORE_OWN_PORT {
+                self.send_from_endpoint(addr, &probe);
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+}
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The socket accepts two probes that are held, and two more when the kernel has discarded them.
+const PROBES_BEFORE_OWN_PORT: u32 = 5;
