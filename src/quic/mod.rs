@@ -44,6 +44,7 @@ mod transport;
 mod tunnel;
 mod upgraded;
 mod validity;
+mod window_sharing;
 mod writer;
 
 use std::fmt;

@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use super::Error;
 use super::explain::{stop_outcome, write_error};
 use super::meter::Meter;
+use super::window_sharing::Shuffler;
 
 /// The largest chunk passed to QUIC, which frees window space only per fully acknowledged chunk.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -250,6 +251,7 @@ impl WriterDriver {
     pub async fn drive(self, mut stream: SendStream) -> Result<(), Error> {
         let mut guard = ResetOnDrop { stream: &mut stream, is_armed: true, code: 0 };
         let mut batch = VecDeque::new();
+        let mut shuffler = Shuffler::new(guard.stream.id());
         let mut stopped = Box::pin(guard.stream.stopped());
         loop {
             // Read the closed flag before draining the queue: nothing is pushed after closing, so
@@ -265,7 +267,7 @@ impl WriterDriver {
                     let start = Instant::now();
                     let written = tokio::select! {
                         biased;
-                        written = guard.stream.write_chunks(chunks) => written,
+                        written = shuffler.write(guard.stream.write_chunks(chunks)) => written,
                         // The abort code is handled at the top of the loop.
                         () = self.shared.aborted.notified() => break,
                     };
