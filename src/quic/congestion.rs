@@ -1,16 +1,13 @@
-//! Congestion control for peer connections: Cubic, with three adjustments.
+//! Congestion control for peer connections: Cubic, with a ceiling and a tolerance for light loss.
 //!
 //! - Ceiling: Cubic grows until a queue overflows, and heartbeats would wait in that queue. The
 //!   window is therefore limited to twice the bandwidth-delay product of the path.
-//! - Sporadic loss: a long path drops the occasional packet, and each time Cubic would cut the
-//!   window by 30% and take many seconds to recover. A loss is ignored if the path has no standing
-//!   queue, and loses at most 1/[`LOSS_DIVISOR`] of the bytes. A link that is shared with other
-//!   traffic has a queue when it drops packets, so both senders slow down.
-//! - Floor: loss shrinks Cubic's window to two datagrams, and heartbeats alone never make it grow.
-//!   In a partition, they would fill it and leave only exponentially spaced probes. A connection
-//!   that sends less than [`SMALL_WINDOW_PACKETS`] therefore always has that window.
+//! - Light loss: a long path drops the occasional packet, and each time Cubic would cut the window
+//!   by 30% and take many seconds to recover. While at most 1/[`LOSS_DIVISOR`] of the bytes are
+//!   lost, the sender gives up only the part of its window that waits in a queue. A link that is
+//!   shared with other traffic has a queue when it drops packets, so both senders slow down.
 //!
-//! The transport model (`server/peers/model`) fails without any one of them.
+//! The transport model (`server/peers/tests`) fails without either rule.
 
 mod path;
 
@@ -27,10 +24,13 @@ use self::path::PathEstimate;
 const CEILING_BYTES_MIN: u64 = 256 << 10;
 /// The ceiling on a high-latency path. Equals the receive window of one stream.
 pub(super) const CEILING_BYTES_MAX: u64 = 16 << 20;
-/// Enough for many seconds of heartbeats, votes and read-index rounds, and too little for a queue.
-pub(super) const SMALL_WINDOW_PACKETS: u64 = 16;
-/// A loss rate of up to 1/`LOSS_DIVISOR` of the bytes can be sporadic.
+/// The window while the queue of the path drains.
+pub(super) const DRAIN_PACKETS: u64 = 16;
+/// Loss is light up to 1/`LOSS_DIVISOR` of the bytes, in bursts of up to [`LOSS_BURST_PACKETS`].
 const LOSS_DIVISOR: u64 = 50;
+const LOSS_BURST_PACKETS: u64 = 16;
+/// Lost packets and delayed acknowledgments occupy about 1/`OVERHEAD_DIVISOR` of the window.
+const OVERHEAD_DIVISOR: u64 = 16;
 
 /// The congestion controller factory for peer connections.
 #[derive(Debug)]
@@ -40,13 +40,13 @@ impl ControllerFactory for PeerCubicFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let mut config = CubicConfig::default();
         config.initial_window(CEILING_BYTES_MIN);
-        let small_window = SMALL_WINDOW_PACKETS * u64::from(current_mtu);
+        let mtu = u64::from(current_mtu);
         Box::new(PeerCubic {
             cubic: Arc::new(config).build(now, current_mtu),
             path: PathEstimate::new(now),
-            small_window,
-            loss_allowance: small_window,
-            is_app_limited: true,
+            mtu,
+            loss_allowance: LOSS_BURST_PACKETS * mtu,
+            queueless_window: 0,
         })
     }
 }
@@ -54,18 +54,17 @@ impl ControllerFactory for PeerCubicFactory {
 struct PeerCubic {
     cubic: Box<dyn Controller>,
     path: PathEstimate,
-    /// [`SMALL_WINDOW_PACKETS`] in bytes.
-    small_window: u64,
-    /// The bytes whose loss would still be sporadic. Acknowledgments replenish it.
+    mtu: u64,
+    /// The bytes whose loss would still be light. Acknowledgments replenish it.
     loss_allowance: u64,
-    /// Whether the connection had nothing to send at the last acknowledgment.
-    is_app_limited: bool,
+    /// The part of the window that caused no queue at the last loss, if that loss was light.
+    queueless_window: u64,
 }
 
 impl PeerCubic {
     fn ceiling(&self) -> u64 {
         if self.path.is_draining() {
-            return self.small_window;
+            return DRAIN_PACKETS * self.mtu;
         }
         self.path.bdp_bytes().saturating_mul(2).clamp(CEILING_BYTES_MIN, CEILING_BYTES_MAX)
     }
@@ -81,8 +80,8 @@ impl Controller for PeerCubic {
         rtt: &RttEstimator,
     ) {
         self.path.on_ack(now, sent, bytes, app_limited);
-        self.is_app_limited = app_limited;
-        self.loss_allowance = self.small_window.min(self.loss_allowance + bytes / LOSS_DIVISOR);
+        let allowance = self.loss_allowance + bytes / LOSS_DIVISOR;
+        self.loss_allowance = allowance.min(LOSS_BURST_PACKETS * self.mtu);
 
         // Stop Cubic's window from growing past the ceiling, where the excess could not be used.
         let is_limited = app_limited || self.cubic.window() >= self.ceiling();
@@ -97,22 +96,27 @@ impl Controller for PeerCubic {
         lost_bytes: u64,
     ) {
         // An event without lost bytes is an explicit congestion notification (ECN).
-        let is_sporadic = (1..=self.loss_allowance).contains(&lost_bytes) && !self.path.has_queue();
-        if is_sporadic {
+        let is_light = (1..=self.loss_allowance).contains(&lost_bytes);
+        if is_light {
             self.loss_allowance -= lost_bytes;
+            if !self.path.has_queue() {
+                return;
+            }
+            let bdp = self.path.bdp_bytes();
+            self.queueless_window = self.window().min(bdp + bdp / OVERHEAD_DIVISOR);
         } else {
-            self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+            self.queueless_window = 0;
         }
+        self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        self.small_window = SMALL_WINDOW_PACKETS * u64::from(new_mtu);
+        self.mtu = new_mtu.into();
         self.cubic.on_mtu_update(new_mtu);
     }
 
     fn window(&self) -> u64 {
-        let floor = if self.is_app_limited { self.small_window } else { 0 };
-        self.cubic.window().min(self.ceiling()).max(floor)
+        self.cubic.window().max(self.queueless_window).min(self.ceiling())
     }
 
     fn metrics(&self) -> ControllerMetrics {

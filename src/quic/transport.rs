@@ -14,7 +14,7 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::congestion::{CEILING_BYTES_MAX, PeerCubicFactory, SMALL_WINDOW_PACKETS};
+use super::congestion::{CEILING_BYTES_MAX, DRAIN_PACKETS, PeerCubicFactory};
 use super::{Error, PortKind};
 
 /// The datagram size that every path must support (RFC 9000, 14.1).
@@ -54,7 +54,7 @@ const PEER_KEEP_ALIVE: Duration = Duration::from_millis(900);
 
 const _: () = assert!(MTU_BYTES_MAX <= 6550);
 // Only a congested sender may have to wait for a delayed acknowledgment.
-const _: () = assert!(PEER_UNACKED_PACKETS as u64 + 2 <= SMALL_WINDOW_PACKETS);
+const _: () = assert!(PEER_UNACKED_PACKETS as u64 + 2 <= DRAIN_PACKETS);
 
 /// How an endpoint chooses the size of its datagrams, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
