@@ -117,7 +117,7 @@ impl Admission {
     }
 
     /// Creates the [`Admission`] of a node that cannot read its whole log, from known members.
-    pub(super) fn of_members(own: NodeId, data: DataId, members: &Membership) -> Admission {
+    pub(crate) fn of_members(own: NodeId, data: DataId, members: &Membership) -> Admission {
         let membership = members.clone();
         Admission {
             latest: members.clone(),

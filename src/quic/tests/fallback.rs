@@ -121,6 +121,10 @@ async fn start_proxy(
     tokio::spawn(async move {
         let (mut buffer, mut dialer) = (vec![0; 8192], None);
         while let Ok((bytes, from)) = udp.recv_from(&mut buffer).await {
+            // A dial also sends one byte from another socket.
+            if bytes == 1 {
+                continue;
+            }
             let dialer = *dialer.get_or_insert(from);
             let (to, addr) =
                 if from == server { (To::Dialer, dialer) } else { (To::Listener, server) };

@@ -35,4 +35,6 @@ pub(super) mod standby;
 pub(super) mod start;
 pub(super) mod streams;
 mod successor;
+#[cfg(test)]
+mod tests;
 pub(super) mod top;

@@ -215,10 +215,14 @@ async fn pending_writes_are_unknown_when_the_leader_is_lost() {
     for is_lost in [true, false] {
         let leader = Leader::start().await;
         let mut forwarder = Forwarder::new(FRAME_BYTES_MAX, Arc::new(|| ()));
-        forwarder.stream = Some(leader.forward_stream());
+        forwarder.streams.insert(Class::Writes, leader.forward_stream());
         let mailbox = Arc::<Mailbox>::default();
         (0..3).for_each(|number| {
-            forwarder.stream.as_mut().unwrap().send(write(mailbox.responder(number)));
+            forwarder
+                .streams
+                .get_mut(&Class::Writes)
+                .unwrap()
+                .send(write(mailbox.responder(number)));
         });
         let mut requests = leader.turn().await;
         requests.remove(0).responder.respond(written(7));
