@@ -13,7 +13,7 @@ use super::grpc::Connection;
 use super::messages::*;
 use crate::{Result, ensure};
 
-const TTL: Duration = Duration::from_secs(10);
+pub(crate) const TTL: Duration = Duration::from_secs(10);
 const ABANDONED_TTL: Duration = Duration::from_secs(2);
 const LASTING_TTL: Duration = Duration::from_hours(24);
 /// The key prefixes, by what happens to the lease.
@@ -103,6 +103,25 @@ impl Clients {
         if leases.renewed_at.len() < leases.wanted {
             leases.renewed_at.insert(id, sent_at);
         }
+        Ok(())
+    }
+}
+
+/// A lease without keys that one client renews, and that must not expire.
+pub(crate) struct OwnLease(i64);
+
+impl OwnLease {
+    pub(crate) async fn grant(connection: &Connection) -> Result<OwnLease> {
+        let request = LeaseGrantRequest { ttl: TTL.as_secs() as i64, id: 0 };
+        let LeaseGrantResponse { id, .. } = connection.call("Lease/LeaseGrant", request).await?;
+        Ok(OwnLease(id))
+    }
+
+    pub(crate) async fn renew(&self, connection: &Connection) -> Result {
+        let request = LeaseKeepAliveRequest { id: self.0 };
+        let LeaseKeepAliveResponse { ttl, .. } =
+            connection.call("Lease/LeaseKeepAlive", request).await?;
+        ensure!(ttl > 0, "lease {:x} has expired", self.0);
         Ok(())
     }
 }

@@ -77,6 +77,10 @@ impl Machine {
         self.process = Some(Process::spawn(server.stdout(Stdio::null()), &log));
     }
 
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Process::pid)
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         self.process.is_some() && self.exit_status().is_none()
     }

@@ -5,6 +5,7 @@
 mod file_faults;
 pub(crate) mod machine;
 mod namespaces;
+mod neighbors;
 mod router;
 pub(crate) mod slow_fsync;
 
@@ -66,6 +67,23 @@ impl Lab {
             self.write_hosts(affected);
         }
         machines.iter().for_each(|id| self[id].set(condition, is_imposed));
+    }
+
+    /// Makes some machines look to the `survivors` as if they had no power, or undoes that.
+    pub(crate) fn set_unpowered(
+        &self,
+        machines: MachineSet,
+        survivors: MachineSet,
+        is_unpowered: bool,
+    ) -> io::Result<()> {
+        for survivor in survivors.iter().filter(|_| !machines.is_empty()) {
+            if is_unpowered {
+                self[survivor].lose_neighbors(machines)?;
+            } else {
+                self[survivor].regain_neighbors();
+            }
+        }
+        Ok(())
     }
 
     /// Overwrites the file without changing its length, so that a reader never finds it empty.

@@ -2,7 +2,7 @@
 //!
 //! Unlike netem and nftables, this needs no optional kernel module.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
@@ -22,6 +22,9 @@ pub(super) const SMALL_MTU: usize = 1200;
 const OFFLOAD_HEADER_BYTES: usize = 10;
 const IP_AND_UDP_HEADER_BYTES: usize = 28;
 const ONE_WAY_DELAY: Duration = Duration::from_millis(15);
+/// 24 Mbit/s.
+const NARROW_BYTES_PER_SECOND: f64 = 3e6;
+const NARROW_QUEUE: Duration = Duration::from_millis(50);
 /// Further delayed packets are dropped.
 const DELAYED_MAX: usize = 10_000;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,10 +58,13 @@ fn forward(devices: &[File], rules: &Mutex<Rules>) {
     // A device drops the packet if its queue is full.
     let deliver = |to: MachineId, bytes: &[u8]| drop((&devices[to.0]).write(bytes));
     let mut polled: Vec<_> = devices.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
-    let mut delayed = VecDeque::<(Instant, MachineId, Vec<u8>)>::new();
+    // The keys are the time of delivery and the order of arrival.
+    let mut delayed = BTreeMap::<(Instant, u64), (MachineId, Vec<u8>)>::new();
+    let mut arrivals = 0;
     let mut buffer = vec![0; OFFLOAD_HEADER_BYTES + usize::from(u16::MAX)];
     loop {
-        let timeout = delayed.front().map_or(STOP_POLL_INTERVAL, |(due, ..)| *due - Instant::now());
+        let next = delayed.keys().next();
+        let timeout = next.map_or(STOP_POLL_INTERVAL, |(due, _)| *due - Instant::now());
         let _ = poll(&mut polled, Some(&timeout.try_into().unwrap()));
         let mut rules = rules.lock().unwrap();
         if rules.is_stopped {
@@ -72,15 +78,16 @@ fn forward(devices: &[File], rules: &Mutex<Rules>) {
                 let Some(packet) = Packet::parse(bytes) else { continue };
                 match rules.verdict(&packet) {
                     Verdict::Pass => deliver(packet.to, bytes),
-                    Verdict::Delay if delayed.len() < DELAYED_MAX => {
-                        let due = Instant::now() + ONE_WAY_DELAY;
-                        delayed.push_back((due, packet.to, bytes.to_vec()));
+                    Verdict::Delay(due) if delayed.len() < DELAYED_MAX => {
+                        arrivals += 1;
+                        delayed.insert((due, arrivals), (packet.to, bytes.to_vec()));
                     }
-                    Verdict::Delay | Verdict::Drop => {}
+                    Verdict::Delay(_) | Verdict::Drop => {}
                 }
             }
         }
-        while let Some((_, to, bytes)) = delayed.pop_front_if(|(due, ..)| *due <= Instant::now()) {
+        while let Some(next) = delayed.first_entry().filter(|it| it.key().0 <= Instant::now()) {
+            let (to, bytes) = next.remove();
             deliver(to, &bytes);
         }
     }
@@ -91,12 +98,14 @@ struct Rules {
     conditions: [MachineSet; Condition::ALL.len()],
     /// The source and destination of what undialable machines have sent.
     outbound: HashSet<[(usize, u16); 2]>,
+    /// When the queue of each narrow link will be empty.
+    idle_at: [Option<Instant>; MACHINES],
     is_stopped: bool,
 }
 
 enum Verdict {
     Pass,
-    Delay,
+    Delay(Instant),
     Drop,
 }
 
@@ -116,11 +125,25 @@ impl Rules {
             || applies(Condition::Undialable) && !self.track_connection(packet)
         {
             Verdict::Drop
-        } else if applies(Condition::Delay) {
-            Verdict::Delay
         } else {
-            Verdict::Pass
+            let delay = if applies(Condition::Delay) { ONE_WAY_DELAY } else { Duration::ZERO };
+            self.transmit(packet, delay)
         }
+    }
+
+    /// Passes a packet through its sender's link, which adds `delay`.
+    fn transmit(&mut self, packet: &Packet, delay: Duration) -> Verdict {
+        let now = Instant::now();
+        if !self.conditions[Condition::NarrowLink as usize].contains(packet.from) {
+            return if delay.is_zero() { Verdict::Pass } else { Verdict::Delay(now + delay) };
+        }
+        let idle_at = self.idle_at[packet.from.0].get_or_insert(now);
+        if *idle_at > now + NARROW_QUEUE {
+            return Verdict::Drop;
+        }
+        let seconds = packet.bytes.len() as f64 / NARROW_BYTES_PER_SECOND;
+        *idle_at = now.max(*idle_at) + Duration::from_secs_f64(seconds);
+        Verdict::Delay(*idle_at + delay)
     }
 
     /// Returns whether the stateful firewall of an undialable machine passes the packet.

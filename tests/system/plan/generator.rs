@@ -64,7 +64,11 @@ pub(crate) fn generate(seed: u64) -> Script {
     for _ in 0..STEPS {
         generator.add_step(&themes);
     }
-    let mut steps = generator.plan.recovered().expect("every step keeps a recovery").steps;
+    generator.plan = generator.plan.recovered().expect("every step keeps a recovery");
+    if generator.rng.permille(300) {
+        generator.add_bulk_writes();
+    }
+    let mut steps = generator.plan.steps;
     steps.push(Step::Verify);
     Script { setup, steps }
 }
@@ -100,6 +104,25 @@ impl Generator {
         }
         if self.rng.coin() {
             self.plan.push(Step::Check);
+        }
+    }
+
+    /// Bulk writes need a cluster without other faults, so they follow the recovery.
+    fn add_bulk_writes(&mut self) {
+        let (mut plan, members) = (self.plan.clone(), self.plan.state.members);
+        plan.push(Step::Verify);
+        let unpowered = self.subset(members);
+        if (members - unpowered).is_majority_of(members) {
+            plan.push(Step::ShutDown(Shutdown::PowerCut, unpowered));
+        }
+        for condition in [NarrowLink, *self.rng.pick(&[NoUdp, Delay])] {
+            if self.rng.permille(700) {
+                plan.push(Step::Impose(condition, self.subset(members)));
+            }
+        }
+        plan.push(Step::Check);
+        if plan.push(Step::BulkWrites(self.one(plan.state.serving()))).is_some() {
+            self.plan = plan.recovered().expect("a minority can be restarted");
         }
     }
 

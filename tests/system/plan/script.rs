@@ -84,6 +84,8 @@ keywords! {
         SmallMtu = "small-mtu",
         /// Packets to and from the other machines are delayed.
         Delay = "delay",
+        /// What the machine sends to the other machines shares one narrow link.
+        NarrowLink = "narrow-link",
         FullDisk = "full-disk",
         HungDisk = "hung-disk",
         /// The limit on open files is low. Changing the limit restarts the process.
@@ -188,6 +190,9 @@ pub(crate) enum Step {
     Compact,
     /// Hundreds of watchers stop reading, while another client reads from their member.
     StallWatchers(MachineId),
+    /// Writes in bulk through a member, while a small client at each member must be served without
+    /// an election. The machines of the stopped members have no power meanwhile.
+    BulkWrites(MachineId),
     BackUp(BackupTool),
     /// Replaces the cluster with the backup of this index.
     Restore(usize),
@@ -241,6 +246,7 @@ impl fmt::Display for Step {
             Step::Fill => write!(f, "fill"),
             Step::Compact => write!(f, "compact"),
             Step::StallWatchers(id) => write!(f, "stall-watchers {id}"),
+            Step::BulkWrites(id) => write!(f, "bulk-writes {id}"),
             Step::BackUp(tool) => write!(f, "back-up {tool}"),
             Step::Restore(index) => write!(f, "restore {index}"),
             Step::Force(id) => write!(f, "force {id}"),
@@ -280,6 +286,7 @@ impl FromStr for Step {
             ["fill"] => Step::Fill,
             ["compact"] => Step::Compact,
             ["stall-watchers", id] => Step::StallWatchers(id.parse()?),
+            ["bulk-writes", id] => Step::BulkWrites(id.parse()?),
             ["back-up", tool] => Step::BackUp(tool.parse()?),
             ["restore", index] => Step::Restore(index.parse().map_err(drop)?),
             ["force", id] => Step::Force(id.parse()?),

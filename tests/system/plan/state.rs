@@ -181,6 +181,7 @@ impl State {
                 is_quicraft
                     && self.accepts_commands()
                     && self.is_undisrupted()
+                    && self.under(NarrowLink).is_empty()
                     && self.fills < FILLS_MAX
             }
             Step::Start(set) if self.survivors().contains(set) => {
@@ -205,6 +206,7 @@ impl State {
                 is_quicraft
                     && (self.serving() - self.corrupt - self.under(FewDescriptors)).contains(id)
             }
+            Step::BulkWrites(id) => is_quicraft && self.allows_bulk_writes(id),
             Step::Restore(index) => {
                 is_quicraft && self.is_undisrupted() && index < self.backups.len()
             }
@@ -227,6 +229,15 @@ impl State {
             Step::Quiet | Step::Pause { .. } | Step::Check => true,
             Step::Verify => is_quicraft && self.is_complete(),
         }
+    }
+
+    /// Nothing but the load may cause an election, or make a request fail.
+    fn allows_bulk_writes(&self, id: MachineId) -> bool {
+        let mut imposed = Condition::ALL.iter().filter(|&&it| !self.under(it).is_empty());
+        imposed.all(|it| [NarrowLink, NoUdp, Delay].contains(it))
+            && self.serving().contains(id)
+            && self.corrupt.is_empty()
+            && self.fills == 0
     }
 
     fn allows_complete_rollout(&self) -> bool {
@@ -292,6 +303,8 @@ impl State {
             // Two undialable members would have no link.
             Undialable => self.on_etcd.is_empty() && set.len() == 1,
             NoUdp | NoQuic | SmallMtu | Delay => true,
+            // Copying a store that fills its disk would take too long.
+            NarrowLink => self.on_etcd.is_empty() && self.fills == 0,
             StalledReader => {
                 self.on_etcd.is_empty() && (self.serving() - self.corrupt).contains(set)
             }

@@ -36,7 +36,8 @@ impl Tolerance {
         };
         let disrupted = self.disrupted | restarted | disrupted(&next);
         // A load can outpace any follower.
-        let current = if step == Step::Load { MachineSet::NONE } else { next.serving() };
+        let is_load = matches!(step, Step::Load | Step::BulkWrites(_));
+        let current = if is_load { MachineSet::NONE } else { next.serving() };
         Tolerance {
             disrupted,
             lagging: self.lagging | disrupted | (MachineSet::ALL - current),

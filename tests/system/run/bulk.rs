@@ -86,7 +86,7 @@ impl Run {
     }
 }
 
-async fn raft_term(connection: &Connection) -> Result<u64> {
+pub(super) async fn raft_term(connection: &Connection) -> Result<u64> {
     let status: StatusResponse = connection.call("Maintenance/Status", StatusRequest {}).await?;
     ensure!(status.leader != 0, "there is no leader");
     Ok(status.raft_term)

@@ -1,6 +1,7 @@
 //! Runs a script against real processes.
 
 mod bulk;
+mod bulk_writes;
 mod checks;
 mod permissions;
 mod recovery;

@@ -36,6 +36,7 @@ impl Run {
             Step::Fill => self.fill(&next).await?,
             Step::Compact => self.compact().await?,
             Step::StallWatchers(id) => self.stall_watchers(id).await?,
+            Step::BulkWrites(id) => self.bulk_writes(id).await?,
             Step::BackUp(tool) => self.back_up(tool).await?,
             Step::Restore(index) => self.restore(index).await?,
             Step::Force(id) => self.force(id).await?,
