@@ -39,6 +39,7 @@ impl Routes {
     /// Sends probes until the socket reports an error.
     async fn send_host_probes(&self, socket: &dyn ProbeSocket, addr: SocketAddr) {
         let probe = wire::probe(0);
+        let mut interval = PROBE_INTERVAL_MIN;
         let mut departed = 0;
         loop {
             match socket.send(&probe) {
@@ -47,14 +48,16 @@ impl Routes {
                 Err(_) => return,
             }
             // The probes leave this machine, so a firewall may pass only the endpoint's own port.
-            if departed == PROBES_BEFORE_OWN_PORT {
+            if departed >= PROBES_BEFORE_OWN_PORT {
                 self.send_from_endpoint(addr, &probe);
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(interval).await;
+            interval = PROBE_INTERVAL_MAX.min(2 * interval);
         }
     }
 }
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(160);
 /// The socket accepts two probes that are held, and two more when the kernel has discarded them.
 const PROBES_BEFORE_OWN_PORT: u32 = 5;
