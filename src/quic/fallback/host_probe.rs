@@ -48,8 +48,9 @@ impl Routes {
                 Err(_) => return,
             }
             // The probes leave this machine, so a firewall may pass only the endpoint's own port.
-            if departed >= PROBES_BEFORE_OWN_PORT {
+            if departed == PROBES_BEFORE_OWN_PORT {
                 self.send_from_endpoint(addr, &probe);
+                departed -= PROBES_HELD_MAX + 1;
             }
             sleep(interval).await;
             interval = PROBE_INTERVAL_MAX.min(2 * interval);
@@ -59,5 +60,8 @@ impl Routes {
 
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(160);
-/// The socket accepts two probes that are held, and two more when the kernel has discarded them.
-const PROBES_BEFORE_OWN_PORT: u32 = 5;
+/// The probes that the socket accepts although the kernel holds them.
+const PROBES_HELD_MAX: u32 = 2;
+/// The socket accepts as many again when the kernel discards the held probes. If the kernel starts
+/// to hold them in the middle of a dial, it gets at most one from the endpoint's socket.
+const PROBES_BEFORE_OWN_PORT: u32 = 2 * PROBES_HELD_MAX + 1;
