@@ -1,113 +1,148 @@
-//! Makes a connection wait while its tunnel has a backlog.
+//! Decides when a connection must wait before it sends.
 //!
-//! A tunnel sends in arrival order, so data must wait in QUIC's streams, where heartbeats can pass
-//! it. quinn waits for a socket as a whole, without naming a destination, but a backlog must stop
-//! only the connections that use that tunnel. Each connection has its own task, so the tunnel is
-//! remembered in a task-local variable.
+//! - A tunnel sends in arrival order. A connection waits while its tunnel has a backlog, so that
+//!   its data stays in QUIC's streams, where heartbeats can pass it.
+//! - While the send buffer of the UDP socket is full, connections take turns. The kernel reports
+//!   space only when the buffer is half empty, which another connection could otherwise prevent.
+//!
+//! quinn waits for a socket as a whole, and names neither the connection nor the destination. Each
+//! connection has its own task, so its [`State`] is a task-local variable. The end of that task
+//! also gives up its turn.
 
 use std::cell::RefCell;
+use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use quinn::udp::Transmit;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 
 use super::tunnel::Tunnel;
+use crate::task::Boxed;
 
 tokio::task_local! {
-    static PATH: RefCell<Path>;
+    static STATE: RefCell<State>;
 }
 
-/// Where the last datagrams of a task went.
-enum Path {
+/// Where a task has sent its last datagrams, and what it waits for.
+enum State {
     Udp,
+    AwaitsTurn(Boxed<'static, OwnedMutexGuard<()>>),
+    /// No other connection sends over UDP until this one has.
+    HasTurn {
+        _turn: OwnedMutexGuard<()>,
+    },
     Tunnel,
-    /// The tunnel has refused them, and the task has yet to wait for it.
-    Refused(Arc<Tunnel>),
-    /// The task has waited, so the tunnel accepts its next datagrams in any case.
-    Waited,
+    AwaitsTunnel(Boxed<'static, ()>),
+    /// The tunnel accepts the next datagrams even if it has a backlog.
+    HasAwaitedTunnel,
 }
 
-/// Returns the previous path. A task that quinn has not spawned cannot wait, and has none.
-fn replace_path(path: Path) -> Option<Path> {
-    PATH.try_with(|current| current.replace(path)).ok()
+/// Returns the previous state. A task that quinn has not spawned cannot wait, and has none.
+fn replace_state(state: State) -> Option<State> {
+    STATE.try_with(|current| current.replace(state)).ok()
 }
 
 /// Queues the datagrams in a tunnel.
 ///
 /// # Errors
 /// `WouldBlock` if the tunnel has a backlog. The task's [`Poller`] then waits for it.
-pub(super) fn send(tunnel: &Arc<Tunnel>, transmit: &Transmit<'_>) -> io::Result<()> {
-    let can_wait = !matches!(replace_path(Path::Tunnel), Some(Path::Waited) | None);
+pub(super) fn send_to_tunnel(tunnel: &Arc<Tunnel>, transmit: &Transmit<'_>) -> io::Result<()> {
+    let can_wait = !matches!(replace_state(State::Tunnel), Some(State::HasAwaitedTunnel) | None);
     if can_wait && tunnel.has_backlog() {
-        replace_path(Path::Refused(Arc::clone(tunnel)));
+        let tunnel = Arc::clone(tunnel);
+        replace_state(State::AwaitsTunnel(Box::pin(async move {
+            let _ = timeout(TUNNEL_WAIT_MAX, tunnel.wait_for_space()).await;
+        })));
         return Err(io::ErrorKind::WouldBlock.into());
     }
     tunnel.send(transmit);
     Ok(())
 }
 
-pub(super) fn on_udp_send() {
-    replace_path(Path::Udp);
+/// Sends the datagrams over UDP, which ends the task's turn.
+///
+/// # Errors
+/// `WouldBlock` if the send buffer is full. The task then keeps its turn.
+pub(super) fn send_to_udp(udp: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
+    let sent = udp.try_send(transmit);
+    if let Some(turn @ State::HasTurn { .. }) = replace_state(State::Udp)
+        && sent.is_err()
+    {
+        replace_state(turn);
+    }
+    sent
 }
 
 /// Whether the current task sends into a tunnel. It must then pass one datagram at a time, because
 /// no heartbeat can pass the datagrams that quinn has already assembled.
 pub(super) fn uses_tunnel() -> bool {
-    PATH.try_with(|path| !matches!(*path.borrow(), Path::Udp)).unwrap_or(false)
+    let is_tunnel = |state: &State| {
+        matches!(state, State::Tunnel | State::AwaitsTunnel(_) | State::HasAwaitedTunnel)
+    };
+    STATE.try_with(|state| is_tunnel(&state.borrow())).unwrap_or(false)
 }
 
-/// Lets one connection wait for the tunnel that has refused its datagrams, or for the UDP socket.
+/// The queue of the connections that wait for one UDP socket, in arrival order.
+pub(super) type Turns = Arc<Mutex<()>>;
+
+/// Lets one connection wait until it may send.
+#[derive(Debug)]
 pub(super) struct Poller {
-    udp: Option<Pin<Box<dyn UdpPoller>>>,
-    waiting: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    /// `None` for a socket that has only a tunnel.
+    udp: Option<(Pin<Box<dyn UdpPoller>>, Turns)>,
 }
 
 impl Poller {
-    pub(super) fn boxed(udp: Option<Pin<Box<dyn UdpPoller>>>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { udp, waiting: None })
+    pub(super) fn with_udp(udp: Pin<Box<dyn UdpPoller>>, turns: Turns) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller { udp: Some((udp, turns)) })
+    }
+
+    pub(super) fn without_udp() -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller { udp: None })
+    }
+
+    fn poll(&mut self, state: &mut State, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            *state = match (&mut *state, &mut self.udp) {
+                (State::AwaitsTunnel(space), _) => {
+                    ready!(space.as_mut().poll(context));
+                    State::HasAwaitedTunnel
+                }
+                (State::Tunnel | State::HasAwaitedTunnel, _) | (_, None) => {
+                    return Poll::Ready(Ok(()));
+                }
+                (State::Udp, Some((udp, turns))) => {
+                    let is_anyone_waiting = turns.try_lock().is_err();
+                    if !is_anyone_waiting && udp.as_mut().poll_writable(context)?.is_ready() {
+                        return Poll::Ready(Ok(()));
+                    }
+                    State::AwaitsTurn(Box::pin(Arc::clone(turns).lock_owned()))
+                }
+                (State::AwaitsTurn(turn), _) => {
+                    State::HasTurn { _turn: ready!(turn.as_mut().poll(context)) }
+                }
+                (State::HasTurn { .. }, Some((udp, _))) => {
+                    return udp.as_mut().poll_writable(context);
+                }
+            };
+        }
     }
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Ok(Some(tunnel)) = PATH.try_with(|path| path.borrow_mut().take_refusal()) {
-            self.waiting = Some(Box::pin(async move {
-                let _ = timeout(WAIT_MAX, tunnel.wait_for_space()).await;
-            }));
-        }
-        if let Some(waiting) = &mut self.waiting {
-            ready!(waiting.as_mut().poll(context));
-            self.waiting = None;
-        }
-        match &mut self.udp {
-            Some(udp) => udp.as_mut().poll_writable(context),
-            None => Poll::Ready(Ok(())),
-        }
+        let polled = STATE.try_with(|state| self.poll(&mut state.borrow_mut(), context));
+        polled.unwrap_or(Poll::Ready(Ok(())))
     }
 }
 
-impl Path {
-    fn take_refusal(&mut self) -> Option<Arc<Tunnel>> {
-        let Path::Refused(tunnel) = self else { return None };
-        let tunnel = Arc::clone(tunnel);
-        *self = Path::Waited;
-        Some(tunnel)
-    }
-}
-
-impl fmt::Debug for Poller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Poller").finish_non_exhaustive()
-    }
-}
-
-/// A runtime whose tasks can wait for a tunnel.
+/// A runtime whose tasks have a [`State`].
 #[derive(Debug)]
 pub(super) struct WithBackpressure<R>(pub(super) R);
 
@@ -117,7 +152,7 @@ impl<R: Runtime> Runtime for WithBackpressure<R> {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn(Box::pin(PATH.scope(RefCell::new(Path::Udp), future)));
+        self.0.spawn(Box::pin(STATE.scope(RefCell::new(State::Udp), future)));
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -131,4 +166,4 @@ impl<R: Runtime> Runtime for WithBackpressure<R> {
 
 /// The longest wait for one datagram. The tunnel may be dead, and the connection may have moved to
 /// another path, on which it can send only after this datagram.
-const WAIT_MAX: Duration = Duration::from_millis(200);
+const TUNNEL_WAIT_MAX: Duration = Duration::from_millis(200);

@@ -289,11 +289,11 @@ struct StreamSocket {
 
 impl AsyncUdpSocket for StreamSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Poller::boxed(None)
+        Poller::without_udp()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        backpressure::send(&self.tunnel, transmit)
+        backpressure::send_to_tunnel(&self.tunnel, transmit)
     }
 
     fn poll_recv(

@@ -31,7 +31,7 @@ use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 pub(crate) use self::listener::{Authenticated, TcpPort, address_group, is_tcp};
 pub(crate) use self::monitor::PathMonitor;
 pub(crate) use self::routes::Routes;
-use super::backpressure::{self, Poller};
+use super::backpressure::{self, Poller, Turns};
 use super::network::Network;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;
@@ -43,6 +43,7 @@ static SOCKETS: Mutex<Vec<(SocketAddr, Weak<FallbackSocket>)>> = Mutex::new(Vec:
 /// A UDP socket together with its TCP connections.
 pub(super) struct FallbackSocket {
     udp: Arc<dyn AsyncUdpSocket>,
+    turns: Turns,
     received: Mutex<ReceiveQueue>,
     routes: Arc<Routes>,
     #[cfg(feature = "server")]
@@ -63,6 +64,7 @@ impl FallbackSocket {
             routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), network, sender, is_server)),
             received: Mutex::new(received),
             udp,
+            turns: Turns::default(),
         });
         let mut sockets = SOCKETS.lock();
         sockets.retain(|(_, socket)| socket.strong_count() > 0);
@@ -102,14 +104,14 @@ pub(crate) fn uses_tcp(endpoint: &Endpoint, connection: &quinn::Connection) -> b
 
 impl AsyncUdpSocket for FallbackSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Poller::boxed(Some(Arc::clone(&self.udp).create_io_poller()))
+        Poller::with_udp(Arc::clone(&self.udp).create_io_poller(), Arc::clone(&self.turns))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         #[cfg(feature = "server")]
         if is_tcp(transmit.destination) {
             // The datagrams of a closed TCP connection are lost.
-            let send = |tunnel| backpressure::send(&tunnel, transmit);
+            let send = |tunnel| backpressure::send_to_tunnel(&tunnel, transmit);
             return self.port.tunnel(transmit.destination).map_or(Ok(()), send);
         }
         // A peer's address is the same for dialed and accepted connections, but only the accepted
@@ -117,13 +119,11 @@ impl AsyncUdpSocket for FallbackSocket {
         if transmit.src_ip.is_none()
             && let Some(tunnel) = self.routes.tunnel(transmit.destination)
         {
-            return backpressure::send(&tunnel, transmit);
+            return backpressure::send_to_tunnel(&tunnel, transmit);
         }
-        backpressure::on_udp_send();
-        match wire::pad_probe_response(transmit.contents) {
-            Some(padded) => self.udp.try_send(&Transmit { contents: &padded, ..transmit.clone() }),
-            None => self.udp.try_send(transmit),
-        }
+        let padded = wire::pad_probe_response(transmit.contents);
+        let contents = padded.as_deref().unwrap_or(transmit.contents);
+        backpressure::send_to_udp(&*self.udp, &Transmit { contents, ..transmit.clone() })
     }
 
     fn poll_recv(

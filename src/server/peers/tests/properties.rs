@@ -18,7 +18,8 @@ const TUNNEL_BYTES: u64 = 64 << 10;
 const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
 
 impl Cluster {
-    /// No stream of a follower that has data pauses for longer than `gap_max`.
+    /// A follower's heartbeats pause for at most `gap_max`. Its requests, which take a round trip,
+    /// pause for at most twice as long, and its bulk data advances.
     pub(super) fn check_progress(&self, follower: usize, period: &Period, gap_max: Duration) {
         let (is_forwarder, has_entries) = {
             let load = self.shared.load.lock();
@@ -28,7 +29,8 @@ impl Cluster {
         let kinds = [Message::Heartbeat, Message::Report, Message::KeepAlive, Message::Write];
         for kind in kinds.into_iter().filter(|kind| !is_forwarder || *kind != Message::Write) {
             let gap = self.longest_gap(follower, kind, period);
-            assert!(gap <= gap_max, "member {follower} completed no {kind:?} for {gap:?}");
+            let limit = if kind == Message::Heartbeat { gap_max } else { 2 * gap_max };
+            assert!(gap <= limit, "member {follower} completed no {kind:?} for {gap:?}");
         }
         if is_forwarder || has_entries {
             assert!(self.bulk_rate(follower, period) > 0.0, "member {follower} got no bulk data");

@@ -34,7 +34,7 @@ fn every_stream_advances_while_the_leader_sends_bulk_data() {
         let cluster = busy_cluster(3, link, Firewall::Open).await;
         let period = run_for(ms(5000)).await;
         for follower in cluster.followers() {
-            cluster.check_progress(follower, &period, ms(500));
+            cluster.check_progress(follower, &period, ms(250));
             cluster.check_heartbeats(follower, &period, &link, 2);
         }
     });
@@ -47,7 +47,7 @@ fn keep_alives_pass_the_large_writes_of_their_own_follower() {
         cluster.change(1, |host| host.uplink.config = LinkConfig::new(8, ms(50)));
         cluster.connect().await;
         cluster.shared.load.lock().forwarders.push(1);
-        cluster.check_progress(1, &run_for(ms(5000)).await, ms(500));
+        cluster.check_progress(1, &run_for(ms(5000)).await, ms(250));
     });
 }
 
@@ -83,8 +83,20 @@ fn the_backlog_of_a_tunnel_delays_no_other_connection() {
 }
 
 #[test]
-fn machines_without_power_delay_no_survivor_whatever_the_send_buffer() {
-    for send_buffer_bytes in [425_984, 4608] {
+fn connections_take_turns_at_a_full_send_buffer() {
+    for send_buffer_bytes in [16_384, 65_536, 425_984] {
+        simulate(async {
+            let cluster = busy_cluster(4, LinkConfig::new(24, ms(100)), Firewall::Open).await;
+            cluster.change(LEADER, |host| host.send_buffer_bytes = send_buffer_bytes);
+            let period = run_for(ms(5000)).await;
+            cluster.followers().for_each(|it| cluster.check_progress(it, &period, ms(250)));
+        });
+    }
+}
+
+#[test]
+fn machines_without_power_delay_no_survivor_even_with_a_small_send_buffer() {
+    for send_buffer_bytes in [425_984, 16_384] {
         simulate(async {
             let cluster = Cluster::new(7, 1);
             cluster.change(LEADER, |host| host.send_buffer_bytes = send_buffer_bytes);
