@@ -31,6 +31,8 @@ const LOSS_DIVISOR: u64 = 50;
 const LOSS_BURST_PACKETS: u64 = 16;
 /// Lost packets and delayed acknowledgments occupy about 1/`OVERHEAD_DIVISOR` of the window.
 const OVERHEAD_DIVISOR: u64 = 16;
+/// On a lossy path without a queue, the window exceeds the measured need by 1/`GROWTH_DIVISOR`.
+const GROWTH_DIVISOR: u64 = 8;
 
 /// The congestion controller factory for peer connections.
 #[derive(Debug)]
@@ -57,7 +59,7 @@ struct PeerCubic {
     mtu: u64,
     /// The bytes whose loss would still be light. Acknowledgments replenish it.
     loss_allowance: u64,
-    /// The part of the window that caused no queue at the last loss, if that loss was light.
+    /// The window that the path carried without a queue at the last loss, if that loss was light.
     queueless_window: u64,
 }
 
@@ -99,10 +101,12 @@ impl Controller for PeerCubic {
         let is_light = (1..=self.loss_allowance).contains(&lost_bytes);
         if is_light {
             self.loss_allowance -= lost_bytes;
+            let bdp = self.path.bdp_bytes();
             if !self.path.has_queue() {
+                // Cubic would take many seconds to undo a reduction for a passing delay.
+                self.queueless_window = self.queueless_window.max(bdp + bdp / GROWTH_DIVISOR);
                 return;
             }
-            let bdp = self.path.bdp_bytes();
             self.queueless_window = self.window().min(bdp + bdp / OVERHEAD_DIVISOR);
         } else {
             self.queueless_window = 0;

@@ -98,13 +98,18 @@ impl PathEstimate {
         }
     }
 
+    /// Whether a packet has waited for longer than its own burst and the two hosts explain.
     fn is_delayed(&self, rtt: Duration) -> bool {
-        rtt > self.base_rtt + self.base_rtt / QUEUE_DIVISOR
+        let share = BURST_BYTES / self.bdp_bytes().max(1) as f64;
+        rtt > self.base_rtt.mul_f64(1.0 + share.clamp(DELAY_SHARE_MIN, DELAY_SHARE_MAX))
     }
 }
 
-/// A delay of more than 1/`QUEUE_DIVISOR` of the base RTT indicates a queue.
-const QUEUE_DIVISOR: u32 = 32;
+/// Packets are sent and acknowledged in bursts, which queue briefly even on an idle link.
+const BURST_BYTES: f64 = 32.0 * 1024.0;
+/// The range of the delay that indicates a queue, as a share of the base RTT.
+const DELAY_SHARE_MIN: f64 = 1.0 / 32.0;
+const DELAY_SHARE_MAX: f64 = 1.0 / 8.0;
 /// How long the base RTT is valid without confirmation. Draining leaves the path idle for one round
 /// trip, so it costs at most 1/`LIFETIME_ROUND_TRIPS` of the throughput.
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
