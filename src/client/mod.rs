@@ -63,10 +63,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
 use self::connections::dial_error::Target;
-use self::connections::history::Binding;
 use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
+use self::connections::timeline::Binding;
 use self::coordination::lock::LOCK_TTL;
 use self::directory::client_file;
 use self::requests::session::Session;
@@ -225,13 +225,13 @@ impl Client {
         self.timeout
     }
 
-    /// Returns a client that stays in the history of its first response, unless this client is
-    /// bound already. Its requests fail with [`Error::ClusterReplaced`] once that history ends.
+    /// Returns a client that stays in the timeline of its first response, unless this client is
+    /// bound already. Its requests fail with [`Error::ClusterReplaced`] once that timeline ends.
     fn bound(&self) -> Client {
         Client { binding: Some(self.binding.clone().unwrap_or_default()), ..self.clone() }
     }
 
-    /// Returns a client that follows the cluster into another history.
+    /// Returns a client that follows the cluster into another timeline.
     fn unbound(&self) -> Client {
         Client { binding: None, ..self.clone() }
     }

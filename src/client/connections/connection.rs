@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::dial_error::DialError;
-use super::history::History;
+use super::timeline::Timeline;
 use crate::lock::Mutex;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::proto::frame::{Frame, FrameKind, encode_frame, encode_header};
@@ -56,8 +56,8 @@ pub(in crate::client) struct Link {
     pub(in crate::client) node_name: String,
     /// The node's reply to our `Hello`.
     pub(in crate::client) hello: HelloReply,
-    /// The node's history, once the node has identified its cluster.
-    pub(super) history: OnceLock<History>,
+    /// The node's timeline, once the node has identified its cluster.
+    pub(super) timeline: OnceLock<Timeline>,
     connection: quinn::Connection,
     writer: FrameWriter,
     is_open: AtomicBool,
@@ -134,7 +134,7 @@ impl Link {
             address,
             node_name,
             hello,
-            history: OnceLock::new(),
+            timeline: OnceLock::new(),
             connection,
             writer,
             is_open: AtomicBool::new(true),

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - A retried write keeps its session and sequence number, so the cluster applies it once.
-//! - A request with a [`Binding`] is sent only to nodes with that history.
+//! - A request with a [`Binding`] is sent only to nodes with that timeline.
 //! - [`Attempts`] always reflects whether any attempt has an unknown outcome.
 //! - While there is no leader, only one request at a time searches for it and the rest wait, so
 //!   that thousands of waiting tasks do not disturb the election.
@@ -19,10 +19,10 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::{ConnectionLost, Link, Purpose};
 use super::dial_error::Target;
-use super::history::{Binding, History};
 use super::relay;
 use super::response::{Failure, Replies, Response};
 use super::routes::Routes;
+use super::timeline::{Binding, Timeline};
 use crate::client::Error;
 use crate::client::data::error::refusal_text;
 use crate::proto::client::{Consistency, Denial, Get, Query, Refusal};
@@ -74,13 +74,13 @@ pub(in crate::client) struct Request<'a> {
     pub(in crate::client) bytes: usize,
     /// Encodes the request body. Called per attempt, as the lowest pending sequence number changes.
     pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
-    /// The histories of the earlier responses that the request depends on: those to its client, and
+    /// The timelines of the earlier responses that the request depends on: those to its client, and
     /// the one that opened its session.
     pub(in crate::client) bindings: [Option<&'a Binding>; 2],
 }
 
 impl Request<'_> {
-    /// Whether the request may be sent on this connection, and if so, the history to bind to.
+    /// Whether the request may be sent on this connection, and if so, the timeline to bind to.
     ///
     /// # Errors
     /// As [`Binding::admits`].
@@ -88,26 +88,28 @@ impl Request<'_> {
         if self.bindings.iter().all(Option::is_none) {
             return Ok(Admission::Granted(None));
         }
-        let Some(history) = routes.history_of(link).await else { return Ok(Admission::Elsewhere) };
+        let Some(timeline) = routes.timeline_of(link).await else {
+            return Ok(Admission::Elsewhere);
+        };
         for binding in self.bindings.iter().flatten() {
-            if !binding.admits(history)? {
+            if !binding.admits(timeline)? {
                 return Ok(Admission::Elsewhere);
             }
         }
-        Ok(Admission::Granted(Some(history)))
+        Ok(Admission::Granted(Some(timeline)))
     }
 
-    fn bind(&self, history: Option<History>) {
-        let Some(history) = history else { return };
+    fn bind(&self, timeline: Option<Timeline>) {
+        let Some(timeline) = timeline else { return };
         for binding in self.bindings.iter().flatten() {
-            binding.bind(history);
+            binding.bind(timeline);
         }
     }
 }
 
 enum Admission {
-    Granted(Option<History>),
-    /// Another connection may have the right history.
+    Granted(Option<Timeline>),
+    /// Another connection may have the right timeline.
     Elsewhere,
 }
 
@@ -155,7 +157,7 @@ pub(in crate::client) async fn send_with_retry(
             }
         };
 
-        let Admission::Granted(history) = request.admission(routes, &link).await? else {
+        let Admission::Granted(timeline) = request.admission(routes, &link).await? else {
             attempts.last = Some(format!("{}: it has not joined the cluster", link.address));
             routes.forget_leader(link.node_id());
             routes.rotate();
@@ -169,7 +171,7 @@ pub(in crate::client) async fn send_with_retry(
             Ok(response) => {
                 let Response::Refused(refusal) = &response.first else {
                     attempts.in_flight = false;
-                    request.bind(history);
+                    request.bind(timeline);
                     // Any node serves these requests, so a response does not identify the leader.
                     let needs_leader = request.to == Target::Leader
                         && !matches!(request.kind, FrameKind::Watch | FrameKind::Manage)
@@ -180,7 +182,7 @@ pub(in crate::client) async fn send_with_retry(
                     return Ok(response);
                 };
                 let retry = on_refusal(routes, request.to, &link, refusal, attempts).await;
-                retry.inspect_err(|_| request.bind(history))?;
+                retry.inspect_err(|_| request.bind(timeline))?;
             }
             Err(Failure::Lost(lost)) => {
                 on_lost(routes, request.to, &link, &lost, attempts).await;
@@ -220,7 +222,7 @@ async fn send_through(
     request: &Request<'_>,
     attempts: &mut Attempts,
 ) -> Result<Option<NodeResponse>, Error> {
-    let Admission::Granted(history) = request.admission(routes, follower).await? else {
+    let Admission::Granted(timeline) = request.admission(routes, follower).await? else {
         return Ok(None);
     };
 
@@ -232,11 +234,11 @@ async fn send_through(
     attempts.in_flight = false;
 
     let Response::Refused(refusal) = &response.first else {
-        request.bind(history);
+        request.bind(timeline);
         return Ok(Some(response));
     };
     let retry = on_refusal(routes, request.to, follower, refusal, attempts).await;
-    retry.inspect_err(|_| request.bind(history))?;
+    retry.inspect_err(|_| request.bind(timeline))?;
     Ok(None)
 }
 

@@ -26,7 +26,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::connection::{Link, TaskGuard};
 use super::dial_error::{Cause, DialError, ForeignCluster, Target};
-use super::history::History;
+use super::timeline::Timeline;
 use super::transport::{self, Transport};
 use crate::lock::Mutex;
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
@@ -597,7 +597,7 @@ struct State {
     /// The fingerprint of the cluster, as reported by its nodes.
     fingerprint: ClusterFingerprint,
     /// Changes together with the cluster.
-    history: History,
+    timeline: Timeline,
     next: usize,
     closed: bool,
 }
@@ -658,7 +658,7 @@ impl State {
             (self.fingerprint, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
             self.slots.clear();
-            self.history = self.history.next(hello.applied_index >= SUCCESSOR_INDEX_MIN);
+            self.timeline = self.timeline.next(hello.applied_index >= SUCCESSOR_INDEX_MIN);
         }
         if fingerprint.bootstrap != 0 {
             self.fingerprint.bootstrap = fingerprint.bootstrap;
@@ -674,17 +674,17 @@ impl State {
         Ok(foreign_links)
     }
 
-    /// Returns the history of a node whose `hello` has just been learned, if that is known.
+    /// Returns the timeline of a node whose `hello` has just been learned, if that is known.
     ///
     /// A node without a fingerprint may be about to bootstrap another cluster, so it is asked again
     /// for the next request.
-    fn identify(&self, link: &Link, hello: &HelloReply) -> Option<History> {
+    fn identify(&self, link: &Link, hello: &HelloReply) -> Option<Timeline> {
         if hello.tail.0.bootstrap != 0 {
-            return Some(*link.history.get_or_init(|| self.history));
+            return Some(*link.timeline.get_or_init(|| self.timeline));
         }
         // The earliest versions have no fingerprint, but a new node has not applied this much.
         let is_current = (self.applied_index..SUCCESSOR_INDEX_MIN).contains(&hello.applied_index);
-        (self.fingerprint.bootstrap == 0 || is_current).then_some(self.history)
+        (self.fingerprint.bootstrap == 0 || is_current).then_some(self.timeline)
     }
 
     /// Whether to switch to the other cluster whose node at `address` sent `hello`.

@@ -27,7 +27,7 @@ use crate::task::Boxed;
 /// One client's entry in a wait queue.
 #[derive(Debug)]
 pub(in crate::client) struct QueueEntry {
-    /// It is bound to the history in which the entry was created.
+    /// It is bound to the timeline in which the entry was created.
     pub(in crate::client) client: Client,
     /// A dedicated lease, so that dropping the entry removes it from the queue.
     pub(in crate::client) lease: Lease,
@@ -177,7 +177,7 @@ pub(in crate::client) fn as_lost(error: Error) -> Error {
 pub(in crate::client) struct Head {
     pub(in crate::client) holder: Option<Row>,
     revision: Revision,
-    /// It is bound to the history of `revision`.
+    /// It is bound to the timeline of `revision`.
     client: Client,
 }
 

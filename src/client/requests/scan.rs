@@ -235,7 +235,7 @@ pub(in crate::client) fn broken(reason: &str) -> Error {
 /// The state of a resumable scan.
 #[derive(Debug)]
 struct Source {
-    /// It is bound to the history of `revision`.
+    /// It is bound to the timeline of `revision`.
     client: Client,
     /// The most recent request, whose range is narrowed each time the scan resumes.
     request: ScanRequest,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use crate::client::connections::history::Binding;
+use crate::client::connections::timeline::Binding;
 use crate::lock::Mutex;
 use crate::proto::command::SessionId;
 use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
@@ -22,7 +22,7 @@ use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
 pub(in crate::client) struct Session {
     /// The session ID, assigned by the cluster.
     pub(in crate::client) id: SessionId,
-    /// The history in which the ID is this session's. In another, it may be any client's.
+    /// The timeline in which the ID is this session's. In another, it may be any client's.
     pub(in crate::client) binding: Binding,
     window: Mutex<Window>,
     advanced: Notify,

@@ -18,9 +18,9 @@ use tracing::{Instrument, debug_span};
 
 use super::session::{Seq, Session};
 use crate::client::connections::dial_error::Target;
-use crate::client::connections::history::Binding;
 use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request, random_u64};
+use crate::client::connections::timeline::Binding;
 use crate::client::data::rows::{Row, Value};
 use crate::client::data::steps::{
     Action, Put, StepResult, Transacted, Txn, attached, dedicated_lease,

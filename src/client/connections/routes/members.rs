@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use super::{DIAL_ROUND_TRIPS, FOREIGN_CLUSTER, Routes};
 use crate::client::connections::connection::{Link, Purpose};
 use crate::client::connections::dial_error::Target;
-use crate::client::connections::history::History;
 use crate::client::connections::response::Response;
+use crate::client::connections::timeline::Timeline;
 use crate::proto::client::HelloReply;
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
@@ -54,11 +54,11 @@ async fn refresh_periodically(routes: &Weak<Routes>, is_outdated: &Notify) {
 }
 
 impl Routes {
-    /// The history of a connection's node; `None` if the node has not identified its cluster, or
+    /// The timeline of a connection's node; `None` if the node has not identified its cluster, or
     /// the connection has to be replaced.
-    pub(in crate::client) async fn history_of(&self, link: &Link) -> Option<History> {
-        if let Some(history) = link.history.get() {
-            return Some(*history);
+    pub(in crate::client) async fn timeline_of(&self, link: &Link) -> Option<Timeline> {
+        if let Some(timeline) = link.timeline.get() {
+            return Some(*timeline);
         }
         let hello = Box::pin(request_hello(link)).await?;
 
@@ -68,10 +68,10 @@ impl Routes {
             return None;
         };
         // A switch to this node's cluster discards all connections, including this one.
-        let history = if foreign_links.is_empty() { state.identify(link, &hello) } else { None };
+        let timeline = if foreign_links.is_empty() { state.identify(link, &hello) } else { None };
         drop(state);
         self.close_foreign(foreign_links);
-        history
+        timeline
     }
 
     /// Requests the member list from all connected nodes, because any one of them may lag. Returns

@@ -23,7 +23,7 @@ use crate::task::Boxed;
 /// The connection of a watch to the cluster.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Its client is bound to the history of the watch's position.
+    /// Its client is bound to the timeline of the watch's position.
     watch: Watch,
     /// The reply stream of the subscription.
     replies: Option<Replies>,

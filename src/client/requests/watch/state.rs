@@ -8,7 +8,7 @@
 //! - A copy built from the changes equals the watched keys at [`Backlog::revision`], unless the
 //!   watch has returned an error. A watch that fills gaps restores this after `Compacted`, or
 //!   fails.
-//! - The position belongs to one history. It is never used to resume in another.
+//! - The position belongs to one timeline. It is never used to resume in another.
 //! - Every node sends the changes of a revision in the same order, so a watch that resumes inside a
 //!   revision skips the duplicates by count.
 
@@ -67,7 +67,7 @@ pub(super) enum Event {
     Compacted {
         oldest: Revision,
     },
-    /// The nodes have another history now. The driver sends later requests to that history.
+    /// The nodes have another timeline now. The driver sends later requests to that timeline.
     Replaced {
         was_restored: bool,
     },
@@ -125,7 +125,7 @@ enum Cause {
     Compaction,
     /// A restore, which may have returned keys to values from before the gap.
     Restore,
-    /// Another history, whose revisions are unrelated to the position.
+    /// Another timeline, whose revisions are unrelated to the position.
     Replacement,
 }
 
@@ -334,7 +334,7 @@ impl WatchState {
         if at < gap.at_least {
             return Phase::Filling(gap);
         }
-        // A salvage and a restore that precedes the watch do not show as another history.
+        // A salvage and a restore that precedes the watch do not show as another timeline.
         if gap.cause == Cause::Compaction && rows.iter().any(|row| row.revision < self.next()) {
             return Phase::FindingRestore { at, rows };
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::state::{Action, Contents, Event};
-use crate::client::connections::history::{Binding, History};
+use crate::client::connections::timeline::{Binding, Timeline};
 use crate::client::data::rows::{Change, Row};
 use crate::client::{ChangeKinds, Error, Keys, LeaseId, Revision, prefix};
 
@@ -40,7 +40,7 @@ pub(super) enum Fault {
     },
 }
 
-/// The store of one history. It remembers compacted writes, so that results can be checked.
+/// The store of one timeline. It remembers compacted writes, so that results can be checked.
 #[derive(Clone, Debug)]
 pub(super) struct Store {
     pub(super) writes: Vec<Write>,
@@ -83,9 +83,9 @@ impl Store {
 pub(super) struct Cluster {
     pub(super) store: Store,
     keys: Keys,
-    history: History,
+    timeline: Timeline,
     binding: Binding,
-    /// The number of writes to all histories, which determines the next one.
+    /// The number of writes to all timelines, which determines the next one.
     writes: u64,
     /// The revision of the watch's node if it lags, and the number of requests for which it does.
     lag: Option<(Revision, u32)>,
@@ -106,7 +106,7 @@ impl Cluster {
         let mut cluster = Cluster {
             store: Store::new(),
             keys,
-            history: History::default(),
+            timeline: Timeline::default(),
             binding: Binding::default(),
             writes: seed,
             lag: None,
@@ -117,9 +117,9 @@ impl Cluster {
         cluster
     }
 
-    /// Binds the watch to the current history, as a caller does that has read from it.
+    /// Binds the watch to the current timeline, as a caller does that has read from it.
     pub(super) fn bind(&self) {
-        self.binding.bind(self.history);
+        self.binding.bind(self.timeline);
     }
 
     /// Creates revisions that each put or delete one to four keys.
@@ -169,8 +169,8 @@ impl Cluster {
         }
 
         match fault {
-            Fault::Restore | Fault::RestoreWithoutSkip => self.history = self.history.next(true),
-            Fault::Rebuild { .. } => self.history = self.history.next(false),
+            Fault::Restore | Fault::RestoreWithoutSkip => self.timeline = self.timeline.next(true),
+            Fault::Rebuild { .. } => self.timeline = self.timeline.next(false),
             _ => {}
         }
     }
@@ -190,7 +190,7 @@ impl Cluster {
             return self.send_changes(node);
         }
 
-        if let Err(Error::ClusterReplaced { was_restored }) = self.binding.admits(self.history) {
+        if let Err(Error::ClusterReplaced { was_restored }) = self.binding.admits(self.timeline) {
             self.binding = Binding::default();
             return Event::Replaced { was_restored };
         }
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     fn read(&mut self, at: Option<Revision>, contents: Contents, node: Revision) -> Event {
-        // A node starts with the state from which its history was restored.
+        // A node starts with the state from which its timeline was restored.
         let node = node.max(self.store.last_restore.unwrap_or(1));
         let oldest = self.store.oldest.min(node);
         let at = at.unwrap_or(node);
