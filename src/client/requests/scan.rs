@@ -127,16 +127,25 @@ impl Client {
     /// Starts a scan in key order.
     fn start_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
         Box::pin(async move {
-            let mut source = Source::start(self.bound(), request).await?;
-            let rows = std::mem::take(&mut source.rows);
-            let end = source.end;
-            Ok(ScanStream {
-                rows,
-                end,
-                reading: Source::reading(source),
-                was_canceled: false,
-                is_terminated: false,
-            })
+            let mut source = Source::new(self.bound(), request);
+            let outcome = source.send().await?;
+            source.into_stream(outcome).await
+        })
+    }
+
+    /// Starts a scan at the revision of an earlier one of this bound client. That scan has proved
+    /// the revision committed, so no node has to contact a quorum again.
+    pub(super) fn continue_scan(
+        &self,
+        request: ScanRequest,
+        revision: u64,
+    ) -> Boxed<'_, Result<ScanStream, Error>> {
+        Box::pin(async move {
+            let mut source = Source::new(self.clone(), request);
+            source.request.revision = Some(revision);
+            source.request.consistency = Consistency::Local;
+            let outcome = source.send_again().await?;
+            source.into_stream(outcome).await
         })
     }
 }
@@ -147,6 +156,8 @@ pub struct ScanStream {
     /// Rows that have been received but not yet returned to the caller.
     rows: VecDeque<Row>,
     end: Option<ScanEnd>,
+    /// The revision of the scan, if the first reply has reported it.
+    revision: Option<u64>,
     reading: PendingRead<Source, ()>,
     /// Set while a read is pending. If it is set when a call starts, the last call was canceled.
     was_canceled: bool,
@@ -185,6 +196,14 @@ impl ScanStream {
     /// The summary of the scan, available once [`ScanStream::next`] has returned `None`.
     pub fn end(&self) -> Option<ScanEnd> {
         self.end
+    }
+
+    /// Cancels the scan, and returns its revision.
+    pub(super) async fn into_revision(mut self) -> Result<u64, Error> {
+        match self.revision {
+            Some(revision) => Ok(revision),
+            None => Ok(self.finish().await?.revision),
+        }
     }
 
     fn poll_row(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Row>, Error>> {
@@ -237,6 +256,7 @@ pub(in crate::client) fn broken(reason: &str) -> Error {
 struct Source {
     /// It is bound to the timeline of `revision`.
     client: Client,
+    to: Target,
     /// The most recent request, whose range is narrowed each time the scan resumes.
     request: ScanRequest,
     /// The row limit of the whole scan.
@@ -265,10 +285,10 @@ enum Interruption {
 }
 
 impl Source {
-    /// Starts the scan and waits for its first reply.
-    async fn start(client: Client, request: ScanRequest) -> Result<Source, Error> {
-        let mut source = Source {
+    fn new(client: Client, request: ScanRequest) -> Source {
+        Source {
             client,
+            to: request.destination(),
             limit: request.limit,
             request,
             replies: None,
@@ -278,10 +298,20 @@ impl Source {
             received: 0,
             empty_resumes: 0,
             end: None,
-        };
-        let outcome = source.send().await?;
-        source.resume(outcome).await?;
-        Ok(source)
+        }
+    }
+
+    /// Returns the scan's stream, given the outcome of its first reply.
+    async fn into_stream(mut self, outcome: Result<(), Interruption>) -> Result<ScanStream, Error> {
+        self.resume(outcome).await?;
+        Ok(ScanStream {
+            rows: std::mem::take(&mut self.rows),
+            end: self.end,
+            revision: self.revision,
+            reading: Source::reading(self),
+            was_canceled: false,
+            is_terminated: false,
+        })
     }
 
     /// Wraps the next [`Source::read`] in a cancel-safe future.
@@ -300,9 +330,7 @@ impl Source {
 
     /// Sends the scan request and handles the first reply.
     async fn send(&mut self) -> Result<Result<(), Interruption>, Error> {
-        let request = &self.request;
-        let response =
-            self.client.send(FrameKind::Scan, request.destination(), &request.wire()).await?;
+        let response = self.client.send(FrameKind::Scan, self.to, &self.request.wire()).await?;
         self.replies = response.rest;
         Ok(self.on_response(response.first))
     }

@@ -21,13 +21,16 @@
 //! with [`Watch::fill_gaps`], the net effect of the missed changes. A watch never resumes in a
 //! cluster whose revisions mean something else: it fills that gap too, or fails.
 //!
-//! `state` makes the decisions, with the help of `known_keys`, and `source` performs its requests.
-//! `backlog` holds the changes until the caller takes them.
+//! `state` makes the decisions, with the help of `known_keys`. `source` performs its requests, whose
+//! results are a `listing` or a `subscription`. `backlog` holds the changes until the caller takes
+//! them.
 
 mod backlog;
 mod known_keys;
+mod listing;
 mod source;
 mod state;
+mod subscription;
 #[cfg(test)]
 mod tests;
 
@@ -134,8 +137,9 @@ impl Watch {
     /// - all other values too, if the gap contains a restore, which may have reverted them; these
     ///   changes have the oldest retained revision, and their rows an earlier one
     ///
-    /// The watch then continues with the changes after the oldest retained revision. If the cluster
-    /// is replaced by another one, the watch reports all its values in the same way.
+    /// The watch then continues with the changes after the oldest retained revision. If that
+    /// revision is compacted too, the gap extends to the current one. If the cluster is replaced by
+    /// another one, the watch reports all its values in the same way.
     ///
     /// To find the deletes, a watch on a range reads its keys when it starts, and keeps up to
     /// 128 MiB of keys in memory. If there are more, or the revision before [`Watch::since`] is not
@@ -222,6 +226,13 @@ impl WatchStream {
     /// As [`WatchStream::next`].
     pub async fn next_revision(&mut self) -> Result<Vec<Change>, Error> {
         poll_fn(|context| self.poll_taking(context, Backlog::take_revision)).await
+    }
+
+    /// Waits for all changes that lead to the next state in which the watched keys have been: a
+    /// revision of any size, the current values, or the net effect of a gap.
+    #[cfg(feature = "server")]
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
+        poll_fn(|context| self.poll_taking(context, Backlog::take_batch)).await
     }
 
     /// Waits until changes are available or a progress notification has advanced

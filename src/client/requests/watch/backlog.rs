@@ -79,9 +79,18 @@ impl Backlog {
             _ => None,
         });
         let count = changes.clone().count();
-        if count == self.items.len() && changes.map(bytes).sum::<usize>() < REVISION_BYTES_MAX {
+        if count == self.items.len()
+            && changes.map(change_bytes).sum::<usize>() < REVISION_BYTES_MAX
+        {
             return None;
         }
+        (0..count).map(|_| self.take_change()).collect()
+    }
+
+    /// Takes the changes up to the next complete revision.
+    #[cfg(any(test, feature = "server"))]
+    pub(super) fn take_batch(&mut self) -> Option<Vec<Change>> {
+        let count = self.items.iter().position(|item| !matches!(item, Item::Change(_)))?;
         (0..count).map(|_| self.take_change()).collect()
     }
 
@@ -94,7 +103,7 @@ impl Backlog {
 }
 
 /// A lower estimate of the memory that a change uses.
-fn bytes(change: &Change) -> usize {
+pub(super) fn change_bytes(change: &Change) -> usize {
     let rows = [&change.now, &change.before].into_iter().flatten();
     size_of::<Change>() + change.key.len() + rows.map(|row| row.value.len()).sum::<usize>()
 }

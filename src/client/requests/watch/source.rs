@@ -4,20 +4,21 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span, debug_span};
 
 use super::Watch;
-use super::known_keys::{self, TOO_MANY_KEYS};
-use super::state::{Action, Contents, Event, WatchState};
+use super::listing::{Contents, Listing};
+use super::state::{Action, Event, WatchState};
+use super::subscription::Subscription;
 use crate::client::connections::dial_error::Target;
-use crate::client::connections::response::{Failure, Replies, Response};
+use crate::client::connections::response::{Failure, Response};
 use crate::client::connections::retry::Backoff;
-use crate::client::data::rows::Row;
 use crate::client::requests::scan::key_after;
-use crate::client::{ChangeKinds, Consistency, Error, Revision, ScanMode, ScanRequest, unexpected};
+use crate::client::{
+    ChangeKinds, Client, Consistency, Error, Revision, ScanMode, ScanRequest, unexpected,
+};
 use crate::proto::client::{Watch as WireWatch, WatchOption};
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::range::End;
 use crate::proto::revision_clock::may_span_restore;
-use crate::proto::select::Filter;
 use crate::task::Boxed;
 
 /// The connection of a watch to the cluster.
@@ -25,8 +26,7 @@ use crate::task::Boxed;
 pub(super) struct Source {
     /// Its client is bound to the timeline of the watch's position.
     watch: Watch,
-    /// The reply stream of the subscription.
-    replies: Option<Replies>,
+    subscription: Option<Subscription>,
     last_action: Option<Action>,
     /// Whether the last request has failed, so that the next one is delayed.
     has_failed: bool,
@@ -47,7 +47,7 @@ impl Source {
             let mut state = WatchState::new(&watch.settings);
             let mut source = Source {
                 watch: Watch { client: watch.client.bound(), ..watch },
-                replies: None,
+                subscription: None,
                 last_action: None,
                 has_failed: false,
                 backoff: Backoff::default(),
@@ -116,61 +116,21 @@ impl Source {
         }
     }
 
-    async fn read(&self, at: Option<Revision>, contents: Contents) -> Result<Event, Error> {
-        let values = ScanRequest { revision: at, ..self.scan_request() };
-        let keys = ScanRequest { mode: ScanMode::Keys, ..values.clone() };
-        let read = match contents {
-            Contents::Values => self.scan(values, usize::MAX).await,
-            Contents::ValuesSince(since) => self.scan_changed(keys, since).await,
-            Contents::Keys => {
-                self.scan(ScanRequest { limit: TOO_MANY_KEYS, ..keys }, known_keys::BYTES_MAX).await
-            }
-            Contents::Nothing => self.scan(ScanRequest { limit: 0, ..keys }, 0).await,
+    /// Scans the watched keys, and meanwhile buffers the changes of the subscription.
+    async fn read(&mut self, at: Option<Revision>, contents: Contents) -> Result<Event, Error> {
+        let request = ScanRequest { revision: at, ..self.scan_request() };
+        let scanned = scan(&self.watch.client, request, contents);
+        let read = match &mut self.subscription {
+            Some(subscription) => tokio::select! {
+                read = scanned => read,
+                never = subscription.read_ahead() => match never {},
+            },
+            None => scanned.await,
         };
-
-        let has_revision = at.is_some() || matches!(contents, Contents::ValuesSince(_));
         match read {
-            Ok((at, rows)) => Ok(Event::Read { at, rows }),
-            Err(Error::Invalid { .. }) if has_revision => Ok(Event::NodeBehind),
-            Err(error) => Err(error),
+            Err(Error::Invalid { .. }) if at.is_some() => Ok(Event::NodeBehind),
+            read => read,
         }
-    }
-
-    /// Returns the revision of a scan and its rows, up to the first whose key exceeds the limit.
-    async fn scan(
-        &self,
-        request: ScanRequest,
-        key_bytes_max: usize,
-    ) -> Result<(Revision, Vec<Row>), Error> {
-        let mut scan = self.watch.client.scan(request).await?;
-        let mut rows = Vec::new();
-        let mut key_bytes = 0;
-        while key_bytes <= key_bytes_max
-            && let Some(row) = scan.next().await?
-        {
-            key_bytes += row.key.len();
-            rows.push(row);
-        }
-        Ok((scan.finish().await?.revision, rows))
-    }
-
-    /// Scans `keys`, and adds the values that were written at or after `since`.
-    async fn scan_changed(
-        &self,
-        keys: ScanRequest,
-        since: Revision,
-    ) -> Result<(Revision, Vec<Row>), Error> {
-        let (at, mut rows) = self.scan(keys, usize::MAX).await?;
-        let filter = Filter { revision: (since, Revision::MAX), ..Filter::ANY };
-        let request = ScanRequest { revision: Some(at), filter, ..self.scan_request() };
-        let (_, changed) = self.scan(request, usize::MAX).await?;
-
-        for row in changed {
-            if let Ok(index) = rows.binary_search_by(|listed| listed.key.cmp(&row.key)) {
-                rows[index] = row;
-            }
-        }
-        Ok((at, rows))
     }
 
     /// A scan of the watched keys, addressed to the same node as the watch.
@@ -210,6 +170,7 @@ impl Source {
         since: Option<Revision>,
         kinds: ChangeKinds,
     ) -> Result<Event, Error> {
+        self.subscription = None;
         let Watch { client, settings, previous, to, has_stamps } = &self.watch;
         let wire =
             WireWatch { keys: settings.keys.wire(), from: since, previous: *previous, kinds };
@@ -234,17 +195,19 @@ impl Source {
             let what = format!("the watch skips revisions {since} to {}", from - 1);
             return Err(Error::Protocol { node_id, what });
         }
-        self.replies = response.rest;
+        self.subscription = response.rest.map(Subscription::new);
         Ok(Event::Subscribed { from })
     }
 
     /// Waits for the next message. Anything but changes ends the subscription.
     async fn receive(&mut self) -> Result<Event, Error> {
-        let Some(mut replies) = self.replies.take() else { return Ok(Event::Disconnected) };
-        let node_id = replies.node_id;
-        let reason = match replies.next().await {
+        let Some(mut subscription) = self.subscription.take() else {
+            return Ok(Event::Disconnected);
+        };
+        let node_id = subscription.node_id();
+        let reason = match subscription.next().await {
             Ok(Some(Response::Changes { until, has_more, changes })) => {
-                self.replies = Some(replies);
+                self.subscription = Some(subscription);
                 self.backoff = Backoff::default();
                 self.has_warned = false;
                 return Ok(Event::Changes { until, is_fragment: has_more, changes });
@@ -269,4 +232,22 @@ impl Source {
         tracing::debug!("resuming the watch on another node: {reason}");
         Ok(Event::Disconnected)
     }
+}
+
+/// Reads `contents` with a single scan, whose revision the node retains until the last row.
+async fn scan(client: &Client, request: ScanRequest, contents: Contents) -> Result<Event, Error> {
+    let request = match contents {
+        Contents::Values { .. } => request,
+        Contents::Keys => ScanRequest { mode: ScanMode::Keys, ..request },
+        Contents::Nothing => ScanRequest { mode: ScanMode::Keys, limit: 0, ..request },
+    };
+    let mut scan = client.scan(request).await?;
+    let mut listing = Listing::default();
+    while let Some(row) = scan.next().await? {
+        listing.push(row, contents);
+        if contents == Contents::Keys && listing.keys.exceeds_limit() {
+            break;
+        }
+    }
+    Ok(Event::Read { at: scan.into_revision().await?, listing })
 }

@@ -9,13 +9,16 @@
 //!   watch has returned an error. A watch that fills gaps restores this after `Compacted`, or
 //!   fails.
 //! - The position belongs to one timeline. It is never used to resume in another.
+//! - The watch subscribes before it reads its keys, and skips the changes that the read includes.
+//!   The history may be compacted during the read, so a later subscription could fail every time.
 //! - Every node sends the changes of a revision in the same order, so a watch that resumes inside a
 //!   revision skips the duplicates by count.
 
 use super::Settings;
 use super::backlog::Backlog;
-use super::known_keys::KnownKeys;
-use crate::client::data::rows::{Change, Row};
+use super::known_keys::{KnownKeys, PackedKeys};
+use super::listing::{Contents, Listing};
+use crate::client::data::rows::Change;
 use crate::client::{ChangeKinds, Error, Revision};
 use crate::proto::range::End;
 
@@ -32,23 +35,13 @@ pub(super) enum Action {
     Receive,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Contents {
-    Values,
-    /// All keys, but only the values that were written at or after this revision.
-    ValuesSince(Revision),
-    Keys,
-    /// Only check that the revision is readable.
-    Nothing,
-}
-
 /// The result of an [`Action`].
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The rows at a revision, in key order.
+    /// The watched keys at a revision.
     Read {
         at: Revision,
-        rows: Vec<Row>,
+        listing: Listing,
     },
     /// The node has not reached the revision to read.
     NodeBehind,
@@ -81,6 +74,8 @@ pub(super) struct WatchState {
     fills_gaps: bool,
     /// The first revision whose changes have not all been received; `None` until it is known.
     next: Option<Revision>,
+    /// The first revision of the subscription, if there is one.
+    subscribed_from: Option<Revision>,
     /// The number of changes of revision `next` that have been received.
     received: usize,
     /// The number of those changes that the current subscription has yet to repeat.
@@ -98,7 +93,7 @@ enum Phase {
     /// Finding out whether the keys with older values must be reported too.
     FindingRestore {
         at: Revision,
-        rows: Vec<Row>,
+        listing: Listing,
     },
     /// Checking that a restored cluster has compacted the position, and so has not reused it.
     CheckingPosition,
@@ -137,6 +132,7 @@ impl WatchState {
             kinds: settings.kinds,
             fills_gaps: settings.fills_gaps,
             next: settings.since,
+            subscribed_from: None,
             received: 0,
             to_skip: 0,
             known_keys: None,
@@ -146,7 +142,9 @@ impl WatchState {
         if state.needs_keys() {
             if keys.to == End::One {
                 // The key may exist. Reporting a needless delete does not make a copy wrong.
-                state.known_keys = KnownKeys::of([keys.from]);
+                let mut only = PackedKeys::default();
+                only.push(keys.from);
+                state.known_keys = Some(only.into());
             } else if settings.sends_initial || matches!(settings.since, Some(..=2)) {
                 // No cluster has keys at revision 1.
                 state.known_keys = Some(KnownKeys::default());
@@ -177,20 +175,20 @@ impl WatchState {
     /// [`Error::WatchBroken`] if the watch cannot continue.
     pub(super) fn action(&self) -> Result<Action, Error> {
         Ok(match self.phase {
+            Phase::Subscribing => self.subscribe(self.next),
+            Phase::Listing if self.subscribed_from.is_none() => self.subscribe(self.next),
             Phase::Listing => {
                 Action::Read { at: self.next.map(|next| next - 1), contents: Contents::Keys }
             }
-            Phase::Filling(Gap { cause: Cause::Compaction, at, .. }) => {
-                Action::Read { at, contents: Contents::ValuesSince(self.next()) }
+            Phase::Filling(gap) if self.subscribed_from.is_none() => {
+                self.subscribe(gap.at.map(|at| at.saturating_add(1)))
             }
-            Phase::Filling(gap) => Action::Read { at: gap.at, contents: Contents::Values },
+            Phase::Filling(gap) => {
+                let since = if gap.cause == Cause::Compaction { self.next() } else { 0 };
+                Action::Read { at: gap.at, contents: Contents::Values { since } }
+            }
             Phase::FindingRestore { at, .. } => Action::FindRestore { from: self.next(), to: at },
             Phase::CheckingPosition => Action::Read { at: self.next, contents: Contents::Nothing },
-            Phase::Subscribing => {
-                // Puts show which keys exist, even if the caller wants only deletes.
-                let kinds = if self.needs_keys() { ChangeKinds::All } else { self.kinds };
-                Action::Subscribe { from: self.next, kinds }
-            }
             Phase::Receiving => Action::Receive,
             Phase::Broken(reason) => return Err(Error::WatchBroken { reason: reason.to_owned() }),
         })
@@ -199,26 +197,39 @@ impl WatchState {
     /// # Panics
     /// If `event` cannot be the result of the current action.
     pub(super) fn step(&mut self, event: Event) {
+        match event {
+            Event::Subscribed { from } => self.subscribed_from = Some(from),
+            Event::Disconnected | Event::Compacted { .. } | Event::Replaced { .. } => {
+                self.subscribed_from = None;
+            }
+            _ => {}
+        }
+
         let phase = std::mem::replace(&mut self.phase, Phase::Subscribing);
         self.phase = match (phase, event) {
             (phase, Event::Replaced { was_restored }) => self.on_replaced(phase, was_restored),
+            (phase @ (Phase::Listing | Phase::Filling(_)), Event::Subscribed { .. }) => phase,
 
-            (Phase::Listing, Event::Read { at, rows }) => {
-                self.known_keys = KnownKeys::of(rows.iter().map(|row| &row.key[..]));
+            (Phase::Listing, Event::Read { at, .. }) if self.precedes_subscription(at) => {
+                Phase::Listing
+            }
+            (Phase::Listing, Event::Read { at, listing }) => {
+                self.known_keys = KnownKeys::within_limit(listing.keys);
                 self.complete(at);
-                Phase::Subscribing
+                Phase::Receiving
             }
             (Phase::Listing, Event::Compacted { .. }) if self.next.is_none() => Phase::Listing,
-            (Phase::Listing, Event::Compacted { .. } | Event::NodeBehind) => Phase::Subscribing,
+            (Phase::Listing, Event::Compacted { .. }) => Phase::Subscribing,
+            (Phase::Listing, Event::NodeBehind) => Phase::Receiving,
 
-            (Phase::Filling(gap), Event::Read { at, rows }) => self.on_values(gap, at, rows),
+            (Phase::Filling(gap), Event::Read { at, listing }) => self.on_values(gap, at, listing),
             (Phase::Filling(gap), Event::NodeBehind) => Phase::Filling(gap),
             // The current revision cannot be compacted before the read has started.
             (Phase::Filling(gap), Event::Compacted { .. }) => {
                 Phase::Filling(Gap { at: None, ..gap })
             }
-            (Phase::FindingRestore { at, rows }, Event::RestoreFound(false)) => {
-                self.fill(Cause::Compaction, at, rows)
+            (Phase::FindingRestore { at, listing }, Event::RestoreFound(false)) => {
+                self.fill(Cause::Compaction, at, listing)
             }
             (Phase::FindingRestore { at, .. }, Event::RestoreFound(true)) => {
                 Phase::Filling(Gap { cause: Cause::Restore, at: Some(at), at_least: at })
@@ -253,6 +264,17 @@ impl WatchState {
 
             (phase, event) => panic!("a watch in {phase:?} cannot get {event:?}"),
         };
+    }
+
+    fn subscribe(&self, from: Option<Revision>) -> Action {
+        // Puts show which keys exist, even if the caller wants only deletes.
+        let kinds = if self.needs_keys() { ChangeKinds::All } else { self.kinds };
+        Action::Subscribe { from, kinds }
+    }
+
+    /// Whether changes are missing between a read and the subscription, because a node lags.
+    fn precedes_subscription(&self, read_at: Revision) -> bool {
+        self.subscribed_from.is_some_and(|from| read_at < from - 1)
     }
 
     /// Whether the watch must report the deletes in a gap.
@@ -330,37 +352,34 @@ impl WatchState {
         Phase::Filling(Gap { cause: Cause::Replacement, at: None, at_least: 0 })
     }
 
-    fn on_values(&mut self, gap: Gap, at: Revision, rows: Vec<Row>) -> Phase {
-        if at < gap.at_least {
+    fn on_values(&mut self, gap: Gap, at: Revision, listing: Listing) -> Phase {
+        if at < gap.at_least || self.precedes_subscription(at) {
             return Phase::Filling(gap);
         }
         // A salvage and a restore that precedes the watch do not show as another timeline.
-        if gap.cause == Cause::Compaction && rows.iter().any(|row| row.revision < self.next()) {
-            return Phase::FindingRestore { at, rows };
+        if listing.has_older_values {
+            return Phase::FindingRestore { at, listing };
         }
-        self.fill(gap.cause, at, rows)
+        self.fill(gap.cause, at, listing)
     }
 
-    /// Reports the net effect of a gap, given the rows at its last revision.
-    fn fill(&mut self, cause: Cause, at: Revision, rows: Vec<Row>) -> Phase {
+    /// Reports the net effect of a gap, given the listing at its last revision.
+    fn fill(&mut self, cause: Cause, at: Revision, listing: Listing) -> Phase {
         if cause == Cause::Replacement {
             self.backlog.push_gap(at);
         }
 
+        let Listing { keys, rows, .. } = listing;
         let before = self.known_keys.take();
-        let deleted: Vec<_> =
-            before.into_iter().flat_map(|keys| keys.missing_from(&rows)).collect();
+        let deleted = before.map(|before| before.missing_from(&keys)).unwrap_or_default();
         if self.needs_keys() {
-            self.known_keys = KnownKeys::of(rows.iter().map(|row| &row.key[..]));
+            self.known_keys = KnownKeys::within_limit(keys);
         }
 
         let mut changes = Vec::new();
         for row in rows {
-            let revision = match cause {
-                Cause::Compaction if row.revision < self.next() => continue,
-                Cause::Restore if row.revision < self.next() => at,
-                _ => row.revision,
-            };
+            let may_be_reverted = cause == Cause::Restore && row.revision < self.next();
+            let revision = if may_be_reverted { at } else { row.revision };
             let key = row.key.clone();
             changes.push(Change { key, revision, now: Some(row), before: None, stamp: None });
         }
@@ -373,7 +392,7 @@ impl WatchState {
             self.report(change);
         }
         self.complete(at);
-        Phase::Subscribing
+        Phase::Receiving
     }
 }
 

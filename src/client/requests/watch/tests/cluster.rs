@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::super::state::{Action, Contents, Event};
+use super::super::listing::{Contents, Listing};
+use super::super::state::{Action, Event};
 use crate::client::connections::timeline::{Binding, Timeline};
 use crate::client::data::rows::{Change, Row};
 use crate::client::{ChangeKinds, Error, Keys, LeaseId, Revision, prefix};
@@ -90,6 +89,8 @@ pub(super) struct Cluster {
     /// The revision of the watch's node if it lags, and the number of requests for which it does.
     lag: Option<(Revision, u32)>,
     interrupts_read: bool,
+    /// Whether keys are written and the history is compacted while a read is in progress.
+    pub(super) has_slow_reads: bool,
     subscription: Option<Subscription>,
 }
 
@@ -98,6 +99,9 @@ struct Subscription {
     /// The revision to send next, and the number of its changes that have been sent.
     next: Revision,
     sent: usize,
+    /// The oldest revision when the node accepted it. A node sends later changes as they happen,
+    /// so only a fault lets a compaction overtake them.
+    oldest: Revision,
 }
 
 impl Cluster {
@@ -111,6 +115,7 @@ impl Cluster {
             writes: seed,
             lag: None,
             interrupts_read: false,
+            has_slow_reads: false,
             subscription: None,
         };
         cluster.write(6);
@@ -203,7 +208,8 @@ impl Cluster {
             }
             Action::Subscribe { from, kinds } => {
                 let from = from.unwrap_or(self.store.revision + 1);
-                self.subscription = Some(Subscription { kinds, next: from, sent: 0 });
+                let oldest = self.store.oldest;
+                self.subscription = Some(Subscription { kinds, next: from, sent: 0, oldest });
                 Event::Subscribed { from }
             }
             Action::Receive => unreachable!("handled above"),
@@ -223,29 +229,27 @@ impl Cluster {
             return Event::Compacted { oldest };
         }
 
-        let state = self.store.state(&self.keys, at).into_iter();
-        let rows = state.map(|(key, (revision, value))| {
-            let row = row(key, revision, value);
-            match contents {
-                Contents::Values => row,
-                Contents::ValuesSince(since) if revision >= since => row,
-                _ => Row { value: Bytes::new(), ..row },
-            }
-        });
-        Event::Read {
-            at,
-            rows: if contents == Contents::Nothing { Vec::new() } else { rows.collect() },
+        let mut listing = Listing::default();
+        if contents == Contents::Nothing {
+            return Event::Read { at, listing };
         }
+        for (key, (revision, value)) in self.store.state(&self.keys, at) {
+            listing.push(row(key, revision, value), contents);
+        }
+        if self.has_slow_reads {
+            self.write(3);
+            self.store.oldest = self.store.revision - 1;
+        }
+        Event::Read { at, listing }
     }
 
     fn send_changes(&mut self, node: Revision) -> Event {
         let node = node.max(self.store.last_restore.unwrap_or(1));
-        let Some(Subscription { kinds, next, sent }) = self.subscription.take() else {
+        let Some(Subscription { kinds, next, sent, oldest }) = self.subscription.take() else {
             return Event::Disconnected;
         };
-        let oldest = self.store.oldest.min(node);
-        if next < oldest {
-            return Event::Compacted { oldest };
+        if next < oldest.min(node) {
+            return Event::Compacted { oldest: self.store.oldest.min(node) };
         }
 
         let mut unsent = self.store.changes(&self.keys, kinds, next, node).skip(sent);
@@ -257,9 +261,9 @@ impl Cluster {
         self.subscription = Some(if is_fragment {
             let earlier = if until == next { sent } else { 0 };
             let sent = earlier + message.iter().filter(|write| write.0 == until).count();
-            Subscription { kinds, next: until, sent }
+            Subscription { kinds, next: until, sent, oldest }
         } else {
-            Subscription { kinds, next: next.max(until + 1), sent: 0 }
+            Subscription { kinds, next: next.max(until + 1), sent: 0, oldest }
         });
         Event::Changes { until, is_fragment, changes: message.into_iter().map(change).collect() }
     }

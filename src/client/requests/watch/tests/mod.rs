@@ -3,7 +3,8 @@
 //!
 //! The property: a copy built from the changes equals the store at the revision that the watch
 //! reports, or the watch has returned an error. A watch that fills gaps must restore it after
-//! `Compacted`. Once the faults end, every watch that has not failed catches up.
+//! `Compacted`. Once the faults end, every watch that has not failed catches up, even if each of
+//! its reads takes longer than the history lasts.
 
 mod cluster;
 
@@ -11,6 +12,7 @@ use proptest::prelude::*;
 
 use self::cluster::{Cluster, Fault, KEYS, State, Store, Write};
 use super::Settings;
+use super::backlog::Backlog;
 use super::state::{Action, WatchState};
 use crate::client::data::rows::Change;
 use crate::client::{ChangeKinds, Error, Revision, key, range};
@@ -28,7 +30,7 @@ const FAULTS: [Fault; 9] = [
     Fault::Rebuild { writes: 25 },
 ];
 /// The number of steps during which faults are injected and keys are written.
-const STEPS: usize = 8;
+const STEPS: usize = 10;
 /// The number of further steps within which a watch must catch up.
 const CATCH_UP_STEPS: usize = 100;
 
@@ -54,6 +56,11 @@ fn all_settings() -> Vec<Settings> {
     all
 }
 
+/// A way to take changes from a watch.
+type Take = fn(&mut Backlog) -> Option<Vec<Change>>;
+const TAKES: [Take; 3] =
+    [|backlog| Some(vec![backlog.take_change()?]), Backlog::take_revision, Backlog::take_batch];
+
 /// The caller of a watch, which maintains a copy of the keys.
 struct Caller<'s> {
     settings: &'s Settings,
@@ -65,6 +72,7 @@ struct Caller<'s> {
     changes: Vec<Write>,
     /// Whether they are the current values or the net effect of a gap.
     is_net_effect: bool,
+    take: Take,
 }
 
 impl Caller<'_> {
@@ -81,8 +89,8 @@ impl Caller<'_> {
                 if !self.settings.fills_gaps {
                     self.copy = None;
                 }
-            } else if let Some(change) = watch.backlog.take_change() {
-                self.changes.push(write_of(&change));
+            } else if let Some(changes) = (self.take)(&mut watch.backlog) {
+                self.changes.extend(changes.iter().map(write_of));
             } else {
                 return;
             }
@@ -123,12 +131,14 @@ fn write_of(change: &Change) -> Write {
 fn run(settings: &Settings, faults: &[(usize, Fault)], seed: u64) {
     let _context = Context(settings, faults, seed);
     let mut cluster = Cluster::new(settings.keys.clone(), seed);
+    cluster.has_slow_reads = seed % 2 == 1;
     let mut caller = Caller {
         settings,
         revision: 0,
         copy: settings.sends_initial.then(State::new),
         changes: Vec::new(),
         is_net_effect: settings.sends_initial,
+        take: TAKES[seed as usize % TAKES.len()],
     };
     if let Some(since) = settings.since {
         cluster.bind();
@@ -169,7 +179,7 @@ fn check_failure(settings: &Settings, faults: &[(usize, Fault)], error: &Error) 
     assert!(matches!(error, Error::WatchBroken { .. }));
     if settings.fills_gaps {
         // Only a fault before the first read keeps a watch from learning the keys.
-        let is_early = faults.iter().any(|(at, _)| *at == 0);
+        let is_early = faults.iter().any(|(at, _)| *at <= 1);
         assert!(settings.since.is_some_and(|since| since > 2) && is_early, "{error}");
     } else {
         let reuses_revisions =
@@ -196,7 +206,7 @@ fn single_faults() -> Vec<(usize, Fault)> {
 #[test]
 fn a_copy_is_right_after_any_fault_at_any_step() {
     for settings in all_settings() {
-        for seed in 0..test_size(3, 30) {
+        for seed in 0..test_size(6, 30) {
             run(&settings, &[], seed);
             for fault in single_faults() {
                 run(&settings, &[fault], seed);
