@@ -186,7 +186,7 @@ impl Builder {
         self
     }
 
-    /// Lets a follower pass on the first request, for a process that may send no other.
+    /// Lets a follower serve the first read, for a process that may send no other request.
     #[cfg_attr(not(feature = "server"), allow(dead_code))]
     pub(crate) fn with_shortcut(mut self) -> Builder {
         self.routing = Routing::Shortcut;

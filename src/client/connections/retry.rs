@@ -34,7 +34,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The number of redirects followed without a delay. Prevents a busy loop between two nodes.
 const REDIRECTS_MAX: u32 = 2;
-/// How long a follower may take before a request that took the shortcut is sent to the leader.
+/// How long a follower may take before a read that took the shortcut is sent to the leader.
 const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The retry state of one request.
@@ -205,12 +205,11 @@ fn forwarded(kind: FrameKind) -> FrameKind {
     }
 }
 
-/// Whether a follower serves the request as the leader would, and a second attempt is cheap.
+/// Whether a follower serves the request as the leader would, and a second attempt is cheap. An
+/// abandoned write would have an unknown outcome.
 fn may_take_shortcut(request: &Request<'_>) -> bool {
-    matches!(
-        request.kind,
-        FrameKind::Get | FrameKind::Scan | FrameKind::Write | FrameKind::Transact
-    ) && request.to == Target::Leader
+    matches!(request.kind, FrameKind::Get | FrameKind::Scan)
+        && request.to == Target::Leader
         && request.bytes <= LARGE_BYTES
 }
 
@@ -226,12 +225,9 @@ async fn send_through(
         return Ok(None);
     };
 
-    let sent = send(follower, forwarded(request.kind), request, attempts);
-    let Ok(Ok(response)) = timeout(SHORTCUT_TIMEOUT, sent).await else {
-        attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
-        return Ok(None);
-    };
+    let sent = timeout(SHORTCUT_TIMEOUT, send(follower, request.kind, request, attempts)).await;
     attempts.in_flight = false;
+    let Ok(Ok(response)) = sent else { return Ok(None) };
 
     let Response::Refused(refusal) = &response.first else {
         request.bind(timeline);

@@ -53,7 +53,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(in crate::client) enum Routing {
     /// To the leader, or to another node while the leader is unreachable.
     Leader,
-    /// Likewise, except for the first request, which may be the only one.
+    /// Likewise, except for the first read, which may be the only request.
     Shortcut,
     /// Only to the user's configured endpoints.
     Pinned,
@@ -168,8 +168,8 @@ impl Routes {
         result
     }
 
-    /// Returns, for one request, a connection to a follower if there is none to the leader yet.
-    /// The follower passes a request on in less time than a second handshake takes.
+    /// Returns, for one read, a connection to a follower if there is none to the leader yet.
+    /// The follower serves a read in less time than a second handshake takes.
     pub(in crate::client) fn take_shortcut(&self) -> Option<Arc<Link>> {
         if !self.has_shortcut.load(Ordering::Relaxed) {
             return None;

@@ -133,7 +133,7 @@ async fn a_client_with_the_minimum_mtu_exchanges_no_probes() {
 }
 
 #[tokio::test]
-async fn only_the_first_request_takes_the_shortcut_and_survives_a_silent_follower() {
+async fn only_the_first_read_takes_the_shortcut_and_survives_a_silent_follower() {
     let cluster = Cluster::start(3);
     let connect =
         async || Builder::from(cluster.options(2)).with_shortcut().connect().await.unwrap();
@@ -143,8 +143,16 @@ async fn only_the_first_request_takes_the_shortcut_and_survives_a_silent_followe
 
     let client = connect().await;
     cluster.with(|shared| shared.mute.push(2));
-    client.append("a", "x").await.unwrap();
-    assert_eq!(&client.get("a").await.unwrap().unwrap().bytes[..], b"x");
+    assert_eq!(client.get("a").await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_silent_follower_does_not_make_the_outcome_of_the_first_write_unknown() {
+    let cluster = Cluster::start(3);
+    let client = Builder::from(cluster.options(2)).with_shortcut().connect().await.unwrap();
+    cluster.with(|shared| shared.mute.push(2));
+    cluster.act(1, [Act::Refuse(Refusal::NoSpace)]);
+    assert_eq!(client.put("a", "x").await, Err(Error::NoSpace));
 }
 
 #[tokio::test]
