@@ -59,6 +59,8 @@ pub(in crate::client) struct Link {
     /// The node's timeline, once the node has identified its cluster.
     pub(super) timeline: OnceLock<Timeline>,
     connection: quinn::Connection,
+    /// A limit on the round-trip time after a pause of this process, and when it expires.
+    rtt_limit: Mutex<Option<(Duration, Instant)>>,
     writer: FrameWriter,
     is_open: AtomicBool,
     pending: Mutex<PendingRequests>,
@@ -136,6 +138,7 @@ impl Link {
             hello,
             timeline: OnceLock::new(),
             connection,
+            rtt_limit: Mutex::default(),
             writer,
             is_open: AtomicBool::new(true),
             pending: Mutex::new(pending),
@@ -165,7 +168,16 @@ impl Link {
     }
 
     pub(in crate::client) fn rtt(&self) -> Duration {
-        self.connection.rtt()
+        let estimate = self.connection.rtt();
+        match *self.rtt_limit.lock() {
+            Some((limit, until)) if Instant::now() < until => estimate.min(limit),
+            _ => estimate,
+        }
+    }
+
+    /// Caps [`Link::rtt`] for a while, because QUIC's estimate includes a pause of this process.
+    pub(super) fn limit_rtt(&self, limit: Duration, duration: Duration) {
+        *self.rtt_limit.lock() = Some((limit, Instant::now() + duration));
     }
 
     pub(in crate::client) fn traffic(&self) -> Traffic {

@@ -42,6 +42,8 @@ const SILENCE_STEP_MAX: Duration = Duration::from_millis(300);
 const UPLOAD_BYTES_MIN: u64 = 2 << 10;
 /// How often a node is pinged while the connection has watches.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the pings need to replace a pause in QUIC's estimate of the round-trip time.
+const RTT_RECOVERY: Duration = Duration::from_secs(30);
 /// The timeout of each of the watchdog's status requests, in addition to two round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -71,10 +73,28 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
 /// Pings a node that serves watches, so that [`watch`] detects its failure. The cost is one
 /// periodic status request, regardless of the number of watches.
 pub(super) async fn guard(link: Arc<Link>) {
-    while link.is_open() {
-        // A failure means that the connection was closed, or that the ping was aborted.
-        let _ = link.ping().await;
+    let pings = async {
+        while link.is_open() {
+            // A failure means that the connection was closed, or that the ping was aborted.
+            let _ = link.ping().await;
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = pings => {}
+        never = discount_pauses(&link) => match never {},
+    }
+}
+
+/// Keeps a pause of this process out of the round-trip time, and so out of every timeout.
+async fn discount_pauses(link: &Link) -> Infallible {
+    loop {
+        let before = link.rtt();
+        let started = Instant::now();
         sleep(PING_INTERVAL).await;
+        if started.elapsed() > PING_INTERVAL + SILENCE_MAX {
+            link.limit_rtt(before, RTT_RECOVERY);
+        }
     }
 }
 
