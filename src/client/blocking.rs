@@ -27,8 +27,8 @@ use tokio::runtime::{Builder as RuntimeBuilder, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Builder, Change, Deleted, Error, Lease, Lock, Revision, Row, ScanRequest, ScanStream,
-    Transacted, Txn, Value, Watch, WatchStream,
+    Builder, Change, Deleted, Error, Lease, ListEntry, ListRequest, ListStream, Lock, Revision,
+    Row, ScanRequest, ScanStream, Transacted, Txn, Value, Watch, WatchStream,
 };
 
 /// A blocking client. Clones share its connections. When the last clone is dropped, its locks and
@@ -135,6 +135,15 @@ impl Client {
         Ok(Rows { stream, thread: Arc::clone(&self.thread) })
     }
 
+    /// Lists a tree of keys down to a depth.
+    ///
+    /// # Errors
+    /// As [`super::Client::list`].
+    pub fn list(&self, request: ListRequest) -> Result<Entries, Error> {
+        let stream = self.wait(self.client.list(request))?;
+        Ok(Entries { stream, thread: Arc::clone(&self.thread) })
+    }
+
     /// Starts a watch, such as `client.changes(client.watch(prefix("config/")))`.
     ///
     /// # Errors
@@ -194,6 +203,21 @@ impl Iterator for Rows {
     type Item = Result<Row, Error>;
 
     fn next(&mut self) -> Option<Result<Row, Error>> {
+        self.thread.next_item(&mut self.stream)
+    }
+}
+
+/// An iterator over the entries of a listing. It ends after the first error.
+#[derive(Debug)]
+pub struct Entries {
+    stream: ListStream,
+    thread: Arc<RuntimeThread>,
+}
+
+impl Iterator for Entries {
+    type Item = Result<ListEntry, Error>;
+
+    fn next(&mut self) -> Option<Result<ListEntry, Error>> {
         self.thread.next_item(&mut self.stream)
     }
 }

@@ -218,6 +218,19 @@ impl Client {
         self.status_of(Target::Any).await
     }
 
+    /// The name of the cluster, if a connected node reports it, and the address of that node.
+    #[cfg(feature = "server")]
+    pub(crate) async fn cluster_name(&self) -> Option<(String, String)> {
+        for link in self.inner.routes.links() {
+            if let Ok(Ok(frame)) = tokio::time::timeout(self.timeout, link.ping()).await
+                && let Ok(Response::Status(status)) = Response::from_frame(&frame)
+            {
+                return Some((status.cluster, link.address.clone()));
+            }
+        }
+        None
+    }
+
     fn status_of(&self, to: Target) -> Boxed<'_, Result<Status, Error>> {
         Box::pin(async move {
             let is_target =

@@ -20,6 +20,7 @@
 //! | Read and write one key | [`Client::get`], [`Client::put`], [`Client::append`], [`Client::delete`] |
 //! | Compare-and-swap, attach a lease, or get the previous value | [`Client::write`] |
 //! | Read a range of keys in order | [`Client::scan`] |
+//! | List one level of a tree of keys | [`Client::list`] |
 //! | Run an atomic transaction | [`Client::txn`] |
 //! | Watch for changes | [`Client::watch`] |
 //! | Expire keys when this process exits | [`Client::lease`] |
@@ -51,6 +52,7 @@ mod survey;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
+use std::iter;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -92,6 +94,7 @@ pub use self::options::{Builder, Options, TIMEOUT_MAX};
 #[cfg(feature = "server")]
 pub(crate) use self::requests::history::HistoryPage;
 pub use self::requests::leases::Leases;
+pub use self::requests::list::{ListEntry, ListRequest, ListStream};
 pub use self::requests::scan::{ScanRequest, ScanStream};
 pub use self::requests::snapshot::SnapshotStream;
 pub use self::requests::txn::Transaction;
@@ -412,8 +415,11 @@ impl Client {
         }
         let mut dials = JoinSet::new();
         let mut silent = self.inner.routes.endpoints();
+        // Each lookup shares the DNS query of its dial, and shows whether the dial is still in it.
+        let mut lookups = JoinSet::new();
         for endpoint in silent.clone() {
             let routes = Arc::clone(&self.inner.routes);
+            lookups.spawn(resolved(endpoint.clone()));
             dials.spawn(async move { routes.link_to(endpoint, None).await });
         }
         let mut failures = Vec::<DialError>::new();
@@ -447,7 +453,14 @@ impl Client {
             return Err(DetailedError { error, dials: vec![failure.clone()] });
         }
         silent.retain(|endpoint| failures.iter().all(|failure| failure.address != *endpoint));
-        failures.extend(silent.iter().map(|endpoint| DialError::silent(endpoint)));
+        let resolved = Vec::from_iter(iter::from_fn(|| lookups.try_join_next()).flatten());
+        failures.extend(silent.iter().map(|endpoint| {
+            if resolved.contains(endpoint) {
+                DialError::silent(endpoint)
+            } else {
+                DialError::unresolved(endpoint)
+            }
+        }));
         let tried = failures.iter().map(|it| (it.address.clone(), it.reason.clone())).collect();
         Err(DetailedError { error: Error::Unreachable { tried }, dials: failures })
     }
@@ -481,6 +494,14 @@ impl Client {
         }
         true
     }
+}
+
+/// Returns the endpoint once the lookup of its host name has succeeded or failed.
+async fn resolved(endpoint: String) -> String {
+    if !["unix://", "unixs://"].iter().any(|scheme| endpoint.starts_with(scheme)) {
+        let _ = lookup(endpoint.rsplit('/').next().unwrap_or_default()).await;
+    }
+    endpoint
 }
 
 fn check_key(key: &[u8]) -> Result<(), Error> {

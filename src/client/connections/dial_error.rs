@@ -110,6 +110,11 @@ impl DialError {
         DialError::new(address, "timed out", Cause::TimedOut)
     }
 
+    /// The name server has not responded in time.
+    pub(in crate::client) fn unresolved(address: &str) -> DialError {
+        DialError::new(address, "the DNS lookup timed out", Cause::TimedOut)
+    }
+
     pub(in crate::client) fn no_member(node_id: u64) -> DialError {
         let node = format!("node {node_id}");
         let reason = "not a member of the cluster";

@@ -3,6 +3,7 @@
 #[cfg(feature = "server")]
 pub(super) mod history;
 pub(super) mod leases;
+pub(super) mod list;
 #[cfg(feature = "server")]
 mod page;
 pub(super) mod pending_read;

@@ -28,7 +28,7 @@ async fn a_hung_lookup_is_bounded_by_the_timeout() {
     options.endpoints = vec!["hangs.test:7001".to_owned()];
     options.timeout = Duration::from_millis(300);
     let error = Client::connect(options.clone()).await.unwrap_err();
-    let tried = vec![("hangs.test:7001".to_owned(), "timed out".to_owned())];
+    let tried = vec![("hangs.test:7001".to_owned(), "the DNS lookup timed out".to_owned())];
     assert_eq!(error, Error::Unreachable { tried });
     options.endpoints.push(cluster.addresses[0].to_string());
     options.timeout = LONG_TIMEOUT;
