@@ -75,14 +75,23 @@ impl Supervisor {
         let last = plan.nodes.last().map_or("n1", |node| &node.name);
         let nodes = counted(plan.nodes.len() as u64, "node");
         plan.notes.iter().for_each(show::line);
+        // The user of a restored cluster also works with the original one, in the same terminal.
+        let is_restored = plan.args.restore.source.is_some();
+        let (variables, flags) = if is_restored {
+            (Vec::new(), self.flags())
+        } else {
+            (self.variables(), String::new())
+        };
+        let variables = Vec::from_iter(variables.into_iter().chain(path_variable())).join(" ");
+        let export =
+            if variables.is_empty() { variables } else { format!("export {variables}\n  ") };
         show::line(format_args!(
-            "{nodes}, data and logs in {}. In a second terminal:\n  \
-             export {}\n  \
-             quicraft put greeting hello\n  quicraft get greeting\n  quicraft status\n  \
+            "{nodes}, data and logs in {}. In a second terminal:\n  {export}\
+             quicraft put greeting hello{flags}\n  quicraft get greeting{flags}\n  \
+             quicraft status{flags}\n  \
              quicraft cluster{data} kill {last}\n  quicraft cluster{data} start {last}\n\
              Press Ctrl-C to stop all nodes.",
             plan.args.data.display(),
-            self.variables().join(" "),
         ));
         self.show_etcd();
         let http = plan.nodes.iter().filter_map(|node| node.http.listen);
@@ -93,19 +102,23 @@ impl Supervisor {
         }
     }
 
-    /// The environment variables that let a shell in any directory find the binary and the cluster.
+    /// The environment variables that let a shell in any directory find the cluster.
     fn variables(&self) -> Vec<String> {
-        let certs = std::path::absolute(&self.plan.args.certs);
-        let certs = certs.unwrap_or_else(|_| self.plan.args.certs.clone());
-        let mut all = vec![format!("QUICRAFT_CERTS={}", shell_word(&certs))];
+        let mut all = vec![format!("QUICRAFT_CERTS={}", self.absolute_certs())];
         let endpoint = self.plan.endpoint.iter();
         all.extend(endpoint.map(|address| format!("QUICRAFT_ENDPOINTS={address}")));
-        // If the binary was started without a path, it is already in `PATH`.
-        let is_found = std::env::args().next().is_some_and(|name| !name.contains('/'));
-        let program = std::env::current_exe().ok().filter(|_| !is_found);
-        let dir = program.as_deref().and_then(Path::parent);
-        all.extend(dir.map(|dir| format!("PATH={}:\"$PATH\"", shell_word(dir))));
         all
+    }
+
+    /// Like [`Supervisor::variables`], for a single command.
+    fn flags(&self) -> String {
+        let endpoint = self.plan.endpoint.as_ref().map(|address| format!(" --endpoints {address}"));
+        format!(" --certs {}{}", self.absolute_certs(), endpoint.unwrap_or_default())
+    }
+
+    fn absolute_certs(&self) -> String {
+        let certs = &self.plan.args.certs;
+        shell_word(&std::path::absolute(certs).unwrap_or_else(|_| certs.clone()))
     }
 
     /// Prints the `etcdctl` flags for connecting to this cluster.
@@ -253,6 +266,15 @@ impl Supervisor {
     fn event(&self, index: usize, text: &str) {
         show::event(index, &self.plan.nodes[index].name, text);
     }
+}
+
+/// The assignment that lets a shell find the binary, unless it was started from `PATH`.
+fn path_variable() -> Option<String> {
+    if std::env::args().next().is_some_and(|name| !name.contains('/')) {
+        return None;
+    }
+    let program = std::env::current_exe().ok()?;
+    Some(format!("PATH={}:\"$PATH\"", shell_word(program.parent()?)))
 }
 
 /// Spawns a thread that turns termination signals into [`Event::Stop`].
