@@ -1,7 +1,8 @@
 //! `quicraft scan`: lists a key range, one row per line.
 //!
 //! A row is `key TAB value` (escaped by `output`), only the key with `--keys-only`, or a JSON
-//! object that includes the key's metadata. Long values are truncated on a terminal.
+//! object that includes the key's metadata. Long values are truncated on a terminal. With
+//! `--depth`, the row of a folder has only its prefix.
 //!
 //! Rows are streamed as they arrive, so a scan of any size needs only a few pages of memory, and
 //! the reader may pause.
@@ -17,11 +18,12 @@ use serde_json::{Value as Json, json};
 
 use super::local;
 use crate::cli::console::{
-    Format, JsonBytes, Output, Result, Writer, print_bytes, push_field, write_rows,
+    Failure, Format, JsonBytes, Output, Result, Writer, json_bytes, print_bytes, push_field,
+    write_rows,
 };
 use crate::client::{
-    Client, Consistency, Filter, Keys, Row, ScanMode, ScanRequest, Sort, from_key, key, prefix,
-    prefix_end, range,
+    Client, Consistency, Filter, Keys, ListEntry, ListRequest, Row, ScanMode, ScanRequest, Sort,
+    from_key, key, prefix, prefix_end, range,
 };
 use crate::config::{REVISION, count};
 
@@ -98,6 +100,10 @@ pub(crate) struct ScanArgs {
     /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY")]
     pub(crate) to: Option<OsString>,
+    /// List only this many levels below PREFIX, and print one row for each folder of deeper keys.
+    /// Levels are separated by /
+    #[arg(long, value_name = "N", value_parser = count(1, u16::MAX), conflicts_with = "sort")]
+    pub(crate) depth: Option<u16>,
     /// Maximum number of rows to print; 0 means no limit
     #[arg(long, value_name = "N", value_parser = count(0, u64::MAX))]
     pub(crate) limit: Option<u64>,
@@ -124,8 +130,12 @@ pub(crate) struct ScanArgs {
 }
 
 impl ScanArgs {
+    fn prefix(&self) -> Vec<u8> {
+        self.prefix.as_ref().or(self.start.as_ref()).cloned().unwrap_or_default().into_vec()
+    }
+
     pub(crate) fn request(self) -> ScanRequest {
-        let prefix = self.prefix.or(self.start).unwrap_or_default().into_vec();
+        let prefix = self.prefix();
         let ends = [prefix_end(&prefix), self.to.map(OsString::into_vec)];
         let consistency = if self.local { Consistency::Local } else { Consistency::Linearizable };
         ScanRequest {
@@ -175,11 +185,17 @@ pub(crate) fn named_keys(
 
 /// Runs `quicraft scan`. Rows printed before a failure are valid.
 pub(crate) async fn run(args: ScanArgs, client: &Client, output: &Output) -> Result {
+    let listing = args.depth.map(|depth| ListRequest::new(args.prefix(), depth.into()));
     let request = args.request();
     let mode = request.mode;
     if request.consistency == Consistency::Local {
         local::catch_up(client).await?;
     }
+    if let Some(mut listing) = listing {
+        listing.scan = request;
+        return list(listing, client, output).await;
+    }
+
     let mut stream = client.scan(request).await?;
     if mode == ScanMode::Count {
         let end = stream.finish().await?;
@@ -188,6 +204,47 @@ pub(crate) async fn run(args: ScanArgs, client: &Client, output: &Output) -> Res
     }
     let writer = Writer::start(|| Ok(io::stdout()))?;
     write_rows(&mut stream, writer, |line, row| write_row(line, row, mode, output)).await
+}
+
+/// Prints the keys and folders of `--depth`, or their number.
+async fn list(mut request: ListRequest, client: &Client, output: &Output) -> Result {
+    let mode = request.scan.mode;
+    if mode == ScanMode::Count {
+        request.scan.mode = ScanMode::Keys;
+        let mut entries = client.list(request).await?;
+        let mut count = 0_u64;
+        while entries.next().await?.is_some() {
+            count += 1;
+        }
+        let json = || json!({"count": count, "revision": entries.revision()});
+        return output.line(|| count.to_string(), json);
+    }
+
+    let mut entries = client.list(request).await?;
+    let mut writer = Writer::start(|| Ok(io::stdout()))?;
+    let mut line = Vec::new();
+    let mut rows = 0;
+    let listed = loop {
+        line.clear();
+        match entries.next().await {
+            Ok(Some(ListEntry::Key(row))) => write_row(&mut line, &row, mode, output),
+            Ok(Some(ListEntry::Folder(prefix))) => write_folder(&mut line, &prefix, output),
+            Ok(None) => break Ok(()),
+            Err(error) => break Err(Failure::Rows { rows, error }),
+        }
+        writer.write(&line).await?;
+        rows += 1;
+    };
+    writer.finish().await?;
+    listed
+}
+
+fn write_folder(line: &mut Vec<u8>, prefix: &[u8], output: &Output) {
+    match output.format {
+        Format::Json => output.push_json(line, &json!({"folder": json_bytes(prefix)})),
+        Format::Text => push_field(line, prefix, output.terminal),
+    }
+    line.push(b'\n');
 }
 
 /// Values are truncated to this length on a terminal. Pipes and JSON get the full value.

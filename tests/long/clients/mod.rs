@@ -3,6 +3,7 @@
 mod address_reuse;
 mod directory;
 mod examples;
+mod folders;
 mod forwarding;
 mod implicit_leases;
 mod lease_reads;
