@@ -41,6 +41,12 @@ impl<R: Read> TextReader<R> {
         }
     }
 
+    /// Whether the text read so far was encoded in UTF-16.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_utf16(&self) -> bool {
+        matches!(self.encoding, Some(Encoding::Utf16(_)))
+    }
+
     /// Reads from the source once, and replaces `output` with the text that is now complete.
     fn refill(&mut self) -> io::Result<()> {
         let mut chunk = vec![0; CHUNK_BYTES];

@@ -15,7 +15,8 @@ use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
 use super::console::{
-    Failure, Format, Output, Result, ValueSyntax, eprint_line, permissions, terminal_text,
+    ClientFlags, Failure, Format, Output, Result, ValueSyntax, eprint_line, permissions,
+    terminal_text,
 };
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
@@ -117,7 +118,8 @@ pub(super) enum DataCommand {
     ///
     /// With a COMMAND, runs it once per change, in order, instead of printing. It receives the
     /// value on standard input, and the environment variables WATCH_KIND, WATCH_KEY, WATCH_REVISION
-    /// and WATCH_VALUE.
+    /// and WATCH_VALUE. With --per-revision, it runs once for all changes of a transaction. A
+    /// `quicraft` inside COMMAND uses the same cluster.
     Watch(watch::WatchArgs),
     /// Show the health of the cluster and the state of each node
     Status(status::StatusArgs),
@@ -160,7 +162,8 @@ pub(super) enum DataCommand {
     /// Create, list and revoke join tokens for new nodes and clients
     ///
     /// A token is single-use and expires after 1 hour, or when its creator is revoked. Requires the
-    /// admin role and a cluster bootstrapped with `quicraft node --new`.
+    /// admin role, and nodes that have an intermediate CA, as after `quicraft node --new` or a CA
+    /// rotation.
     #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
     /// List administrative actions and denied requests
@@ -274,10 +277,10 @@ impl DataCommand {
     }
 
     /// Runs the command. If the cluster is unhealthy, a failure includes the diagnosis.
-    pub(super) async fn run(self, client: &Client, output: &Output) -> Result {
+    pub(super) async fn run(self, client: &Client, flags: &ClientFlags, output: &Output) -> Result {
         use DataCommand::{Du, Health, Top, Ui};
         if matches!(self, Health { .. } | Ui(_) | Top(_) | Du(_)) {
-            return self.execute(client, output).await;
+            return self.execute(client, flags, output).await;
         }
         let reads = self.reads();
         let kind = match self {
@@ -285,7 +288,7 @@ impl DataCommand {
             _ if reads => health::CommandKind::Read,
             _ => health::CommandKind::Write,
         };
-        match self.execute(client, output).await {
+        match self.execute(client, flags, output).await {
             Ok(()) => Ok(()),
             Err(failure) => {
                 let failure = permissions::explain_denial(failure, client).await;
@@ -295,7 +298,12 @@ impl DataCommand {
         }
     }
 
-    fn execute<'a>(self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
+    fn execute<'a>(
+        self,
+        client: &'a Client,
+        flags: &'a ClientFlags,
+        output: &'a Output,
+    ) -> LocalBoxed<'a, Result> {
         Box::pin(async move {
             match self {
                 DataCommand::Put(args) => put::run(args, client, output).await,
@@ -304,24 +312,24 @@ impl DataCommand {
                     output.revision(client.append(key.into_vec(), value).await?)
                 }
                 DataCommand::Get(args) => get(args, client, output).await,
-                DataCommand::Del(args) => delete::run(args, client, output).await,
-                DataCommand::Txn(args) => txn::run(args, client, output).await,
-                DataCommand::Lease(command) => lease::run(command, client, output).await,
+                DataCommand::Del(args) => delete::run(args, client, flags, output).await,
+                DataCommand::Txn(args) => txn::run(args, client, flags, output).await,
+                DataCommand::Lease(command) => lease::run(command, client, flags, output).await,
                 DataCommand::Compact { revision } => compact(revision, client, output).await,
                 DataCommand::History(args) => history::run(args, client, output).await,
-                DataCommand::Undelete(args) => undelete::run(args, client, output).await,
+                DataCommand::Undelete(args) => undelete::run(args, client, flags, output).await,
                 DataCommand::Scan(scan) => scan::run(scan, client, output).await,
-                DataCommand::Watch(args) => watch::run(args, client, output).await,
+                DataCommand::Watch(args) => watch::run(args, client, flags, output).await,
                 DataCommand::Member(command) => member::run(&command, client, output).await,
                 DataCommand::Token(_) if client.uses_etcd_port() => Err(needs_ca()),
-                DataCommand::Token(command) => token::run(&command, client, output).await,
+                DataCommand::Token(command) => token::run(&command, client, flags, output).await,
                 DataCommand::Audit(args) => audit::run(args, client, output).await,
                 DataCommand::Client(command) => clients::run(&command, client, output).await,
                 DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
                 DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
                 DataCommand::Export(args) => jsonl::export(args, client, output).await,
-                DataCommand::Import(args) => jsonl::import(args, client, output).await,
-                DataCommand::Status(status) => status::run(&status, client, output).await,
+                DataCommand::Import(args) => jsonl::import(args, client, flags, output).await,
+                DataCommand::Status(status) => status::run(&status, client, flags, output).await,
                 DataCommand::Top(args) => top::run(args, client, output).await,
                 DataCommand::Du(args) => du::run(args, client, output).await,
                 DataCommand::Health { local } => probe::run(local, client, output).await,

@@ -41,7 +41,7 @@ use crate::disk::install_sigxfsz_handler;
 #[command(name = "quicraft", version = env!("QUICRAFT_VERSION"), about)]
 #[command(arg_required_else_help = true)]
 #[command(
-    after_help = "Flags such as --endpoints, --certs and -o can go before or after the command."
+    after_help = "Flags such as --context, --certs and -o can go before or after the command."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -61,9 +61,18 @@ enum Command {
     /// Obtain a client certificate with a join token
     ///
     /// Create the token with `quicraft token client`. The certificate and the node addresses are
-    /// saved in the --certs directory. Without --certs, the first login also becomes the user's
-    /// default in other directories, through the link ~/.config/quicraft/certs.
+    /// saved in a new context, or else in the --certs directory.
+    ///
+    /// Without --certs, the first login also becomes the user's default in other directories. After
+    /// a login to another cluster, there is no default until `quicraft context use` selects one.
     Login(admin::login::LoginArgs),
+    /// List, select, add and remove named clusters
+    ///
+    /// A context has the settings with which commands connect to one cluster. Use one with
+    /// --context NAME or QUICRAFT_CONTEXT, or select it as the default. `quicraft login --context
+    /// NAME` creates one. Contexts are stored in ~/.config/quicraft.
+    #[command(alias = "contexts")]
+    Context(admin::context::ContextArgs),
     #[command(flatten)]
     Client(ClientCommand),
     /// Inspect or salvage the write-ahead log (WAL) of a stopped node
@@ -103,7 +112,11 @@ enum ClientCommand {
     /// Waiters acquire the lock in the order of their arrival. COMMAND receives the lock's name,
     /// key and fencing revision in the environment variables LOCK_NAME, LOCK_KEY and LOCK_REVISION,
     /// and its exit code is passed through. If the lock is lost, COMMAND and all its child
-    /// processes are stopped and the exit code is 9.
+    /// processes are stopped and the exit code is 9. A `quicraft` inside COMMAND uses the same
+    /// cluster.
+    ///
+    /// Signals are forwarded to COMMAND only. If it exits after a termination signal, or is killed,
+    /// its remaining processes receive SIGTERM, and the lock is held until they have exited.
     ///
     /// Without a COMMAND, prints the fencing revision and holds the lock until Ctrl-C.
     Lock(keys::lock::LockArgs),
@@ -116,6 +129,14 @@ enum ClientCommand {
     /// Run a leader election: like `lock`, but the leader publishes a value
     #[command(alias = "election")]
     Elect(keys::lock::ElectArgs),
+    /// Keep a key alive while a command runs
+    ///
+    /// Writes the key with a lease, runs COMMAND, and deletes the key when COMMAND has exited. If
+    /// the lease expires during an outage, or the key is deleted, COMMAND keeps running and the key
+    /// is written again. Signals and the exit code are passed on as by `lock`.
+    ///
+    /// Without a COMMAND, prints the revision and keeps the key until Ctrl-C.
+    Register(keys::register::RegisterArgs),
     /// Collect a diagnostics bundle from a node
     ///
     /// The bundle contains the node's recent logs, its configuration, the status of all nodes, and
@@ -137,7 +158,8 @@ enum ClientCommand {
 
 /// Parses the command line, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
-    if let Some(code) = console::command::watchdog::main() {
+    if let Some(code) = console::command::watchdog::main().or_else(console::command::witness::main)
+    {
         return code;
     }
     if let Some(code) = etcd::main() {
@@ -167,7 +189,8 @@ pub fn main() -> ExitCode {
         Command::Node(args) => return host::node::run(*args),
         Command::Etcd(args) => return etcd::run(&args.flags),
         Command::Cert(command) => admin::cert::run(command),
-        Command::Login(args) => admin::login::run(&args),
+        Command::Login(args) => admin::login::run(&args, innermost(&matches)),
+        Command::Context(args) => admin::context::run(args),
         Command::Client(command) => match run_client_command(command, &matches) {
             Ok(code) => return ExitCode::from(code),
             Err(failure) => Err(failure),
@@ -304,14 +327,17 @@ fn completion(shell: clap_complete::Shell) -> Result {
     print_bytes(&script)
 }
 
+/// The arguments of the last subcommand.
+fn innermost(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand().map_or(matches, |(_, deeper)| innermost(deeper))
+}
+
 /// Runs a command that connects to a cluster, and returns the exit code.
 fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8> {
-    let mut matches = matches;
-    while let Some((_, deeper)) = matches.subcommand() {
-        matches = deeper;
-    }
-    let mut flags = ClientFlags::from_arg_matches(matches)
-        .expect("`definition()` must add ClientFlags to every command that connects");
+    let mut flags = match ClientFlags::from_arg_matches(innermost(matches)) {
+        Ok(flags) => flags,
+        Err(error) => return Err(Failure::usage(console::one_line(&error))),
+    };
     flags.is_brief = matches!(&command, ClientCommand::Data(command) if command.is_brief());
     match command {
         ClientCommand::Data(DataCommand::Status(args)) => admin::standby::status(&args, &flags)?,
@@ -319,8 +345,9 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
             command.check()?;
             // A local read must be served by one of the given endpoints, not by another member.
             let is_local = command.is_local();
-            flags
-                .with_client(is_local, async |client, output| command.run(client, output).await)?;
+            flags.with_client(is_local, async |client, output| {
+                command.run(client, &flags, output).await
+            })?;
         }
         ClientCommand::Bench(args) => {
             host::build::warn_if_unoptimized();
@@ -331,6 +358,7 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,
         ClientCommand::Lock(args) => return keys::lock::lock(args, &flags),
         ClientCommand::Elect(args) => return keys::lock::elect(args, &flags),
+        ClientCommand::Register(args) => return keys::register::run(args, &flags),
         ClientCommand::Shell(args) => return shell::run(args, &flags),
     }
     Ok(0)

@@ -10,6 +10,8 @@
 //! reader closes the pipe, the remaining lines run without output. The lines of a transaction are
 //! never run as standalone commands, even after a syntax error.
 
+mod completion;
+
 use std::io::{self, BufRead, BufReader, IsTerminal, Stdin};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,17 +19,14 @@ use std::time::Instant;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
-use rustyline::highlight::Highlighter;
-use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
-use rustyline::validate::Validator;
-use rustyline::{Context, Editor, Helper};
+use rustyline::{CompletionType, Config, Editor};
 
+use self::completion::Completions;
 use crate::cli::console::{
     ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
-    usage_error,
+    terminal_text, usage_error,
 };
 use crate::cli::data::DataCommand;
 use crate::cli::keys::txn::Script;
@@ -81,9 +80,9 @@ pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         let output = Output { in_shell: true, ..*output };
         if io::stdin().is_terminal() {
-            interactive(client, &output).await.map(|()| 0)
+            interactive(client, flags, &output).await.map(|()| 0)
         } else {
-            run_script(args, client, &output).await
+            run_script(args, client, flags, &output).await
         }
     })
 }
@@ -91,6 +90,7 @@ pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
 fn run_script<'a>(
     args: ShellArgs,
     client: &'a Client,
+    flags: &'a ClientFlags,
     output: &'a Output,
 ) -> LocalBoxed<'a, Result<u8>> {
     Box::pin(async move {
@@ -106,7 +106,8 @@ fn run_script<'a>(
             let result = match parse(&line, &mut definition) {
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    run_command(command, &mut input, client, &with_format(output, format)).await
+                    let output = with_format(output, format);
+                    run_command(command, &mut input, client, flags, &output).await
                 }
                 Ok(None) => Ok(()),
                 Err(failure) => Err(failure),
@@ -157,11 +158,12 @@ async fn run_command(
     command: DataCommand,
     input: &mut ScriptInput,
     client: &Client,
+    flags: &ClientFlags,
     output: &Output,
 ) -> Result {
     let args = match command {
         DataCommand::Txn(args) if args.is_stdin() => args,
-        other => return other.run(client, output).await,
+        other => return other.run(client, flags, output).await,
     };
     let mut script = Script::new(args.syntax);
     let mut first_error = None;
@@ -185,7 +187,7 @@ async fn run_command(
         let text = format!("the transaction was not sent: error in line {line}: {reason}");
         return Err(Failure::usage(text));
     }
-    DataCommand::Txn(args.with_txn(script.finish())).run(client, output).await
+    DataCommand::Txn(args.with_txn(script.finish())).run(client, flags, output).await
 }
 
 /// Applies the `-o` flag of a single line to the shell's output settings.
@@ -216,11 +218,16 @@ fn stops_script(failure: &Failure) -> bool {
     }
 }
 
-fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
+fn interactive<'a>(
+    client: &'a Client,
+    flags: &'a ClientFlags,
+    output: &'a Output,
+) -> LocalBoxed<'a, Result> {
     Box::pin(async move {
-        let mut editor: Editor<Commands, FileHistory> = Editor::new().map_err(terminal_failure)?;
+        let config = Config::builder().completion_type(CompletionType::List).build();
+        let mut editor = Editor::with_config(config).map_err(terminal_failure)?;
         let mut definition = definition();
-        editor.set_helper(Some(Commands(definition.clone())));
+        editor.set_helper(Some(Completions::new(definition.clone(), client)));
         let history = history_path();
         if let Some(path) = &history {
             // The history file does not exist on first use.
@@ -232,8 +239,9 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
             env!("QUICRAFT_VERSION"),
             ": type `help` for commands, Ctrl-D to exit"
         ));
+        let prompt = prompt(client, flags).await;
         loop {
-            let line = match prompt_line(&editor, "quicraft> ").await {
+            let line = match prompt_line(&editor, &prompt).await {
                 Ok(line) => line,
                 Err(ReadlineError::Interrupted) => continue,
                 Err(ReadlineError::Eof) => break,
@@ -257,7 +265,7 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
                         other => Some(other),
                     };
                     if let Some(command) = command {
-                        run_timed(command, client, &with_format(output, format)).await;
+                        run_timed(command, client, flags, &with_format(output, format)).await;
                     }
                 }
                 Ok(None) => {}
@@ -271,13 +279,23 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
     })
 }
 
-type Terminal = Arc<Mutex<Editor<Commands, FileHistory>>>;
+/// The prompt, which has the name of the context or else of the cluster.
+async fn prompt(client: &Client, flags: &ClientFlags) -> String {
+    let name = match &flags.context {
+        Some(context) => context.clone(),
+        None => client.cluster_name().await.map_or_else(|| "quicraft".to_owned(), |(name, _)| name),
+    };
+    format!("{}> ", terminal_text(name.as_bytes()))
+}
+
+type Terminal = Arc<Mutex<Editor<Completions, FileHistory>>>;
 
 /// Prompts for a line. The editor blocks, so it runs on another thread to keep the connection
 /// alive.
-async fn prompt_line(editor: &Terminal, prompt: &'static str) -> rustyline::Result<String> {
+async fn prompt_line(editor: &Terminal, prompt: &str) -> rustyline::Result<String> {
+    let prompt = prompt.to_owned();
     let editor = Arc::clone(editor);
-    let read = task::spawn_blocking(move || editor.lock().readline(prompt)).await;
+    let read = task::spawn_blocking(move || editor.lock().readline(&prompt)).await;
     read.unwrap_or_else(|error| Err(io::Error::other(error).into()))
 }
 
@@ -297,14 +315,14 @@ async fn prompt_txn(editor: &Terminal, mut script: Script) -> Option<Txn> {
     }
 }
 
-async fn run_timed(command: DataCommand, client: &Client, output: &Output) {
+async fn run_timed(command: DataCommand, client: &Client, flags: &ClientFlags, output: &Output) {
     let begin = Instant::now();
     let interrupted = if command.reads() { "interrupted" } else { "interrupted: outcome unknown" };
     // Ctrl-C cancels the command but does not exit the shell.
     let result = tokio::select! {
         // Poll the command first: if it handles Ctrl-C itself, its result takes precedence.
         biased;
-        result = command.run(client, output) => result,
+        result = command.run(client, flags, output) => result,
         _ = tokio::signal::ctrl_c() => Err(Failure::usage(interrupted)),
     };
     let took = begin.elapsed();
@@ -369,49 +387,6 @@ fn terminal_failure(error: ReadlineError) -> Failure {
     }
 }
 
-/// Completes command names and their flags from the shell's clap definition.
-struct Commands(clap::Command);
-
-impl Commands {
-    fn complete_line(&self, line: &str) -> (usize, Vec<String>) {
-        let start = line.rfind(' ').map_or(0, |at| at + 1);
-        let word = &line[start..];
-        let choices: Vec<String> = match line[..start].split_whitespace().next() {
-            None => self.0.get_subcommands().map(|it| it.get_name().to_owned()).collect(),
-            // Do not suggest flags for an empty word: the user may want to type a key or value.
-            Some(_) if word.is_empty() => Vec::new(),
-            Some(command) => {
-                let flags = self.0.find_subcommand(command).map(clap::Command::get_arguments);
-                let flags = flags.into_iter().flatten().filter_map(clap::Arg::get_long);
-                flags.map(|flag| format!("--{flag}")).collect()
-            }
-        };
-        let matching = choices.iter().filter(|choice| choice.starts_with(word));
-        (start, matching.map(|choice| format!("{choice} ")).collect())
-    }
-}
-
-impl Helper for Commands {}
-impl Highlighter for Commands {}
-impl Validator for Commands {}
-
-impl Hinter for Commands {
-    type Hint = String;
-}
-
-impl Completer for Commands {
-    type Candidate = String;
-
-    fn complete(
-        &self,
-        line: &str,
-        at: usize,
-        _: &Context<'_>,
-    ) -> rustyline::Result<(usize, Vec<String>)> {
-        Ok(self.complete_line(&line[..at]))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -453,15 +428,5 @@ mod tests {
             let error = command(line).unwrap_err().to_string();
             assert!(error.contains(text) && error.lines().count() == 1, "{error}");
         }
-    }
-
-    #[test]
-    fn commands_and_their_flags_are_completed() {
-        let commands = Commands(crate::cli::shell::definition());
-        let all = commands.complete_line("").1;
-        assert_eq!(all.iter().filter(|name| *name == "help ").count(), 1, "{all:?}");
-        assert_eq!(commands.complete_line("s"), (0, vec!["scan ".into(), "status ".into()]));
-        assert_eq!(commands.complete_line("scan --pre"), (5, vec!["--prefix ".into()]));
-        assert_eq!(commands.complete_line("put k"), (4, vec![]));
     }
 }

@@ -53,11 +53,8 @@ pub async fn enroll_node(
     key: &NewKey,
 ) -> Result<NodeReply, (String, bool)> {
     let exchange = async |stream: &mut TlsStream<TcpStream>| {
-        let tls = stream.get_ref().1;
-        let chain = tls.peer_certificates().unwrap_or_default();
-        let certificate = crate::tls::certificate(chain).map_err(io::Error::other)?;
-        let cluster = certificate.identity().map_err(io::Error::other)?.cluster.clone();
-        if tls.alpn_protocol() != Some(NODE_ALPN) {
+        let cluster = cluster_of(stream)?;
+        if stream.get_ref().1.alpn_protocol() != Some(NODE_ALPN) {
             return Ok(NodeReply { cluster, response: None });
         }
         let request = signed(&node.request, key, stream)?;
@@ -65,6 +62,21 @@ pub async fn enroll_node(
         Ok(NodeReply { cluster, response: Some(receive(stream).await?) })
     };
     with_connection(address, token, &[NODE_ALPN, ALPN], exchange).await
+}
+
+/// Returns the name of the token's cluster, without sending the token.
+///
+/// # Errors
+/// As [`enroll`].
+pub async fn cluster_name(address: &str, token: &JoinToken) -> Result<String, (String, bool)> {
+    let exchange = async |stream: &mut TlsStream<TcpStream>| cluster_of(stream);
+    with_connection(address, token, &[ALPN], exchange).await
+}
+
+fn cluster_of(stream: &TlsStream<TcpStream>) -> io::Result<String> {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let certificate = crate::tls::certificate(chain).map_err(io::Error::other)?;
+    Ok(certificate.identity().map_err(io::Error::other)?.cluster.clone())
 }
 
 /// Runs `exchange` on a connection to a node of the token's cluster.

@@ -13,7 +13,7 @@ mod issuer;
 mod message;
 mod node_join;
 
-pub use dial::{NodeReply, enroll, enroll_node};
+pub use dial::{NodeReply, cluster_name, enroll, enroll_node};
 pub use issuer::{Issuer, check_clock, check_node_name, name_for};
 pub use message::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
 pub use node_join::{JoinPlan, Listeners, NODE_ALPN, NodeRequest, NodeResponse, Step};

@@ -98,8 +98,8 @@ pub(crate) enum FileCommand {
         /// Name of the client
         #[arg(default_value = "client")]
         name: String,
-        /// Role that determines the client's permissions. Without it, a readonly client stays
-        /// readonly
+        /// Role that determines the client's permissions. If a readonly client with this name
+        /// exists, the default is readonly
         #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: RoleFlag,
         #[command(flatten)]

@@ -124,9 +124,8 @@ pub(crate) fn run(
             to_etcd::run(data_dir, *undecided, &Output::stdout(flags.output))
         }
         MigrateCommand::Status => flags.with_client(false, status),
-        MigrateCommand::Detach { yes } => {
-            flags.with_client(false, async |client, output| detach(client, output, *yes).await)
-        }
+        MigrateCommand::Detach { yes } => flags
+            .with_client(false, async |client, output| detach(client, flags, output, *yes).await),
     }
 }
 
@@ -295,7 +294,7 @@ async fn status(client: &Client, output: &Output) -> Result {
     )
 }
 
-async fn detach(client: &Client, output: &Output, yes: bool) -> Result {
+async fn detach(client: &Client, flags: &ClientFlags, output: &Output, yes: bool) -> Result {
     let status = match client.migration().await? {
         Some(status) if status.phase == Phase::Following => status,
         Some(status) if status.phase == Phase::Loading => {
@@ -307,7 +306,7 @@ async fn detach(client: &Client, output: &Output, yes: bool) -> Result {
         Some(_) | None => return Err(Failure::refused("no migration is in progress")),
     };
     let action = format!("abandon etcd's writes after revision {}", status.revision);
-    if !yes && !confirm::prompt(&action).await? {
+    if !yes && !confirm::prompt(&action, client, flags).await? {
         return Err(Failure::interrupted());
     }
     let mut target = Target::new(client.clone());

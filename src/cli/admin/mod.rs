@@ -6,6 +6,7 @@ pub(super) mod bench;
 pub(super) mod ca;
 pub(super) mod cert;
 pub(super) mod client;
+pub(super) mod context;
 pub(super) mod debug;
 pub(super) mod du;
 mod grouping;

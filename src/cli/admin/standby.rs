@@ -18,8 +18,9 @@ use crate::proto::standby::{STATUS_PATH, StandbyStatus};
 /// Shows the status of the cluster or, if no endpoint is a running node, of the first standby.
 pub(crate) fn status(args: &StatusArgs, flags: &ClientFlags) -> Result {
     loop {
-        let shown = flags
-            .with_client(false, async |client, output| status::run(args, client, output).await);
+        let shown = flags.with_client(false, async |client, output| {
+            status::run(args, client, flags, output).await
+        });
         let Err(Failure::Connect(DetailedError { dials, .. })) = &shown else { return shown };
         let runtime = runtime()?;
         let Some(first) = runtime.block_on(query(dials, flags)) else {

@@ -1,4 +1,5 @@
 //! `quicraft status`: prints one row per node, followed by the findings of [`crate::health`].
+//! On a terminal, it opens with the cluster, its leader and the most urgent finding.
 //!
 //! A node's lag is the number of entries by which its applied index trails the highest commit index
 //! that any node reported.
@@ -7,6 +8,7 @@
 //! 3 if writes are blocked, and 4 for any other problem or if findings are withheld. `--check`
 //! waits for an election in progress before it reports that writes are blocked.
 
+use std::iter;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -15,8 +17,8 @@ use serde_json::{Value as Json, json};
 use super::health;
 use super::snapshot::time_text;
 use crate::cli::console::{
-    Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes, print_line,
-    print_update, table, terminal_text, terminal_width, wrap,
+    ClientFlags, Column, Failure, Format, Output, Result, Signals, eprint_line, human_bytes,
+    print_line, print_update, table, terminal_text, terminal_width, wrap,
 };
 use crate::client::{Client, MemberKind, RoleName};
 use crate::health::{
@@ -52,24 +54,27 @@ impl StatusArgs {
 
 /// Runs `quicraft status`. Fails if no node responded or, with `--check`, if the cluster is
 /// unhealthy.
-pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    args: &StatusArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let mut signals = if args.watch { Some(Signals::new()?) } else { None };
     let mut before = ClusterState::default();
     loop {
         let waits = args.check && !args.watch;
         let (facts, evaluation) = query(client, waits, &before).await;
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
-        // If the command is about to fail, its error names the problem, so omit that finding here.
-        let ends = fails && signals.is_none();
-        let problem = evaluation.problem().filter(|_| ends);
-        // Omit the "healthy" line from piped output: scripts treat any finding as a problem.
-        let is_shown = |it: &&Finding| output.terminal || it.name != Name::Healthy.as_str();
-        let lines = evaluation.findings.iter().filter(is_shown).flat_map(|finding| {
-            let text = Some(finding.text.clone()).filter(|_| problem != Some(finding));
-            text.into_iter().chain(details(finding))
-        });
-        let table = || text(&facts, lines, terminal_width());
-        args.show(&output.render(table, || json_nodes(&facts, &evaluation)), output)?;
+        let text = || {
+            if output.terminal {
+                return overview(&facts, &evaluation, flags.context.as_deref(), terminal_width());
+            }
+            // If the command is about to fail, its error reports the problem.
+            let ends = fails && signals.is_none();
+            piped_text(&facts, &evaluation, evaluation.problem().filter(|_| ends))
+        };
+        args.show(&output.render(text, || json_nodes(&facts, &evaluation)), output)?;
         if facts.is_withheld() && !output.is_json() {
             eprint_line(WITHHELD);
         }
@@ -113,21 +118,28 @@ const UNKNOWN_HEALTH: &str = "the cluster has a quorum, but this client may not 
     `quicraft manual monitor.md`";
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
-/// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.
-const COLUMNS: [Column; 13] = [
+/// The columns on a terminal, each with a rank: a narrow one hides the highest first, never 0.
+const COLUMNS: [Column; 15] = [
     ("NODE", 0),
     ("ROLE", 0),
-    ("TERM", 3),
-    ("COMMIT", 5),
-    ("APPLIED", 6),
-    ("LAG", 1),
-    ("SNAPSHOT", 8),
-    ("LOG", 7),
+    ("ADDRESS", 3),
     ("KEYS", 2),
-    ("REVISION", 4),
-    ("LEVEL", 9),
-    ("LEASES", 10),
-    ("WATCHES", 11),
+    ("SIZE", 4),
+    ("LOG", 7),
+    ("LAG", 1),
+    ("REVISION", 5),
+    ("LEASES", 8),
+    ("WATCHES", 9),
+    ("TERM", 6),
+    ("COMMIT", 10),
+    ("APPLIED", 11),
+    ("SNAPSHOT", 12),
+    ("LEVEL", 13),
+];
+/// The columns that scripts read.
+const PIPED_COLUMNS: [&str; 13] = [
+    "NODE", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT", "LOG", "KEYS", "REVISION",
+    "LEVEL", "LEASES", "WATCHES",
 ];
 
 /// Returns the detail lines of a finding (a diagnosed cluster condition): reasons and next step.
@@ -146,34 +158,78 @@ fn details(finding: &Finding) -> impl Iterator<Item = String> {
     finding.reasons.iter().cloned().chain(next)
 }
 
-/// Formats the status table, followed by the lines in `more`.
-fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
-    let is_withheld = facts.is_withheld();
-    let statistic = |text: String| if is_withheld { "-".to_owned() } else { text };
-    let row = |node: &MemberView| {
-        let name = terminal_text(node.member.name.as_bytes());
-        let absence = if facts.replacement(node).is_some() { "replaced" } else { "unreachable" };
-        let Some(status) = node.status() else { return vec![name, absence.to_owned()] };
-        vec![
-            name,
-            role_label(node.member.kind, status.role).to_owned(),
-            status.term.to_string(),
-            status.commit_index.to_string(),
-            status.applied_index.to_string(),
-            facts.lag(node).map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
-            status.snapshot_index.to_string(),
-            statistic(human_bytes(status.log_bytes)),
-            statistic(status.keys.to_string()),
-            status.revision.to_string(),
-            status.level.to_string(),
-            statistic(status.leases.to_string()),
-            statistic(status.watches.to_string()),
-        ]
+/// The status for a person: the cluster and its leader, the findings, and the nodes.
+fn overview(
+    facts: &ClusterState,
+    evaluation: &Evaluation,
+    context: Option<&str>,
+    width: Option<u16>,
+) -> String {
+    let statuses = || facts.members.iter().filter_map(|node| Some((node, node.status()?)));
+    let name = statuses().next().map_or("unknown", |(_, status)| &status.cluster);
+    let context = context.map(|name| format!(" (context {name})")).unwrap_or_default();
+    // A deposed leader keeps its role until it hears of the next term.
+    let term = statuses().map(|(_, status)| status.term).max();
+    let leader = statuses().find(|(_, it)| it.role == RoleName::Leader && Some(it.term) == term);
+    let leader = match leader {
+        Some((node, _)) => format!("leader {}", node.member.name),
+        None => "no leader reachable".to_owned(),
     };
-    let mut lines =
-        vec![table(&COLUMNS, 2, &facts.members.iter().map(row).collect::<Vec<_>>(), width)];
-    lines.extend(more.map(|line| wrap(&terminal_text(line.as_bytes()), width)));
+
+    let findings = evaluation.findings.iter();
+    let findings = findings.flat_map(|it| iter::once(it.text.clone()).chain(details(it)));
+    let lines = iter::once(format!("Cluster {name}{context}, {leader}")).chain(findings);
+    let lines = Vec::from_iter(lines.map(|line| wrap(&terminal_text(line.as_bytes()), width)));
+    let rows = Vec::from_iter(facts.members.iter().map(|node| cells(facts, node)));
+    format!("{}\n\n{}", lines.join("\n"), table(&COLUMNS, 3, &rows, width))
+}
+
+/// The status for a script: the nodes, and then the findings without the text of `omitted`.
+fn piped_text(facts: &ClusterState, evaluation: &Evaluation, omitted: Option<&Finding>) -> String {
+    let positions = PIPED_COLUMNS.map(|name| COLUMNS.iter().position(|column| column.0 == name));
+    let row = |node| {
+        let cells = cells(facts, node);
+        Vec::from_iter(positions.iter().map_while(|at| cells.get((*at)?).cloned()))
+    };
+    let rows = Vec::from_iter(facts.members.iter().map(row));
+    let mut lines = vec![table(&PIPED_COLUMNS.map(|name| (name, 0)), 2, &rows, None)];
+
+    // Scripts treat any finding as a problem.
+    for finding in evaluation.findings.iter().filter(|it| it.name != Name::Healthy.as_str()) {
+        if omitted != Some(finding) {
+            lines.push(terminal_text(finding.text.as_bytes()));
+        }
+        lines.extend(details(finding).map(|line| terminal_text(line.as_bytes())));
+    }
     lines.join("\n")
+}
+
+/// A node's values for [`COLUMNS`]. An unreachable node has only the first three.
+fn cells(facts: &ClusterState, node: &MemberView) -> Vec<String> {
+    let name = terminal_text(node.member.name.as_bytes());
+    let address = terminal_text(node.member.client_address.as_bytes());
+    let Some(status) = node.status() else {
+        let absence = if facts.replacement(node).is_some() { "replaced" } else { "unreachable" };
+        return vec![name, absence.to_owned(), address];
+    };
+    let statistic = |text: String| if facts.is_withheld() { "-".to_owned() } else { text };
+    vec![
+        name,
+        role_label(node.member.kind, status.role).to_owned(),
+        address,
+        statistic(status.keys.to_string()),
+        statistic(human_bytes(status.store_bytes)),
+        statistic(human_bytes(status.log_bytes)),
+        facts.lag(node).map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+        status.revision.to_string(),
+        statistic(status.leases.to_string()),
+        statistic(status.watches.to_string()),
+        status.term.to_string(),
+        status.commit_index.to_string(),
+        status.applied_index.to_string(),
+        status.snapshot_index.to_string(),
+        status.level.to_string(),
+    ]
 }
 
 /// Returns the status of all nodes as JSON.

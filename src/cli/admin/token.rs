@@ -8,7 +8,8 @@ use super::client::{Prefixes, change, describe, known_clients, ranges_of};
 use super::role::{RoleFlag, role_parser};
 use super::snapshot::time_text;
 use crate::cli::console::{
-    Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text, terminal_width,
+    ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text,
+    terminal_width,
 };
 use crate::client::{Client, Error};
 use crate::pki::{JoinToken, Role, token_digest};
@@ -34,8 +35,8 @@ pub(crate) enum TokenCommand {
         /// Name of the client and of its certificate
         #[arg(default_value = "client")]
         name: String,
-        /// Role that determines the client's permissions. Without it, a readonly client stays
-        /// readonly
+        /// Role that determines the client's permissions. If a readonly client with this name
+        /// exists, the default is readonly
         #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: RoleFlag,
         #[command(flatten)]
@@ -52,7 +53,12 @@ pub(crate) enum TokenCommand {
     },
 }
 
-pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    command: &TokenCommand,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let (line, pass) = match command {
         TokenCommand::Node { name } => {
             let request = AdminRequest::CreateJoinToken { name: name.clone(), role: None };
@@ -61,7 +67,8 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
             (node_line(&pass, name.is_some()), pass)
         }
         TokenCommand::Client { name, role, prefixes } => {
-            let pass = create_client_token(client, name, *role, prefixes.permissions()?).await?;
+            let granted = prefixes.permissions()?;
+            let pass = create_client_token(client, flags, name, *role, granted).await?;
             (client_line(&pass), pass)
         }
         TokenCommand::List => return list(client, output).await,
@@ -85,6 +92,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
 /// Creates a client's join token, and prints the ranges that the client will have.
 async fn create_client_token(
     client: &Client,
+    flags: &ClientFlags,
     name: &str,
     role: RoleFlag,
     granted: Vec<Permission>,
@@ -93,7 +101,7 @@ async fn create_client_token(
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
     let unused = unused_tokens(client, name).await?;
-    let role = choose_role(client, name, role, &unused).await?;
+    let role = choose_role(client, flags, name, role, &unused).await?;
     let pass = if granted.is_empty() {
         if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
             && ranges_of(client, name).await.unwrap_or_default().is_none()
@@ -149,6 +157,7 @@ async fn unused_tokens(client: &Client, name: &str) -> Result<Vec<TokenInfo>> {
 /// Resolves the default role, and warns if the client keeps a stronger one.
 async fn choose_role(
     client: &Client,
+    flags: &ClientFlags,
     name: &str,
     flag: RoleFlag,
     unused: &[TokenInfo],
@@ -178,9 +187,18 @@ async fn choose_role(
     if let Some((_, old)) =
         known.iter().find(|(is_accepted, old)| *is_accepted && is_stronger(*old))
     {
+        // A client cannot revoke its own certificate.
+        let advice = if flags.name().is_ok_and(|own| own == name) {
+            "That is your own certificate: to give the new client another name, run `quicraft \
+             token client NAME`"
+                .to_owned()
+        } else {
+            format!(
+                "To withdraw it, run `quicraft cert revoke {name}`, and then create another token"
+            )
+        };
         eprint_line(format_args!(
-            "warning: the existing certificate of {name} keeps the {old} role. To withdraw it, \
-             run `quicraft cert revoke {name}`, and then create another token"
+            "warning: the existing certificate of {name} keeps the {old} role. {advice}"
         ));
     }
     Ok(role)

@@ -3,20 +3,23 @@
 //! The first of these applies:
 //!
 //! 1. `./certs`, if it exists, or if the variables of `etcdctl` may refer to another cluster.
-//! 2. The directory of a packaged node.
-//! 3. The user's login, except in a node's directory, where a command means that node's cluster.
+//! 2. The selected context.
+//! 3. The directory of a packaged node.
+//! 4. The user's first login, for as long as there is no second cluster (see `contexts`).
 //!
-//! The login is `quicraft/certs` in the user's configuration directory. `quicraft login` creates it
-//! as a link to the `./certs` that it has written, so that a renewal has only one copy to replace.
+//! Neither 2 nor 4 applies in a node's directory, where a command means that node's cluster.
 
+use std::env;
 use std::ffi::OsStr;
-use std::os::unix::fs::symlink;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::{env, fs, io};
 
+use super::contexts::{Context, Contexts};
 use super::etcd_flags::is_etcdctl_configured;
-use crate::client::directory::client_name;
+use super::failure::Result;
+use super::parent;
+use super::stderr::eprint_line;
 use crate::datadir;
 use crate::pki::CA_CERT_FILE;
 
@@ -27,26 +30,74 @@ const PACKAGED_CERTS: [&str; 2] = ["/var/lib/quicraft/certs", "/etc/quicraft/cer
 const NODE_FILES: [&str; 2] = ["node.toml", "data/n1.toml"];
 const NODE_VARIABLES: [&str; 2] = ["QUICRAFT_CONFIG", "QUICRAFT_DATA"];
 
-/// The default of `--certs`.
+/// The default of `--certs`. It is the directory of a context, even if that has no certificates,
+/// so that a command on certificate files does not fall back to those of another cluster.
 pub(crate) fn default_certs() -> &'static OsStr {
+    static FOUND: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let contexts = Contexts::find()?;
+        let named = env::var(parent::CONTEXT).ok().filter(|name| !name.is_empty());
+        let name = named.or_else(|| contexts.selected().ok()?.filter(|_| allows_default()))?;
+        let certs = contexts.load(&name).ok().and_then(|context| context.certs);
+        Some(certs.unwrap_or_else(|| contexts.dir(&name)))
+    });
+    FOUND.as_deref().unwrap_or_else(|| without_context()).as_os_str()
+}
+
+/// The certificate directory of a command to which no context applies.
+pub(super) fn without_context() -> &'static Path {
     static FOUND: LazyLock<PathBuf> = LazyLock::new(|| {
         fallbacks().into_iter().find(|dir| has_ca(dir)).unwrap_or_else(|| LOCAL_CERTS.into())
     });
-    FOUND.as_os_str()
+    &FOUND
+}
+
+/// The context that the user has selected, if it applies in this directory and environment.
+pub(super) fn selected_context() -> Result<Option<(String, Context)>> {
+    let Some(contexts) = Contexts::find() else { return Ok(None) };
+    match contexts.selected() {
+        Ok(None) => Ok(None),
+        _ if !allows_default() => Ok(None),
+        selected => selected?.map(|name| Ok((name.clone(), contexts.load(&name)?))).transpose(),
+    }
+}
+
+/// Warns a user at a terminal who may expect a command to use the selected context.
+pub(super) fn warn_if_selection_is_ignored() {
+    let Some(contexts) = Contexts::find() else { return };
+    let Ok(Some(name)) = contexts.selected() else { return };
+    let local = Path::new(LOCAL_CERTS);
+    if !io::stderr().is_terminal() || contexts.load(&name).is_ok_and(|it| it.has_directory(local)) {
+        return;
+    }
+    let source = match (local.exists(), is_etcdctl_configured()) {
+        (true, _) => "./certs takes",
+        (false, true) => "the ETCDCTL_* variables take",
+        (false, false) => "the node in this directory takes",
+    };
+    eprint_line(format_args!("warning: {source} precedence over the selected context {name}"));
+}
+
+/// Whether nothing in the directory or the environment refers to a cluster.
+fn allows_default() -> bool {
+    // A dangling link may lead to a volume that is not mounted.
+    let has_local = Path::new(LOCAL_CERTS).symlink_metadata().is_ok();
+    !has_local && !is_etcdctl_configured() && !is_node_directory()
 }
 
 /// The directories that may replace `./certs`, in order.
 fn fallbacks() -> Vec<PathBuf> {
-    let local = Path::new(LOCAL_CERTS);
-    if local.exists() || is_etcdctl_configured() {
+    if Path::new(LOCAL_CERTS).exists() || is_etcdctl_configured() {
         return Vec::new();
     }
     let mut dirs = Vec::from(PACKAGED_CERTS.map(PathBuf::from));
-    // A dangling link may lead to a volume that is not mounted.
-    if !local.is_symlink() && !is_node_directory() {
+    if allows_default() {
         dirs.extend(login_dir());
     }
     dirs
+}
+
+pub(crate) fn has_packaged_node() -> bool {
+    PACKAGED_CERTS.iter().any(|dir| has_ca(Path::new(dir)))
 }
 
 fn is_node_directory() -> bool {
@@ -59,11 +110,9 @@ fn has_ca(dir: &Path) -> bool {
     dir.join(CA_CERT_FILE).exists()
 }
 
-/// The user's login, whether or not it exists. A relative `XDG_CONFIG_HOME` is invalid.
+/// The user's first login, whether or not it exists.
 fn login_dir() -> Option<PathBuf> {
-    let variable = |name| env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
-    let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
-    Some(config.join("quicraft/certs"))
+    Some(Contexts::find()?.link())
 }
 
 pub(super) fn is_login(dir: &Path) -> bool {
@@ -72,7 +121,7 @@ pub(super) fn is_login(dir: &Path) -> bool {
 
 /// Continues the message that `dir` has no CA certificate, with the other places that were tried.
 pub(super) fn other_places(dir: &Path) -> String {
-    if dir != Path::new(LOCAL_CERTS) || dir != default_certs() {
+    if dir != Path::new(LOCAL_CERTS) || dir != without_context() {
         return String::new();
     }
     let tried = fallbacks();
@@ -87,29 +136,16 @@ pub(super) fn other_places(dir: &Path) -> String {
     text
 }
 
-/// Makes the certificate `name` in the absolute directory `dir` the user's login, and returns the
-/// login's path. Returns `None` if commands in other directories already use other certificates,
-/// unless those are an earlier login of the same client.
-pub(crate) fn save_login(dir: &Path, name: &str) -> io::Result<Option<PathBuf>> {
-    let Some(login) = login_dir() else { return Ok(None) };
-    if PACKAGED_CERTS.iter().any(|dir| has_ca(Path::new(dir))) {
-        return Ok(None);
+/// The error for a command without a cluster, if the user has contexts to choose from.
+pub(super) fn missing_selection(dir: &Path) -> Option<String> {
+    let names = Contexts::find()?.names();
+    if dir != Path::new(LOCAL_CERTS) || names.is_empty() {
+        return None;
     }
-    if login.canonicalize().is_ok_and(|target| target == dir) {
-        return Ok(Some(login));
-    }
-    if has_ca(&login) {
-        let is_same_client = login.is_symlink()
-            && fs::read(login.join(CA_CERT_FILE))? == fs::read(dir.join(CA_CERT_FILE))?
-            && client_name::select(&login).is_ok_and(|selected| selected == name);
-        if !is_same_client {
-            return Ok(None);
-        }
-    }
-    if login.is_symlink() {
-        fs::remove_file(&login)?;
-    }
-    login.parent().map_or(Ok(()), fs::create_dir_all)?;
-    symlink(dir, &login)?;
-    Ok(Some(login))
+    let advice = if allows_default() { ", or run `quicraft context use NAME`" } else { "" };
+    Some(format!(
+        "no cluster is selected, and certs/ca.crt was not found: pass --context NAME{advice}. The \
+         contexts are {}",
+        names.join(", ")
+    ))
 }

@@ -1,4 +1,4 @@
-//! Runs a user's command as a child process, for `lock`, `elect` and `watch`.
+//! Runs a user's command as a child process, for `lock`, `elect`, `register` and `watch`.
 //!
 //! The command inherits standard output and standard error, and optionally standard input. If a
 //! signal terminates it, its exit code is 128 plus the signal number. Processes of another user,
@@ -8,38 +8,46 @@
 //!
 //! - The command stays in this process group, so the terminal treats both as one job: Ctrl-C,
 //!   Ctrl-Z, `fg`, pipelines and prompts work as usual.
-//! - A signal reaches the command and all its descendants, with or without a terminal
-//!   (`processes`).
+//! - A signal reaches only the command, and only once (`forwarder`, `witness`). A lost lock stops
+//!   all its descendants, with or without a terminal (`processes`).
 //! - A command under a lock is killed when the lock expires, even if this process is stopped or
 //!   killed (`watchdog`).
 //! - Terminal settings are restored if the command was killed before it could do so (`terminal`).
 
+mod forwarder;
 mod processes;
 mod terminal;
 pub(crate) mod watchdog;
+pub(crate) mod witness;
 
 use std::ffi::OsString;
+use std::future::pending;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
-use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
-use tokio::sync::oneshot;
-use tokio::time::sleep;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, kill_process, set_child_subreaper,
+    waitid,
+};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
 
-use self::processes::send;
+pub(crate) use self::forwarder::Forwarder;
+use self::processes::{Process, send};
 use self::terminal::Terminal;
 use self::watchdog::Watchdog;
 use super::failure::{Failure, Result};
-use super::signals::ReceivedSignal;
+use super::signals;
 use super::stderr::eprint_line;
 
 /// A user's command running as a child process.
 pub(crate) struct ChildCommand {
     child: Child,
     pid: Pid,
-    /// The watchdog process, if the command runs under a lock.
+    /// For a job, which includes all descendants of this process: the descendants that are not its.
+    helpers: Option<Vec<Pid>>,
     watchdog: Option<Watchdog>,
     terminal: Option<Terminal>,
 }
@@ -52,16 +60,17 @@ impl ChildCommand {
         variables: &[(&str, Option<OsString>)],
         input: Stdio,
     ) -> Result<ChildCommand> {
-        ChildCommand::spawn(build_command(words, variables).stdin(input), None)
+        ChildCommand::spawn(build_command(words, variables).stdin(input))
     }
 
-    /// Starts a command under a lock that is held until `until`. All descendants of this process,
-    /// including daemonized ones, are treated as part of the command, so the process must not run
-    /// any other command.
-    pub(crate) fn start_under_lock(
+    /// Starts a command that must outlive neither this process nor a lock that is held `until`. All
+    /// descendants of this process, including daemonized ones, are treated as part of the command,
+    /// so the process must not run any other command.
+    pub(crate) fn start_job(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
-        until: Instant,
+        forwarder: &Forwarder,
+        until: Option<Instant>,
     ) -> Result<ChildCommand> {
         // Become a subreaper, so that daemonized descendants stay in our process tree.
         let _ = set_child_subreaper(Some(getpid()));
@@ -72,16 +81,20 @@ impl ChildCommand {
                  process is killed: {error}"
             ));
         });
-        ChildCommand::spawn(&mut command, watchdog.ok())
+        let watchdog = watchdog.ok();
+        let helpers = [Some(getpid()), watchdog.as_ref().map(|it| it.pid), forwarder.witness()];
+        let helpers = Some(helpers.into_iter().flatten().collect());
+        Ok(ChildCommand { helpers, watchdog, ..ChildCommand::spawn(&mut command)? })
     }
 
-    fn spawn(command: &mut Command, watchdog: Option<Watchdog>) -> Result<ChildCommand> {
+    fn spawn(command: &mut Command) -> Result<ChildCommand> {
+        signals::cancel_after_termination(command);
         let terminal = Terminal::save();
         let child = terminal::start(command).map_err(|error| {
             Failure::usage(format!("cannot start {}: {error}", command.get_program().display()))
         })?;
         let pid = Pid::from_child(&child);
-        Ok(ChildCommand { child, pid, watchdog, terminal })
+        Ok(ChildCommand { child, pid, helpers: None, watchdog: None, terminal })
     }
 
     /// Notifies the watchdog process that the lock is guaranteed to be held until `until`.
@@ -93,29 +106,42 @@ impl ChildCommand {
 
     /// Completes when the command exits. The child is not reaped, so its PID cannot be reused and
     /// later signals cannot hit an unrelated process.
-    pub(crate) fn exited(&self) -> impl Future<Output = ()> + use<> {
-        let pid = self.pid;
-        let (end, ended) = oneshot::channel::<()>();
-        // Wait on a detached thread, so that an unkillable command cannot block our own exit.
-        thread::spawn(move || {
-            processes::wait(pid);
-            drop(end);
-        });
-        async move { drop(ended.await) }
+    pub(crate) async fn exited(&self) {
+        let mut exits = signal(SignalKind::child()).ok();
+        while !self.has_exited() {
+            let next_exit = async {
+                match &mut exits {
+                    Some(exits) => exits.recv().await,
+                    None => pending().await,
+                }
+            };
+            // SIGCHLD never arrives if this process has inherited a mask that blocks it.
+            let has_child_exited = timeout(EXIT_CHECK_INTERVAL, next_exit).await.is_ok();
+            if has_child_exited && self.helpers.is_some() && !self.has_exited() {
+                processes::reap_others(self.pid);
+            }
+        }
+    }
+
+    fn status(&self) -> rustix::io::Result<Option<WaitIdStatus>> {
+        let unread = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+        waitid(WaitId::Pid(self.pid), unread)
+    }
+
+    fn has_exited(&self) -> bool {
+        !matches!(self.status(), Ok(None))
+    }
+
+    /// Whether a signal has ended the command, or its exit code reports that, as a shell's does.
+    fn was_killed(&self) -> bool {
+        let Ok(Some(status)) = self.status() else { return false };
+        status.exit_status().is_none_or(|code| (129..=192).contains(&code))
     }
 
     /// Completes when the command and all its descendants have exited.
     pub(crate) async fn all_exited(&self) {
         while !self.processes().is_empty() {
             sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Forwards a received signal to the command, unless the terminal has already sent it to the
-    /// whole process group.
-    pub(crate) fn forward(&self, caught: ReceivedSignal) {
-        if !caught.is_from_kernel || !terminal::is_foreground() {
-            self.signal(caught.signal);
         }
     }
 
@@ -159,13 +185,30 @@ impl ChildCommand {
     }
 
     fn processes(&self) -> Vec<Pid> {
-        match &self.watchdog {
-            Some(watchdog) => {
-                let mut all = processes::tree(&[getpid(), self.pid]);
-                all.retain(|&pid| pid != getpid() && pid != watchdog.pid);
-                all
-            }
-            None => processes::tree(&[self.pid]),
+        let mut all = processes::tree(&self.roots());
+        all.retain(|pid| !self.is_helper(*pid));
+        all
+    }
+
+    /// The command, the `known` processes, and their descendants. Empty without `/proc`.
+    fn find_processes(&self, known: impl Iterator<Item = Pid>) -> Vec<Process> {
+        let mut all = processes::find_tree(&Vec::from_iter(known.chain(self.roots())));
+        all.retain(|process| !self.is_helper(process.pid));
+        all
+    }
+
+    fn roots(&self) -> Vec<Pid> {
+        if self.helpers.is_some() { vec![getpid(), self.pid] } else { vec![self.pid] }
+    }
+
+    fn is_helper(&self, pid: Pid) -> bool {
+        self.helpers.as_ref().is_some_and(|helpers| helpers.contains(&pid))
+    }
+
+    /// Lets the watchdog process stop an orphan of the command if this process is killed.
+    fn add_orphan(&self, pid: Pid) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.add_orphan(pid);
         }
     }
 }
@@ -183,5 +226,6 @@ fn build_command(words: &[OsString], variables: &[(&str, Option<OsString>)]) -> 
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for killed processes, which can be blocked on disk or network I/O.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);

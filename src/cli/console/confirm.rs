@@ -6,11 +6,14 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::failure::{Failure, Result};
+use super::flags::ClientFlags;
+use crate::client::Client;
 use crate::task;
 
-/// Asks the user to confirm an action such as `delete 2 keys`. Without a terminal, fails with a
-/// message that suggests `--yes`.
-pub(crate) async fn prompt(action: &str) -> Result<bool> {
+/// Asks the user to confirm an action such as `delete 2 keys` in the cluster of `client`. Without a
+/// terminal, fails with a message that suggests `--yes`.
+pub(crate) async fn prompt(action: &str, client: &Client, flags: &ClientFlags) -> Result<bool> {
+    let action = format!("{action} in {}", flags.describe_cluster(client).await);
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(Failure::usage(format!("add --yes to {action}")));
     }

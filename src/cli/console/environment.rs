@@ -10,15 +10,17 @@ use clap::Command;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+use super::parent;
+
 /// Returns a warning for each unknown `QUICRAFT_*` variable. Fails if the value of a known variable
 /// is not valid UTF-8.
 pub(crate) fn check_variables(
     command: &Command,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<String>, String> {
-    // `quicraft etcd` and `migrate check` read these variables, which have no flag.
-    let mut known =
-        BTreeSet::from(["QUICRAFT_ETCD_BINARY", "QUICRAFT_ETCD_VERSION"].map(str::to_owned));
+    // These variables have no flag. `quicraft etcd` and `migrate check` read the first two.
+    let without_flag = ["QUICRAFT_ETCD_BINARY", "QUICRAFT_ETCD_VERSION", parent::VARIABLE];
+    let mut known = BTreeSet::from(without_flag.map(str::to_owned));
     collect(command, &mut known);
     check_names(&known, "quicraft node --help", variables)
 }

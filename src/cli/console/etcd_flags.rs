@@ -9,13 +9,14 @@ use std::path::PathBuf;
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use super::contexts::Context;
 use super::failure::{Failure, Result};
 use crate::client::EtcdCredentials;
 
 /// The credentials for the etcd port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "etcd port (defaults: ETCDCTL_*)")]
-pub(super) struct EtcdFlags {
+pub(crate) struct EtcdFlags {
     /// CA certificate that verifies the etcd port
     #[arg(id = "port_cacert", long = "cacert", value_name = "FILE", hide_short_help = true)]
     cacert: Option<PathBuf>,
@@ -39,17 +40,25 @@ pub(super) struct EtcdFlags {
     /// Accept any server certificate, as for a cluster with --auto-tls
     #[arg(id = "port_insecure", long = "insecure-skip-tls-verify", hide_short_help = true)]
     skips_verification: bool,
+    /// Whether a context has supplied the values, so that only the password can be a variable.
+    #[arg(skip)]
+    is_context: bool,
 }
 
 impl EtcdFlags {
     /// Whether any of the flags is set.
-    pub(super) fn are_set(&self) -> bool {
+    pub(crate) fn are_set(&self) -> bool {
         *self != EtcdFlags::default()
     }
 
     /// Completes the flags with their variables.
     pub(super) fn with_variables(&self) -> EtcdFlags {
-        let EtcdFlags { cacert, cert, key, user, password, skips_verification } = self.clone();
+        let EtcdFlags { cacert, cert, key, user, password, skips_verification, is_context } =
+            self.clone();
+        if is_context {
+            let password = password.or_else(|| password_variable(user.as_deref()?));
+            return EtcdFlags { password, ..self.clone() };
+        }
         let file = |name| variable(name).map(PathBuf::from);
         let skips = variable("INSECURE_SKIP_TLS_VERIFY").unwrap_or_default().to_lowercase();
         let has_password = user.as_ref().is_some_and(|user| user.contains(':'));
@@ -60,14 +69,50 @@ impl EtcdFlags {
             user: user.or_else(|| variable("USER")),
             password: password.or_else(|| variable("PASSWORD").filter(|_| !has_password)),
             skips_verification: skips_verification || ["1", "t", "true"].contains(&&*skips),
+            is_context,
         }
+    }
+
+    /// Completes the flags with the settings of a context for the etcd port.
+    pub(super) fn with_context(&self, context: &Context) -> EtcdFlags {
+        let own = self.clone();
+        EtcdFlags {
+            cacert: own.cacert.or_else(|| context.cacert.clone()),
+            cert: own.cert.or_else(|| context.cert.clone()),
+            key: own.key.or_else(|| context.key.clone()),
+            user: own.user.or_else(|| context.user.clone()),
+            password: own.password,
+            skips_verification: own.skips_verification || context.insecure_skip_tls_verify,
+            is_context: true,
+        }
+    }
+
+    /// The flags as a context that applies in any directory, without the password.
+    pub(crate) fn to_context(&self, endpoints: Vec<String>) -> Context {
+        let absolute = |file: &PathBuf| std::path::absolute(file).unwrap_or_else(|_| file.clone());
+        let name = |user: &String| match user.split_once(':') {
+            Some((name, _)) if self.password.is_none() => name.to_owned(),
+            _ => user.clone(),
+        };
+        Context {
+            endpoints,
+            cacert: self.cacert.as_ref().map(absolute),
+            cert: self.cert.as_ref().map(absolute),
+            key: self.key.as_ref().map(absolute),
+            user: self.user.as_ref().map(name),
+            insecure_skip_tls_verify: self.skips_verification,
+            ..Context::default()
+        }
+    }
+
+    pub(crate) fn has_password(&self) -> bool {
+        self.password.is_some() || self.user.as_ref().is_some_and(|user| user.contains(':'))
     }
 
     /// Whether a connection with these flags may compete with one to the native port: it verifies
     /// the server, and does not prompt for a password.
     pub(super) fn may_race(&self) -> bool {
-        let has_password = |user: &String| self.password.is_some() || user.contains(':');
-        !self.skips_verification && self.user.as_ref().is_none_or(has_password)
+        !self.skips_verification && (self.user.is_none() || self.has_password())
     }
 
     pub(super) fn without_user(self) -> EtcdFlags {
@@ -102,6 +147,16 @@ pub(crate) fn is_etcdctl_configured() -> bool {
 /// The value of `ETCDCTL_<name>`, unless it is empty.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty())
+}
+
+/// The password that the environment has for the user of a context.
+fn password_variable(user: &str) -> Option<String> {
+    let combined = variable("USER").unwrap_or_default();
+    match combined.split_once(':') {
+        Some((name, password)) if name == user => Some(password.to_owned()),
+        _ if user.contains(':') => None,
+        _ => variable("PASSWORD"),
+    }
 }
 
 fn prompt_for_password() -> Result<String> {

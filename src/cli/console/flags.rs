@@ -1,70 +1,81 @@
 //! The connection and output flags shared by all commands that connect to a cluster.
 //!
-//! Endpoints come from the first of: `--endpoints`, `QUICRAFT_ENDPOINTS`, `<certs>/client.toml`
-//! (written by `quicraft cluster`), and the default local address. A command uses the etcd port if
-//! its flags ask for that, or if Quicraft is not configured but `etcdctl` is. Otherwise an
-//! `https://` URL can refer to either port, so both are tried.
+//! `given` selects the cluster. Unless it has endpoints, they come from `<certs>/client.toml`, or
+//! are the default local address. A command uses the etcd port if its flags or its context ask for
+//! that, or if Quicraft is not configured but `etcdctl` is. Otherwise an `https://` URL can refer
+//! to either port, so both are tried.
 
+mod given;
+
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Once;
 use std::time::Duration;
 
-use clap::builder::StringValueParser;
-use clap::{Arg, Args, Command};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use self::given::GivenFlags;
 pub(crate) use super::certs::default_certs;
 use super::certs::{self, LOCAL_CERTS};
+use super::contexts::Context;
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
-use super::explicit::{Explicit, ExplicitParser};
 use super::failure::{Failure, Result};
-use super::output::{Format, Output};
+use super::output::{Format, Output, terminal_text};
+use super::parent::Parent;
 use super::tasks::runtime;
 use super::{permissions, stderr};
 use crate::client::directory::client_name;
 use crate::client::{Builder, Client, Credentials, EtcdCredentials};
-use crate::config::TIMEOUT;
 use crate::pki::{CA_CERT_FILE, Certificate};
 use crate::proto::mode::Mode;
 use crate::task::LocalBoxed;
 
-/// Connection and output flags.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Cluster")]
+/// The connection and output settings of a command, from its flags, variables and context.
+#[derive(Clone, Debug)]
 pub(crate) struct ClientFlags {
-    /// Node addresses or etcd client URLs; one reachable node is enough [default: from client.toml
-    /// in the --certs directory, or 127.0.0.1:7001]
-    #[arg(long, env = "QUICRAFT_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    /// The name of the context that has selected the cluster.
+    pub(crate) context: Option<String>,
     pub(crate) endpoints: Vec<String>,
-    /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
-    #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = default_certs())]
     pub(crate) certs: PathBuf,
-    /// Client name; selects the certificate DIR/NAME.crt. If the default does not exist, the only
-    /// certificate in DIR is used
-    // The explicit ID avoids a clash with commands that have their own `name` argument.
-    #[arg(id = "client_name", long = "name", env = "QUICRAFT_CLIENT", value_name = "NAME")]
-    #[arg(default_value = client_name::DEFAULT)]
-    #[arg(value_parser = ExplicitParser(StringValueParser::new()))]
-    name: Explicit<String>,
-    /// Timeout for each operation, such as 500ms or 5s
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
+    /// Whether `certs` is a default, and so may be unrelated to `endpoints`.
+    has_default_certs: bool,
+    /// The name of the certificate, unless it is the default.
+    name: Option<String>,
     pub(crate) timeout: Duration,
-    /// Output format
-    // `-w` and `--write-out` are the `etcdctl` spellings.
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text,
-          short_alias = 'w', alias = "write-out", default_value_if("json", "true", "json"))]
     pub(crate) output: Format,
-    /// Same as `-o json`
-    #[arg(id = "json", long, hide = true, conflicts_with = "output")]
-    pub(crate) json: bool,
-    #[command(flatten)]
     etcd: EtcdFlags,
     /// Whether the command moves too little data to gain from larger datagrams.
-    #[arg(skip)]
     pub(crate) is_brief: bool,
+}
+
+impl Args for ClientFlags {
+    fn augment_args(command: Command) -> Command {
+        GivenFlags::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        GivenFlags::augment_args_for_update(command)
+    }
+}
+
+/// Parsing selects the cluster, so that no command can use the flags without their context.
+impl FromArgMatches for ClientFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
+        GivenFlags::from_arg_matches(matches)?.resolve(matches).map_err(|failure| {
+            let text = terminal_text(failure.to_string().as_bytes());
+            clap::Error::raw(ErrorKind::ValueValidation, format!("{text}\n"))
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = ClientFlags::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 impl ClientFlags {
@@ -105,7 +116,7 @@ impl ClientFlags {
                 let may_race = self.etcd.with_variables().may_race();
                 tokio::time::sleep(if may_race { ETCD_PORT_DELAY } else { self.timeout }).await;
                 // The URL may have nothing to do with a login that the command uses by default.
-                if certs::is_login(&self.certs)
+                if self.has_default_certs
                     && !is_etcdctl_configured()
                     && let Ok(client) = open(Ok(self.etcd_builder(Default::default()))).await
                 {
@@ -160,11 +171,57 @@ impl ClientFlags {
     }
 
     fn etcd_builder(&self, credentials: EtcdCredentials) -> Builder {
+        let builder = Client::builder().endpoints(self.etcd_endpoints());
+        builder.timeout(self.timeout).etcd_port(credentials)
+    }
+
+    fn etcd_endpoints(&self) -> Vec<String> {
         let given = self.explicit_endpoints().collect::<Vec<_>>().join(",");
         let list = Some(given).filter(|it| !it.is_empty()).or_else(|| variable("ENDPOINTS"));
         let endpoints = list.as_deref().unwrap_or("127.0.0.1:2379").split(',').map(str::trim);
-        let builder = Client::builder().endpoints(endpoints.filter(|it| !it.is_empty()));
-        builder.timeout(self.timeout).etcd_port(credentials)
+        endpoints.filter(|it| !it.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// The environment with which a user's command reaches the same cluster from any directory.
+    pub(crate) fn child_variables(&self) -> Vec<(&'static str, Option<OsString>)> {
+        let context = if self.uses_etcd_port() {
+            self.etcd.with_variables().to_context(self.etcd_endpoints())
+        } else {
+            let certs = std::path::absolute(&self.certs).unwrap_or_else(|_| self.certs.clone());
+            // The link to the first login can be removed or replaced while the command runs.
+            let certs = match certs.canonicalize() {
+                Ok(target) if certs::is_login(&certs) => target,
+                _ => certs,
+            };
+            Context {
+                client: self.name.clone(),
+                endpoints: self.explicit_endpoints().map(str::to_owned).collect(),
+                ..Context::of_directory(certs)
+            }
+        };
+        Parent::new(self.context.clone(), context, self.has_default_certs).export()
+    }
+
+    /// Describes the cluster for a person, as in `cluster orders-1f0c5e05 (context staging)`.
+    pub(crate) async fn describe_cluster(&self, client: &Client) -> String {
+        let text = match (client.cluster_name().await, &self.context) {
+            (Some((name, _)), Some(context)) => format!("cluster {name} (context {context})"),
+            (Some((name, address)), None) => format!("cluster {name} ({address})"),
+            (None, Some(context)) => format!("context {context}"),
+            (None, None) => {
+                let addresses = client.members().into_iter().map(|member| member.client_address);
+                format!("the cluster at {}", Vec::from_iter(addresses).join(", "))
+            }
+        };
+        terminal_text(text.as_bytes())
+    }
+
+    /// The end of a summary that names the cluster. It is empty unless a person reads the output.
+    pub(crate) async fn in_cluster(&self, client: &Client, output: &Output) -> String {
+        if !output.terminal || output.is_json() {
+            return String::new();
+        }
+        format!(" in {}", self.describe_cluster(client).await)
     }
 
     /// The TLS options for the etcd port, if they are valid.
@@ -190,7 +247,7 @@ impl ClientFlags {
     fn is_configured(&self) -> bool {
         let is_ours = |der: CertificateDer<'_>| Certificate::parse(&der).is_ok();
         self.certs != Path::new(LOCAL_CERTS)
-            || self.name.0.is_some()
+            || self.name.is_some()
             || CertificateDer::from_pem_file(self.certs.join(CA_CERT_FILE)).is_ok_and(is_ours)
     }
 
@@ -201,7 +258,7 @@ impl ClientFlags {
 
     /// The name of the certificate to use.
     pub(crate) fn name(&self) -> Result<String> {
-        let name = self.name.0.clone().map_or_else(|| client_name::select(&self.certs), Ok);
+        let name = self.name.clone().map_or_else(|| client_name::select(&self.certs), Ok);
         name.map_err(|error| {
             Failure::usage(format!("{error}: select one with --name or QUICRAFT_CLIENT"))
         })
@@ -213,6 +270,9 @@ impl ClientFlags {
         let dir = self.certs.display();
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if is_missing(CA_CERT_FILE) {
+            if let Some(text) = certs::missing_selection(&self.certs) {
+                return Err(Failure::usage(text));
+            }
             let elsewhere = certs::other_places(&self.certs);
             return Err(Failure::usage(format!(
                 "{dir}/ca.crt not found{elsewhere}: specify the cluster's certificate directory \
@@ -304,10 +364,11 @@ mod tests {
         let flags = ClientFlags {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
-            name: Explicit(Some("alice".into())),
+            context: None,
+            has_default_certs: false,
+            name: Some("alice".into()),
             timeout: Duration::from_secs(1),
             output: Format::Text,
-            json: false,
             etcd: EtcdFlags::default(),
             is_brief: false,
         };

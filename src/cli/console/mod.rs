@@ -3,6 +3,7 @@
 pub(super) mod certs;
 pub(super) mod command;
 pub(super) mod confirm;
+pub(super) mod contexts;
 pub(super) mod environment;
 mod etcd_flags;
 pub(super) mod examples;
@@ -15,6 +16,7 @@ pub(super) mod manual;
 mod node_flags;
 mod output;
 pub(super) mod overview;
+mod parent;
 pub(super) mod permissions;
 mod progress;
 pub(super) mod shell_words;
@@ -30,7 +32,8 @@ pub(super) mod usage_error;
 mod value;
 mod writer;
 
-pub(super) use self::command::ChildCommand;
+pub(super) use self::command::{ChildCommand, Forwarder};
+pub(super) use self::etcd_flags::EtcdFlags;
 pub(super) use self::explicit::{Explicit, ExplicitParser};
 pub(super) use self::failure::{Exit, Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;

@@ -11,6 +11,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
+use crate::text::is_plain;
 use crate::text_input::RETURN_HINT;
 
 /// Splits `line` into words. Fails on an unclosed quote, an invalid escape sequence, and quotes or
@@ -37,6 +38,23 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, String> {
         let bytes = word.parts.into_iter().flat_map(|part| part.bytes);
         words.push(OsString::from_vec(bytes.collect()));
     }
+}
+
+/// Returns a printable word that [`split`] turns into `bytes`. Text is not quoted, so that the word
+/// can be continued.
+pub(crate) fn escape(bytes: &[u8]) -> String {
+    let Some(text) = str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_plain)) else {
+        let escaped: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        return format!("\"{escaped}\"");
+    };
+    let mut word = String::new();
+    for c in text.chars() {
+        if " #'\"\\".contains(c) {
+            word.push('\\');
+        }
+        word.push(c);
+    }
+    word
 }
 
 fn is_blank(byte: u8) -> bool {

@@ -3,22 +3,20 @@
 //! Under `nohup`, SIGHUP stays ignored, both in this process and in its children.
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::mem::MaybeUninit;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use std::{fs, io};
+use std::{fs, io, ptr};
 
-use rustix::process::Signal as Number;
+use rustix::process::{Pid, Signal as Number};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
-/// A signal that this process has received.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReceivedSignal {
-    pub(crate) signal: Number,
-    /// Whether the kernel sent the signal (as for Ctrl-C on a terminal) rather than a process.
-    pub(crate) is_from_kernel: bool,
-}
+const TERMINATION_SIGNALS: [Number; 4] = [Number::INT, Number::QUIT, Number::TERM, Number::HUP];
+const USER_SIGNALS: [Number; 2] = [Number::USR1, Number::USR2];
 
 /// Listeners for the termination signals. Once installed, the signals no longer kill the process.
 pub(crate) struct Signals(Vec<(Number, Signal)>);
@@ -35,25 +33,33 @@ impl Signals {
     }
 
     fn matching(is_handled: impl Fn(Number) -> bool) -> io::Result<Signals> {
-        let all = [Number::INT, Number::QUIT, Number::TERM, Number::HUP].into_iter();
-        let all = all.filter(|number| is_handled(*number));
+        // In the shell, an earlier command may have received a signal.
+        LAST_TERMINATION.store(0, Ordering::SeqCst);
+        let all = TERMINATION_SIGNALS.into_iter().filter(|number| is_handled(*number));
         Ok(Signals(all.map(|number| Ok((number, listen(number)?))).collect::<io::Result<_>>()?))
+    }
+
+    /// Also listens for SIGUSR1 and SIGUSR2, unless they are ignored.
+    pub(crate) fn with_user_signals(mut self) -> io::Result<Signals> {
+        for number in USER_SIGNALS.into_iter().filter(|number| !is_ignored(*number)) {
+            self.0.push((number, signal(SignalKind::from_raw(number.as_raw()))?));
+        }
+        Ok(self)
     }
 
     pub(crate) async fn next(&mut self) {
         self.recv().await;
     }
 
-    pub(crate) async fn recv(&mut self) -> ReceivedSignal {
-        let signal = poll_fn(|context| {
+    pub(crate) async fn recv(&mut self) -> Number {
+        poll_fn(|context| {
             let mut all = self.0.iter_mut();
             let received = all.find_map(|(number, signal)| {
                 signal.poll_recv(context).is_ready().then_some(*number)
             });
             received.map_or(Poll::Pending, Poll::Ready)
         })
-        .await;
-        ReceivedSignal { signal, is_from_kernel: is_from_kernel() }
+        .await
     }
 
     /// Discards the signals that arrive within [`SIGNAL_DEBOUNCE`], because a terminal and a
@@ -68,23 +74,33 @@ impl Signals {
     }
 }
 
-static IS_FROM_KERNEL: AtomicBool = AtomicBool::new(false);
+static LAST_TERMINATION: AtomicI32 = AtomicI32::new(0);
 
-/// Whether the most recent signal was sent by the kernel. Async-signal-safe.
-pub(super) fn is_from_kernel() -> bool {
-    IS_FROM_KERNEL.load(Ordering::SeqCst)
+/// The number of the last termination signal, even if no task has received it. Async-signal-safe.
+pub(super) fn last_termination() -> Option<i32> {
+    Some(LAST_TERMINATION.load(Ordering::SeqCst)).filter(|number| *number != 0)
 }
 
 fn listen(number: Number) -> io::Result<Signal> {
-    let kind = SignalKind::from_raw(number.as_raw());
-    // Register before Tokio's handler, so `IS_FROM_KERNEL` is set before the waiting task wakes.
+    let raw = number.as_raw();
+    // Register before Tokio's handler, so that the variable is set before the waiting task wakes.
     // SAFETY: the handler only writes an atomic variable, which is async-signal-safe.
     unsafe {
-        signal_hook_registry::register_sigaction(kind.as_raw_value(), |info| {
-            IS_FROM_KERNEL.store(info.si_code > 0, Ordering::SeqCst);
-        })?;
+        signal_hook_registry::register(raw, move || LAST_TERMINATION.store(raw, Ordering::SeqCst))?;
     }
-    signal(kind)
+    signal(SignalKind::from_raw(raw))
+}
+
+/// Makes `command` exit instead of starting if a termination signal has preceded it. Such a signal
+/// has missed the command, and is not forwarded if it was sent to the process group.
+pub(super) fn cancel_after_termination(command: &mut Command) {
+    let before_exec = || match last_termination() {
+        // SAFETY: `_exit` is async-signal-safe and runs no destructors.
+        Some(number) => unsafe { libc::_exit(128 + number) },
+        None => Ok(()),
+    };
+    // SAFETY: the closure calls only async-signal-safe functions, and does not allocate.
+    unsafe { command.pre_exec(before_exec) };
 }
 
 /// Terminates this process with `signal`, as if it had no handler. Returns if this is the first
@@ -100,22 +116,72 @@ pub(crate) fn terminate_by(signal: Number) {
 /// Blocks or unblocks SIGTERM and SIGINT on this thread. They stay pending across an `exec`.
 pub(crate) fn block_stop_signals(is_blocked: bool) {
     let how = if is_blocked { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
-    let mut set = std::mem::MaybeUninit::uninit();
+    change_mask(how, &set_of([Number::TERM, Number::INT]));
+}
+
+/// Starts `command` with the termination signals, SIGUSR1 and SIGUSR2 blocked.
+pub(super) fn block_in_child(command: &mut Command) {
+    let set = forwarded_set();
+    let before_exec = move || {
+        change_mask(libc::SIG_BLOCK, &set);
+        Ok(())
+    };
+    // SAFETY: the closure calls only an async-signal-safe function, and does not allocate.
+    unsafe { command.pre_exec(before_exec) };
+}
+
+/// Clears the signals that [`block_in_child`] has left pending, and returns their mask.
+pub(super) fn take_pending() -> u64 {
+    let set = forwarded_set();
+    // SAFETY: a `timespec` consists of integers, for which zero is valid.
+    let no_wait: libc::timespec = unsafe { std::mem::zeroed() };
+    let mut mask = 0;
+    // SAFETY: the set and the timeout are initialized, and the output pointer may be null.
+    while let number @ 1.. = unsafe { libc::sigtimedwait(&set, ptr::null_mut(), &no_wait) } {
+        mask |= 1 << (number - 1);
+    }
+    mask
+}
+
+/// The bit of a signal in a mask, as in `/proc`.
+pub(super) fn mask_of(signal: Number) -> u64 {
+    1 << (signal.as_raw() - 1)
+}
+
+fn forwarded_set() -> libc::sigset_t {
+    set_of(TERMINATION_SIGNALS.into_iter().chain(USER_SIGNALS))
+}
+
+fn set_of(signals: impl IntoIterator<Item = Number>) -> libc::sigset_t {
+    let mut set = MaybeUninit::uninit();
     // SAFETY: `sigemptyset` initializes the set before the other calls read it.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
-        libc::sigaddset(set.as_mut_ptr(), libc::SIGTERM);
-        libc::sigaddset(set.as_mut_ptr(), libc::SIGINT);
-        libc::pthread_sigmask(how, set.as_ptr(), std::ptr::null_mut());
+        for signal in signals {
+            libc::sigaddset(set.as_mut_ptr(), signal.as_raw());
+        }
+        set.assume_init()
     }
 }
 
-/// Whether this process ignores `signal`, according to `/proc/self/status`.
+fn change_mask(how: libc::c_int, set: &libc::sigset_t) {
+    // SAFETY: the set is initialized, and only the signal mask of this thread changes.
+    unsafe { libc::pthread_sigmask(how, set, ptr::null_mut()) };
+}
+
 fn is_ignored(signal: Number) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    is_ignored_in("/proc/self/status", signal)
+}
+
+pub(super) fn is_ignored_by(pid: Pid, signal: Number) -> bool {
+    is_ignored_in(&format!("/proc/{pid}/status"), signal)
+}
+
+fn is_ignored_in(status_file: &str, signal: Number) -> bool {
+    let status = fs::read_to_string(status_file).unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
+    mask.is_some_and(|mask| mask & mask_of(signal) != 0)
 }
 
 /// Signals that arrive within this interval are treated as a single shutdown request.

@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{thread, vec};
 
 use tokio::sync::mpsc;
@@ -79,23 +81,32 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 pub(crate) struct Lines {
     batches: mpsc::Receiver<io::Result<Vec<Vec<u8>>>>,
     batch: vec::IntoIter<Vec<u8>>,
+    is_utf16: Arc<AtomicBool>,
 }
 
 impl Lines {
     /// Spawns the thread that reads `source`.
     pub(crate) fn start(source: impl Read + Send + 'static) -> io::Result<Lines> {
         let (sender, batches) = mpsc::channel(BATCHES_MAX);
+        let is_utf16 = Arc::new(AtomicBool::new(false));
+        let detected = Arc::clone(&is_utf16);
         thread::Builder::new().name("input".into()).spawn(move || {
             let mut source = BufReader::with_capacity(CHUNK_BYTES, TextReader::new(source));
             loop {
                 let batch = read_batch(&mut source);
+                detected.store(source.get_ref().is_utf16(), Ordering::Relaxed);
                 let is_last = batch.as_ref().map_or(true, Vec::is_empty);
                 if sender.blocking_send(batch).is_err() || is_last {
                     return;
                 }
             }
         })?;
-        Ok(Lines { batches, batch: Vec::new().into_iter() })
+        Ok(Lines { batches, batch: Vec::new().into_iter(), is_utf16 })
+    }
+
+    /// Whether the lines that have been returned were converted from UTF-16.
+    pub(crate) fn is_utf16(&self) -> bool {
+        self.is_utf16.load(Ordering::Relaxed)
     }
 
     /// Returns the next line without its newline, or `None` at the end of the input. Fails with

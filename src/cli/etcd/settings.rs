@@ -260,7 +260,13 @@ fn as_millis(time: Duration) -> i128 {
 }
 
 /// The variables of client commands, which may share a member's environment.
-const CLIENT_VARIABLES: [&str; 3] = ["QUICRAFT_CERTS", "QUICRAFT_CLIENT", "QUICRAFT_ENDPOINTS"];
+const CLIENT_VARIABLES: [&str; 5] = [
+    "QUICRAFT_CERTS",
+    "QUICRAFT_CLIENT",
+    "QUICRAFT_CONTEXT",
+    "QUICRAFT_ENDPOINTS",
+    "QUICRAFT_PARENT",
+];
 /// The etcd binary that runs until the takeover.
 pub(super) const BINARY_VARIABLE: &str = "QUICRAFT_ETCD_BINARY";
 /// Internal: the stage that a supervisor passes to itself.

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::scan::print_rows;
 use super::undo;
 use crate::cli::console::{
-    Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys, print_bytes,
-    print_line, push_field, terminal_text,
+    ClientFlags, Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys,
+    print_bytes, print_line, push_field, terminal_text,
 };
 use crate::client::{Client, Deleted, Error, Removed, ScanMode, ScanRequest, Value, prefix};
 
@@ -35,11 +35,16 @@ pub(crate) struct DelArgs {
     prev: bool,
 }
 
-pub(crate) async fn run(args: DelArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    args: DelArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let DelArgs { keys, prefix, yes, prev } = args;
     match prefix {
         None => named(keys, prev, client, output).await,
-        Some(prefix) => with_prefix(prefix.into_vec(), yes, prev, client, output).await,
+        Some(prefix) => with_prefix(prefix.into_vec(), yes, prev, client, flags, output).await,
     }
 }
 
@@ -105,6 +110,7 @@ async fn with_prefix(
     yes: bool,
     prev: bool,
     client: &Client,
+    flags: &ClientFlags,
     output: &Output,
 ) -> Result {
     if !yes {
@@ -112,15 +118,16 @@ async fn with_prefix(
         let count = client.scan(count).await?.finish().await?.rows;
         // With no matching keys, skip the delete too: it could remove a new key unconfirmed.
         let action = || format!("delete {} with prefix '{}'", keys(count), terminal_text(&from));
-        if count == 0 || !confirm::prompt(&action()).await? {
-            return output.line(|| format!("{} removed", keys(0_u64)), || json!({"keys": 0}));
+        if count == 0 || !confirm::prompt(&action(), client, flags).await? {
+            let text = format!("{} removed{}", keys(0_u64), flags.in_cluster(client, output).await);
+            return output.line(|| text, || json!({"keys": 0}));
         }
     }
     let range = prefix(from);
     if prev {
         let done = client.txn().then(range.delete().previous()).commit().await?;
         if done.results.is_none() || !done.rows(0).is_empty() {
-            undo::suggest(&range, done.revision, client, output);
+            undo::suggest(&range, done.revision, client, flags, output);
         }
         if done.results.is_none() {
             return Err(Error::ResultsLost { revision: done.revision }.into());
@@ -129,13 +136,14 @@ async fn with_prefix(
     }
     let removed = client.delete_keys(range.clone()).await?;
     let json = || json!({"keys": removed.count, "revision": removed.revision});
+    let in_cluster = flags.in_cluster(client, output).await;
     let text = || match removed.count {
-        0 => format!("{} removed", keys(0_u64)),
-        count => format!("{} removed at revision {}", keys(count), removed.revision),
+        0 => format!("{} removed{in_cluster}", keys(0_u64)),
+        count => format!("{} removed at revision {}{in_cluster}", keys(count), removed.revision),
     };
     let printed = output.line(text, json);
     if removed.count > 0 {
-        undo::suggest(&range, removed.revision, client, output);
+        undo::suggest(&range, removed.revision, client, flags, output);
     }
     printed
 }

@@ -25,7 +25,7 @@ pub(super) use self::line::{Line, parse};
 use super::scan::unless_zero;
 use super::window::Window;
 use crate::cli::console::{
-    Failure, JsonBytes, Leased, Output, Result, Signals, Target, keys, source, stderr,
+    ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, keys, source, stderr,
     terminate_by, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
@@ -35,6 +35,7 @@ use crate::config::REVISION;
 const KEYS_MAX: usize = 64 * WRITES_MAX;
 /// Maximum number of in-flight writes during an import.
 const WRITES_MAX: usize = 256;
+const FROM_UTF16: &str = "`iconv -f UTF-16 -t UTF-8 | jq ";
 
 /// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
@@ -145,12 +146,17 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
 }
 
 /// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
-pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn import(
+    args: ImportArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     // Handlers stay installed, so in the shell they would also affect the following commands.
     let signals = if output.in_shell { None } else { Some(Signals::unless_ignored()?) };
     let interrupted = async {
         match signals {
-            Some(mut signals) => return Some(signals.recv().await.signal),
+            Some(mut signals) => return Some(signals.recv().await),
             None if io::stdin().is_terminal() => drop(tokio::signal::ctrl_c().await),
             None => std::future::pending().await,
         }
@@ -161,7 +167,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     let signal = tokio::select! {
         biased;
         signal = interrupted => signal,
-        result = import_lines(args, &mut writes, output) => return result,
+        result = import_lines(args, &mut writes, flags, output) => return result,
     };
     let failure = writes.interrupt(&file).await;
     if let Some(signal) = signal {
@@ -172,7 +178,12 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     Err(failure)
 }
 
-async fn import_lines(args: ImportArgs, writes: &mut PendingWrites<'_>, output: &Output) -> Result {
+async fn import_lines(
+    args: ImportArgs,
+    writes: &mut PendingWrites<'_>,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let mut lines = args.lines(!output.in_shell)?;
     let mut leased = args.leased;
     let mut checked = 0_u64;
@@ -191,6 +202,8 @@ async fn import_lines(args: ImportArgs, writes: &mut PendingWrites<'_>, output: 
             Ok(line) if leased.skips(line.has_lease) => {}
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
+            // `jq` reads only UTF-8.
+            Err(reason) if lines.is_utf16() => break Some(reason.replace("`jq ", FROM_UTF16)),
             Err(reason) => break Some(reason),
         }
         if writes.failed.is_some() {
@@ -212,7 +225,8 @@ async fn import_lines(args: ImportArgs, writes: &mut PendingWrites<'_>, output: 
         }
         (None, None) => {
             let json = || json!({"keys": done, "left_out": leased.skipped});
-            return output.line(|| format!("{} written", keys(done)), json);
+            let in_cluster = flags.in_cluster(writes.client, output).await;
+            return output.line(|| format!("{} written{in_cluster}", keys(done)), json);
         }
     };
     let location = format!("{} line {line}", args.file.display());

@@ -10,8 +10,8 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
 use crate::cli::console::{
-    Column, Failure, Output, Result, confirm, counted, eprint_line, json_bytes, keys, next_result,
-    print_bytes, push_field, table, terminal_width,
+    ClientFlags, Column, Failure, Output, Result, confirm, counted, eprint_line, json_bytes, keys,
+    next_result, print_bytes, push_field, table, terminal_width,
 };
 use crate::client::{Client, Error, LeaseId, LeaseInfo};
 use crate::config::{LEASE_TTL, TIMEOUT_OR_ZERO};
@@ -71,7 +71,12 @@ pub(crate) fn parse_id(text: &str) -> Result<LeaseId, String> {
     id.ok_or_else(|| "expected a lease ID as shown by `quicraft lease list`".to_owned())
 }
 
-pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    command: LeaseCommand,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let leases = client.leases();
     match command {
         LeaseCommand::Grant { time } => {
@@ -108,7 +113,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
         }
         LeaseCommand::List => list(&leases.list().await?, output)?,
         LeaseCommand::Revoke { unused: Some(time), yes, .. } => {
-            revoke_unused(time, yes, client, output).await?;
+            revoke_unused(time, yes, client, flags, output).await?;
         }
         LeaseCommand::Revoke { id, .. } => {
             let id = id.unwrap_or_default();
@@ -135,15 +140,21 @@ async fn renew(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> 
 }
 
 /// Revokes the leases that have no keys and have had no keep-alive for `time`.
-async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Output) -> Result {
+async fn revoke_unused(
+    time: Duration,
+    yes: bool,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let is_unused = |lease: &LeaseInfo| {
         let idle_ms = (lease.ttl_s * 1000).saturating_sub(lease.left_ms);
         lease.keys == 0 && u128::from(idle_ms) >= time.as_millis()
     };
     let mut found = client.leases().list().await?;
     found.retain(is_unused);
-    let all = counted(found.len() as u64, "lease");
-    if !(yes || found.is_empty() || confirm::prompt(&format!("revoke {all} without keys")).await?) {
+    let action = format!("revoke {} without keys", counted(found.len() as u64, "lease"));
+    if !(yes || found.is_empty() || confirm::prompt(&action, client, flags).await?) {
         found.clear();
     }
     let mut revocations = JoinSet::new();

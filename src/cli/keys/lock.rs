@@ -1,8 +1,8 @@
 //! `quicraft lock` and `quicraft elect`: distributed locks and leader elections.
 //!
 //! While waiting, both commands report the current holder. Once they acquire the lock, they print
-//! the fencing revision and hold the lock until Ctrl-C or until the user's command exits, whose
-//! exit code is passed through.
+//! the fencing revision and hold the lock until Ctrl-C or until the user's job has ended. The exit
+//! code of its command is passed through.
 //!
 //! The user's command never outlives the lock, as measured by this machine's clock. If the lease
 //! cannot be renewed, the command receives SIGTERM shortly before the lease expires, and it is
@@ -12,20 +12,21 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::scan::json_row;
 use crate::cli::console::{
-    ChildCommand, ClientFlags, Exit, Failure, Output, Result, Signals, eprint_line, json_bytes,
-    print_update, push_field, terminal_text,
+    ChildCommand, ClientFlags, Exit, Failure, Forwarder, Output, Result, Signals, eprint_line,
+    json_bytes, print_update, push_field, terminal_text,
 };
-use crate::client::{Client, Error, Lock, Revision, Row, ScanMode, Sort, prefix};
-use crate::config::LEASE_TTL;
+use crate::client::{Client, Error, Leadership, Lock, Revision, Row, ScanMode, Sort, prefix};
+use crate::config::{LEASE_TTL, TIMEOUT_OR_ZERO};
 use crate::task::LocalBoxed;
 use crate::text;
 
@@ -51,6 +52,9 @@ pub(crate) struct LockArgs {
     /// Exit with code 8 instead of waiting if the lock is already held
     #[arg(long)]
     now: bool,
+    /// Exit with code 8 if the lock is still held after this time
+    #[arg(long, value_name = "TIME", value_parser = TIMEOUT_OR_ZERO, conflicts_with = "now")]
+    wait: Option<Duration>,
     #[command(flatten)]
     hold: HoldArgs,
 }
@@ -77,6 +81,10 @@ struct HoldArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TTL)]
     #[arg(allow_hyphen_values = true)]
     ttl: Duration,
+    /// Print nothing about the lock unless something fails, as for cron. A lock that another
+    /// client holds is not a failure
+    #[arg(short, long)]
+    quiet: bool,
     /// Command to run; the lock is released when it exits
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -86,59 +94,163 @@ struct HoldArgs {
 pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         // A lock is an election whose value identifies the holder.
-        let name = &args.lock;
         let value = this_process();
-        campaign(name, value.as_bytes(), args.now, &args.hold, client, output).await
+        let wait = if args.now { Some(Duration::ZERO) } else { args.wait };
+        let campaign =
+            Campaign { name: &args.lock, value: value.as_bytes(), wait, args: &args.hold, flags };
+        campaign.run(client, output).await
     })
 }
 
 /// Runs `quicraft elect` and returns the exit code.
 pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
-    flags.with_client(false, async |client, output| match &args.value {
-        Some(value) => {
-            campaign(&args.election, value.as_bytes(), false, &args.hold, client, output).await
-        }
-        None => observe(&args.election, client, output).await,
+    flags.with_client(false, async |client, output| {
+        let name = &args.election;
+        let Some(value) = &args.value else { return observe(name, client, output).await };
+        let campaign =
+            Campaign { name, value: value.as_bytes(), wait: None, args: &args.hold, flags };
+        campaign.run(client, output).await
     })
 }
 
-/// Campaigns for leadership, holds it, and then resigns. While waiting, reports the current holder.
-/// If `now` is set, fails instead of waiting.
-fn campaign<'a>(
+/// The attempt to acquire a lock, and what to do with it.
+struct Campaign<'a> {
     name: &'a OsString,
     value: &'a [u8],
-    now: bool,
+    /// The limit on the wait for other holders.
+    wait: Option<Duration>,
     args: &'a HoldArgs,
-    client: &'a Client,
-    output: &'a Output,
-) -> LocalBoxed<'a, Result<u8>> {
-    Box::pin(async move {
-        let client = client.with_lock_ttl(args.ttl);
-        let mut signals = Signals::new()?;
-        let bytes = name.as_bytes();
-        let acquired = async {
-            if now {
-                client.try_elect(bytes, value).await
-            } else {
-                client.elect(bytes, value).await.map(Some)
+    flags: &'a ClientFlags,
+}
+
+impl Campaign<'_> {
+    /// Campaigns for leadership, holds it, and then resigns. While waiting, reports the holder.
+    fn run<'a>(&'a self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result<u8>> {
+        Box::pin(async move {
+            let client = client.with_lock_ttl(self.args.ttl);
+            let mut signals = Signals::new()?;
+            let name = self.name.as_bytes();
+            let acquired = tokio::select! {
+                acquired = self.acquire(&client) => acquired?,
+                () = signals.next() => return Err(Failure::interrupted()),
+                never = report_holder(&client, name), if !self.args.quiet => match never {},
+            };
+            let Some(lock) = acquired else { return Err(self.refusal(&client).await) };
+
+            let done = self.hold(&lock, signals, output).await;
+            if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
+                eprint_line(format_args!(
+                    "cannot release the lock, so it stays held until its TTL expires: {error}"
+                ));
             }
-        };
-        let acquired = tokio::select! {
-            acquired = acquired => acquired?,
-            () = signals.next() => return Err(Failure::interrupted()),
-            never = report_holder(&client, bytes) => match never {},
-        };
-        let Some(lock) = acquired else {
-            return Err(Failure::new(Exit::CONDITION_FAILED, held_message(&client, bytes).await));
-        };
-        let done = hold(&lock, name, args, &mut signals, output).await;
-        if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
-            eprint_line(format_args!(
-                "cannot release the lock, so it stays held until its TTL expires: {error}"
-            ));
+            done
+        })
+    }
+
+    /// Returns `None` if the wait has reached its limit.
+    async fn acquire(&self, client: &Client) -> Result<Option<Leadership>, Error> {
+        let elected = client.elect(self.name.as_bytes(), self.value);
+        let Some(wait) = self.wait else { return elected.await.map(Some) };
+        // A free lock is acquired even if that takes longer than the limit.
+        let started = Instant::now();
+        let first = client.try_elect(self.name.as_bytes(), self.value).await?;
+        let left = wait.saturating_sub(started.elapsed());
+        if first.is_some() || left.is_zero() {
+            return Ok(first);
         }
-        done
-    })
+        timeout(left, elected).await.ok().transpose()
+    }
+
+    /// The failure for a lock that was not acquired within the limit.
+    async fn refusal(&self, client: &Client) -> Failure {
+        let name = self.name.as_bytes();
+        let mut text = format!("lock {} is held by another client", terminal_text(name));
+        match client.leader_of(name).await {
+            // The wait may have been for the cluster, and not for a holder.
+            Err(error) if self.wait != Some(Duration::ZERO) => return error.into(),
+            _ if self.args.quiet => return Failure::ConditionFailed,
+            Ok(Some(holder)) => text += &format!(": {}", describe_holder(client, &holder).await),
+            // The lock has just been released, or its holder cannot be read.
+            Ok(None) | Err(_) => {}
+        }
+        Failure::new(Exit::CONDITION_FAILED, text)
+    }
+
+    /// Holds the lock until the user's job has ended or, without a command, until a signal arrives.
+    async fn hold(&self, lock: &Lock, mut signals: Signals, output: &Output) -> Result<u8> {
+        let revision = lock.fencing_revision();
+        if !self.args.command.is_empty() {
+            if !self.args.quiet {
+                let name = terminal_text(self.name.as_bytes());
+                eprint_line(format_args!("{name}: fencing revision {revision}"));
+            }
+            return self.run_job(lock, Forwarder::new(signals.with_user_signals()?)).await;
+        }
+        let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
+        output.line(|| revision.to_string(), json)?;
+        tokio::select! {
+            () = lock.lost() => Err(Error::Lost.into()),
+            () = signals.next() => Ok(0),
+        }
+    }
+
+    /// Runs the user's command under the lock. If the lock is lost, the result is a failure
+    /// regardless of the command's exit code.
+    async fn run_job(&self, lock: &Lock, mut forwarder: Forwarder) -> Result<u8> {
+        let mut variables = self.flags.child_variables();
+        variables.extend([
+            ("LOCK_NAME", Some(self.name.clone())),
+            ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),
+            ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
+        ]);
+        // A write to standard error may have blocked the keep-alives.
+        if !lock.is_held() {
+            return Err(Error::Lost.into());
+        }
+        let until = Some(lock.safe_until());
+        let running = ChildCommand::start_job(&self.args.command, &variables, &forwarder, until)?;
+
+        let ended = tokio::select! {
+            biased;
+            () = lock.lost() => Err(Error::Lost.into()),
+            ended = supervise(&running, &mut forwarder, lock, self.args.ttl) => ended,
+        };
+        if let Err(failure) = ended {
+            running.kill().await;
+            return Err(failure);
+        }
+        Ok(running.exit_code()?)
+    }
+}
+
+/// Waits until the job has ended. Stops it, and fails, if the lock is about to expire.
+async fn supervise(
+    running: &ChildCommand,
+    forwarder: &mut Forwarder,
+    lock: &Lock,
+    ttl: Duration,
+) -> Result {
+    let job = async {
+        tokio::select! {
+            biased;
+            () = forwarder.wait(running) => {
+                if lock.is_held() { Ok(()) } else { Err(Error::Lost.into()) }
+            }
+            () = wait_until_expiring(lock, ttl / GRACE_DIVISOR) => {
+                running.signal(Signal::TERM);
+                eprint_line("cannot renew the lock: stopping the command before the lock expires");
+                running.all_exited().await;
+                Err(Failure::new(Exit::LOCK_LOST, STOPPED))
+            }
+        }
+    };
+    let mut job = pin!(job);
+    loop {
+        running.set_deadline(lock.safe_until());
+        if let Ok(ended) = timeout(ttl / DEADLINE_UPDATES_PER_TTL, &mut job).await {
+            return ended;
+        }
+    }
 }
 
 async fn observe(election: &OsString, client: &Client, output: &Output) -> Result<u8> {
@@ -161,70 +273,6 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
         line.push(b'\n');
         print_update(&line)?;
     }
-}
-
-/// Holds the lock until the user's command exits or, without a command, until a signal arrives.
-async fn hold(
-    lock: &Lock,
-    name: &OsString,
-    args: &HoldArgs,
-    signals: &mut Signals,
-    output: &Output,
-) -> Result<u8> {
-    let revision = lock.fencing_revision();
-    if !args.command.is_empty() {
-        eprint_line(format_args!(
-            "{}: fencing revision {revision}",
-            terminal_text(name.as_bytes())
-        ));
-        return run(lock, name, args, signals).await;
-    }
-    let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
-    output.line(|| revision.to_string(), json)?;
-    tokio::select! {
-        () = lock.lost() => Err(Error::Lost.into()),
-        () = signals.next() => Ok(0),
-    }
-}
-
-/// Runs the user's command under the lock. If the lock is lost, the result is a failure regardless
-/// of the command's exit code.
-async fn run(lock: &Lock, name: &OsString, args: &HoldArgs, signals: &mut Signals) -> Result<u8> {
-    let variables = [
-        ("LOCK_NAME", Some(name.clone())),
-        ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),
-        ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
-    ];
-    let running = ChildCommand::start_under_lock(&args.command, &variables, lock.safe_until())?;
-    let ended = running.exited();
-    let lost = lock.lost();
-    tokio::pin!(ended, lost);
-    let mut is_terminating = false;
-    let reason = loop {
-        running.set_deadline(lock.safe_until());
-        tokio::select! {
-            biased;
-            () = &mut lost => break Error::Lost.into(),
-            () = &mut ended, if !is_terminating => {
-                if lock.is_held() {
-                    return Ok(running.exit_code()?);
-                }
-                break Error::Lost.into();
-            }
-            () = running.all_exited(), if is_terminating => {
-                break Failure::new(Exit::LOCK_LOST, STOPPED);
-            }
-            () = wait_until_expiring(lock, args.ttl / GRACE_DIVISOR), if !is_terminating => {
-                eprint_line("cannot renew the lock: stopping the command before the lock expires");
-                running.signal(Signal::TERM);
-                is_terminating = true;
-            }
-            signal = signals.recv() => running.forward(signal),
-            () = sleep(args.ttl / DEADLINE_UPDATES_PER_TTL) => {}
-        }
-    };
-    running.kill().await;
-    Err(reason)
 }
 
 /// Completes when the lock is within `grace` of expiring.
@@ -278,16 +326,6 @@ async fn report_holder(client: &Client, name: &[u8]) -> Infallible {
             }
             Ok(_) | Err(_) => {}
         }
-    }
-}
-
-/// The error message for `--now` when the lock is already held.
-async fn held_message(client: &Client, name: &[u8]) -> String {
-    let refusal = format!("lock {} is held by another client", terminal_text(name));
-    match client.leader_of(name).await {
-        Ok(Some(holder)) => format!("{refusal}: {}", describe_holder(client, &holder).await),
-        // The lock has just been released, or its holder cannot be read.
-        Ok(None) | Err(_) => refusal,
     }
 }
 

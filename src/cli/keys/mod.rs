@@ -7,6 +7,7 @@ pub(super) mod lease;
 pub(super) mod local;
 pub(super) mod lock;
 pub(super) mod put;
+pub(super) mod register;
 pub(super) mod scan;
 pub(super) mod txn;
 pub(super) mod undelete;

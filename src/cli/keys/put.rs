@@ -33,7 +33,8 @@ pub(crate) struct PutArgs {
     /// Write only if the key currently has this value (compare-and-swap)
     #[arg(long, group = "condition", value_name = "VALUE|@FILE", allow_hyphen_values = true)]
     if_value: Option<OsString>,
-    /// Delete the key after this time, using a dedicated lease
+    /// Delete the key after this time, using a dedicated lease. To keep a key alive while a command
+    /// runs, use `quicraft register`
     #[arg(long, value_name = "TIME", value_parser = LEASE_TTL, allow_hyphen_values = true)]
     #[arg(conflicts_with = "lease")]
     ttl: Option<Duration>,

@@ -18,8 +18,8 @@ use serde_json::{Value as Json, json};
 use super::scan::{json_row, write_row};
 use super::undo;
 use crate::cli::console::{
-    Failure, Output, Result, ValueSyntax, eprint_line, keys, print_bytes, print_line, source,
-    terminal_text,
+    ClientFlags, Failure, Output, Result, ValueSyntax, eprint_line, keys, print_bytes, print_line,
+    source, terminal_text,
 };
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
@@ -67,7 +67,12 @@ impl TxnArgs {
     }
 }
 
-pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    args: TxnArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let txn = match args.typed {
         Some(txn) => txn,
         None => read(&args.file, args.syntax)?,
@@ -90,7 +95,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         print_bytes(&lines)
     };
     for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
-        undo::suggest(range, done.revision, client, output);
+        undo::suggest(range, done.revision, client, flags, output);
     }
     if results.is_none() {
         eprint_line(

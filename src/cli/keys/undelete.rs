@@ -19,8 +19,8 @@ use super::jsonl::Line;
 use super::scan::named_keys;
 use super::window::Window;
 use crate::cli::console::{
-    Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes, keys,
-    terminal_text,
+    ClientFlags, Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes,
+    keys, terminal_text,
 };
 use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key, range};
 use crate::proto::mode::Mode;
@@ -56,7 +56,12 @@ pub(crate) struct UndeleteArgs {
     leased: Leased,
 }
 
-pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    args: UndeleteArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let revision = args.at.revision(client).await?;
     let UndeleteArgs { key, prefix, from, to, overwrite, yes, leased, .. } = args;
     let scope = match (&key, &prefix) {
@@ -73,7 +78,7 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
     plan.collect(client, &selected, revision).await?;
     let mut progress = Progress { written: 0, skipped: plan.changed.keys };
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
-    if plan.wanted.keys > 0 && (yes || confirm::prompt(&action).await?) {
+    if plan.wanted.keys > 0 && (yes || confirm::prompt(&action, client, flags).await?) {
         if let Err(failure) = plan.execute(client, &mut progress).await {
             // A copy that cannot be saved must not hide the original failure.
             let _ = announce(&mut plan.wanted, "the keys to restore");
@@ -90,7 +95,9 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
     let json = json!({
         "keys": written, "of_revision": revision, "left_out": left_out, "skipped": skipped,
     });
-    output.line(|| format!("{} restored from revision {revision}", keys(written)), || json)
+    let in_cluster = flags.in_cluster(client, output).await;
+    let text = format!("{} restored from revision {revision}{in_cluster}", keys(written));
+    output.line(|| text, || json)
 }
 
 /// The old values that differ from the current state.

@@ -3,13 +3,19 @@
 use std::env::{args_os, var_os};
 use std::os::unix::ffi::OsStringExt;
 
-use crate::cli::console::{Output, eprint_line};
+use crate::cli::console::{ClientFlags, Output, eprint_line};
 use crate::client::{Client, Keys};
 use crate::proto::range::prefix_end;
 use crate::text;
 
 /// Prints how to restore the keys of a range that were deleted at `revision`.
-pub(super) fn suggest(keys: &Keys, revision: u64, client: &Client, output: &Output) {
+pub(super) fn suggest(
+    keys: &Keys,
+    revision: u64,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) {
     let flag = |name: &str, value: &[u8]| {
         let separator = if value.starts_with(b"-") { '=' } else { ' ' };
         format!("{name}{separator}{}", quote(value, output))
@@ -22,14 +28,14 @@ pub(super) fn suggest(keys: &Keys, revision: u64, client: &Client, output: &Outp
     let mut words = vec![format!("undelete {range} --at {} --yes", revision.saturating_sub(1))];
     if !output.in_shell {
         words.insert(0, "quicraft".to_owned());
-        words.extend(cluster_flags(client, output));
+        words.extend(cluster_flags(client, flags.context.as_deref(), output));
     }
     eprint_line(format_args!("to undo: {}", words.join(" ")));
 }
 
 /// The flags that select the cluster and the certificate of this process. A variable may have been
-/// set for this command only, so it becomes a flag too.
-fn cluster_flags(client: &Client, output: &Output) -> Vec<String> {
+/// set for this command only, so it becomes a flag too, unless a context replaces it.
+fn cluster_flags(client: &Client, context: Option<&str>, output: &Output) -> Vec<String> {
     let words: Vec<Vec<u8>> = args_os().map(OsStringExt::into_vec).collect();
     let given = |flag: &str| {
         words.iter().enumerate().find_map(|(i, word)| match word.strip_prefix(flag.as_bytes())? {
@@ -39,10 +45,11 @@ fn cluster_flags(client: &Client, output: &Output) -> Vec<String> {
         })
     };
     let variable = |name: &&str| {
-        let applies = client.uses_etcd_port() || name.starts_with("QUICRAFT_");
+        let is_read = client.uses_etcd_port() || name.starts_with("QUICRAFT_");
+        let applies = is_read && context.is_none();
         var_os(name).filter(|value| applies && !value.is_empty()).map(OsStringExt::into_vec)
     };
-    let mut flags = Vec::new();
+    let mut flags = Vec::from_iter(context.map(|name| format!("--context {name}")));
     for (flag, variables) in CLUSTER_FLAGS {
         let value = given(flag).or_else(|| variables.iter().find_map(variable));
         flags.extend(value.map(|value| format!("{flag} {}", quote(&value, output))));

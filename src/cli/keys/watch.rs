@@ -1,4 +1,5 @@
-//! `quicraft watch`: prints changes to a key range as they happen, or runs a command for each.
+//! `quicraft watch`: prints changes to a key range as they happen, or runs a command for each
+//! change or for each revision.
 //!
 //! Each change is one line (revision, `put` or `del`, key and value, escaped as in `scan`) or one
 //! JSON object. The output is flushed whenever no further change is pending.
@@ -7,32 +8,33 @@
 //! revisions it missed were compacted, it reports their net effect. A command that cannot be
 //! started is retried, so its change is not lost.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::{pending, ready};
 use std::io::{self, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
-use std::pin::pin;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use clap::Args;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::Errno;
 use serde_json::{Value as Json, json};
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::scan::{json_row, named_keys, push_value};
 use crate::backup::format_time;
 use crate::cli::console::{
-    ChildCommand, Failure, Output, Result, Signals, Writer, eprint_line, json_bytes, json_value,
-    push_field,
+    ChildCommand, ClientFlags, Failure, Forwarder, Output, Result, Signals, Writer, eprint_line,
+    json_bytes, json_value, push_field,
 };
-use crate::client::{Change, Client, Error, Value, Watch, WatchStream};
+use crate::client::{Change, Client, Error, Revision, Value, Watch, WatchStream};
 use crate::config::REVISION;
 use crate::proto::author::Author;
 
@@ -60,6 +62,10 @@ pub(crate) struct WatchArgs {
     /// Also print the previous value of each changed key
     #[arg(long)]
     prev: bool,
+    /// Run COMMAND once per revision, with all its changes on standard input, as `watch` prints
+    /// them. The current values and the net effect of missed changes also take one run each
+    #[arg(long, requires = "command")]
+    per_revision: bool,
     /// Command to run for each change, one at a time
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -67,13 +73,18 @@ pub(crate) struct WatchArgs {
 
 /// Runs `quicraft watch` until a signal arrives. Fails if the cluster is unreachable at the start,
 /// if it rejects the watch, or if the output cannot be written.
-pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Result {
+pub(crate) async fn run(
+    args: WatchArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let mut signals = Signals::new()?;
     let keys = named_keys(args.key, args.prefix, args.from, args.to);
     let watch = client.watch(keys).fill_gaps();
     let watch = if args.present { watch.with_current() } else { watch };
     let watch = if args.prev { watch.previous() } else { watch };
-    let has_stamps = output.is_json() && args.command.is_empty();
+    let has_stamps = output.is_json() && (args.command.is_empty() || args.per_revision);
     let watch = if has_stamps { watch.stamps() } else { watch };
     let watch = args.rev.into_iter().fold(watch, Watch::since);
     let mut changes = tokio::select! {
@@ -83,21 +94,37 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     if args.command.is_empty() {
         return print(&mut changes, &mut signals, args.prev, output).await;
     }
-    loop {
-        let change = tokio::select! {
-            change = changes.next() => change,
-            () = signals.next() => return Ok(()),
+
+    let mut forwarder = Forwarder::new(signals);
+    let cluster = flags.child_variables();
+    let piped = Output { terminal: false, ..*output };
+    // Whether the next changes are the current values or the net effect of a gap.
+    let mut is_net_effect = args.present && changes.revision() == 0;
+    while !Forwarder::is_stopping() {
+        let next = async {
+            if !args.per_revision {
+                return changes.next().await.map(Run::of_change);
+            }
+            let batch = changes.next_batch().await?;
+            let own = batch.last().map_or(0, |change| change.revision);
+            let revision = if is_net_effect { changes.revision() } else { own };
+            Ok(Run::of_batch(&batch, revision, args.prev, &piped))
         };
-        if let Some(change) = warn_if_compacted(change)?
-            && !run_command(&args.command, &change, &mut signals).await
-        {
-            return Ok(());
+        let run = tokio::select! {
+            run = next => warn_if_compacted(run)?,
+            () = forwarder.signals.next() => break,
+        };
+        is_net_effect = run.is_none();
+        if let Some(mut run) = run {
+            run.variables.extend(cluster.iter().cloned());
+            run.execute(&args.command, &mut forwarder).await;
         }
     }
+    Ok(())
 }
 
 /// Unwraps a watch event. If the history was compacted, prints a warning and returns `None`.
-fn warn_if_compacted(change: Result<Change, Error>) -> Result<Option<Change>> {
+fn warn_if_compacted<T>(change: Result<T, Error>) -> Result<Option<T>> {
     match change {
         Ok(change) => Ok(Some(change)),
         Err(Error::Compacted { oldest }) => {
@@ -117,7 +144,21 @@ async fn print(
     output: &Output,
 ) -> Result {
     let mut writer = Writer::start(|| Ok(io::stdout()))?;
-    let mut gone = pin!(stdout_closed());
+    tokio::select! {
+        biased;
+        () = signals.next() => {}
+        () = stdout_closed() => return Ok(()),
+        Err(failure) = write_changes(changes, &mut writer, prev, output) => return Err(failure),
+    }
+    Ok(timeout(FLUSH_TIMEOUT, writer.finish()).await.unwrap_or(Ok(()))?)
+}
+
+async fn write_changes(
+    changes: &mut WatchStream,
+    writer: &mut Writer,
+    prev: bool,
+    output: &Output,
+) -> Result<Infallible> {
     let mut line = Vec::new();
     loop {
         let change = tokio::select! {
@@ -128,9 +169,9 @@ async fn print(
                 writer.flush().await?;
                 tokio::select! {
                     change = changes.next() => change,
-                    ended = writer.closed() => return Ok(ended?),
-                    () = &mut gone => return Ok(()),
-                    () = signals.next() => break,
+                    ended = writer.closed() => {
+                        return Err(ended.map_or_else(Failure::from, |()| Failure::OutputClosed));
+                    }
                 }
             }
         };
@@ -139,11 +180,6 @@ async fn print(
             write_change(&mut line, &change, prev, output);
             writer.write(&line).await?;
         }
-    }
-    // Flush the remaining output. That can block on a slow pipe, so a second signal cancels it.
-    tokio::select! {
-        written = writer.finish() => Ok(written?),
-        () = signals.next() => Ok(()),
     }
 }
 
@@ -203,53 +239,71 @@ pub(super) fn kind(change: &Change) -> &'static str {
     if change.now.is_some() { "put" } else { "del" }
 }
 
-/// Runs the user's command for one watched change. If the command fails, prints a warning and
-/// continues. Returns `false` if a termination signal arrived in the meantime.
-async fn run_command(command: &[OsString], change: &Change, signals: &mut Signals) -> bool {
-    let report = |reason: &str| eprint_line(format_args!("revision {}: {reason}", change.revision));
-    let running = tokio::select! {
-        running = start(command, change, report) => running,
-        () = signals.next() => return false,
-    };
-    let mut ended = pin!(running.exited());
-    let mut keep_watching = true;
-    loop {
-        tokio::select! {
-            () = &mut ended => break,
-            signal = signals.recv() => {
-                keep_watching = false;
-                running.forward(signal);
-            }
-        }
-    }
-    match running.exit_code() {
-        Ok(0) => {}
-        Ok(code) => report(&format!("the command exited with code {code}")),
-        Err(error) => report(&error.to_string()),
-    }
-    keep_watching
+/// One run of the user's command.
+struct Run {
+    revision: Revision,
+    input: Bytes,
+    /// `None` unsets a variable.
+    variables: Vec<(&'static str, Option<OsString>)>,
 }
 
-/// Starts the user's command, retrying with backoff until it succeeds. A start can fail temporarily
-/// while the executable is being replaced or memory is low.
-async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> ChildCommand {
-    let input = change.now.as_ref().map_or(&[][..], |row| &row.value);
-    let mut pause = BACKOFF_MIN;
-    let mut reported = String::new();
-    loop {
-        let started = memfd_with(input)
-            .map_err(Failure::from)
-            .and_then(|input| ChildCommand::start(command, &variables(change), input.into()));
-        let reason = match started {
-            Ok(running) => return running,
-            Err(failure) => failure.to_string(),
-        };
-        if reason != reported {
-            report(&format!("{reason}; retrying"));
-            reported = reason;
+impl Run {
+    fn of_change(change: Change) -> Run {
+        let variables = variables(&change).to_vec();
+        let input = change.now.map(|row| row.value).unwrap_or_default();
+        Run { revision: change.revision, input, variables }
+    }
+
+    fn of_batch(changes: &[Change], revision: Revision, prev: bool, output: &Output) -> Run {
+        let mut input = Vec::new();
+        for change in changes {
+            write_change(&mut input, change, prev, output);
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        // An outer watch may have set the variables of a single change.
+        let of_change = changes.iter().take(1).flat_map(variables);
+        let mut variables = Vec::from_iter(of_change.map(|(name, _)| (name, None)));
+        variables.push((REVISION_VARIABLE, Some(revision.to_string().into())));
+        Run { revision, input: input.into(), variables }
+    }
+
+    /// Runs the command. If it fails, prints a warning.
+    async fn execute(&self, command: &[OsString], forwarder: &mut Forwarder) {
+        let running = tokio::select! {
+            running = self.start(command) => running,
+            () = forwarder.signals.next() => return,
+        };
+        forwarder.wait(&running).await;
+        match running.exit_code() {
+            Ok(0) => {}
+            Ok(code) => self.report(&format!("the command exited with code {code}")),
+            Err(error) => self.report(&error.to_string()),
+        }
+    }
+
+    /// Starts the command, retrying with backoff until it succeeds. A start can fail temporarily
+    /// while the executable is being replaced or memory is low.
+    async fn start(&self, command: &[OsString]) -> ChildCommand {
+        let mut pause = BACKOFF_MIN;
+        let mut reported = String::new();
+        loop {
+            let started = memfd_with(&self.input)
+                .map_err(Failure::from)
+                .and_then(|input| ChildCommand::start(command, &self.variables, input.into()));
+            let reason = match started {
+                Ok(running) => return running,
+                Err(failure) => failure.to_string(),
+            };
+            if reason != reported {
+                self.report(&format!("{reason}; retrying"));
+                reported = reason;
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    fn report(&self, reason: &str) {
+        eprint_line(format_args!("revision {}: {reason}", self.revision));
     }
 }
 
@@ -276,14 +330,17 @@ fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
     let value = |row: &Option<crate::client::Row>| row.as_ref().and_then(|row| text(&row.value));
     [
         ("WATCH_KIND", Some(kind(change).into())),
-        ("WATCH_REVISION", Some(change.revision.to_string().into())),
+        (REVISION_VARIABLE, Some(change.revision.to_string().into())),
         ("WATCH_KEY", text(&change.key)),
-        ("WATCH_KEY_B64", Some(STANDARD.encode(&change.key).into())),
+        ("WATCH_KEY_B64", text(STANDARD.encode(&change.key).as_bytes())),
         ("WATCH_VALUE", value(&change.now)),
         ("WATCH_PREVIOUS", value(&change.before)),
     ]
 }
 
+const REVISION_VARIABLE: &str = "WATCH_REVISION";
+/// How long the remaining output may take after a signal, because its pipe may be full.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial backoff after the command fails to start. It doubles on each retry.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -345,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn values_with_nul_bytes_are_omitted_from_the_environment() {
+    fn nul_bytes_and_long_keys_are_omitted_from_the_environment() {
         let found = |change: &Change, name| {
             let variables = variables(change);
             variables.into_iter().find(|variable| variable.0 == name).unwrap().1
@@ -354,5 +411,7 @@ mod tests {
         assert_eq!(found(&change(Some(b"a\0b"), None), "WATCH_VALUE"), None);
         assert_eq!(found(&change(None, Some(b"x")), "WATCH_PREVIOUS"), Some("x".into()));
         assert_eq!(found(&change(None, None), "WATCH_KEY_B64"), Some("YQo=".into()));
+        let long = Change { key: vec![b'k'; 100_000].into(), ..change(None, None) };
+        assert_eq!(found(&long, "WATCH_KEY_B64"), None);
     }
 }

@@ -50,7 +50,7 @@ async fn cluster(name: &str) -> Cluster {
 }
 
 #[tokio::test]
-async fn the_first_login_applies_wherever_nothing_else_selects_a_cluster() {
+async fn the_first_login_is_the_default_until_there_is_a_second_cluster() {
     let (first, second, home) = (cluster("first").await, cluster("second").await, Home::new());
     let error = home.cluster_of("other");
     assert!(error.contains("certs/ca.crt not found") && error.contains(".config/quicraft/certs"));
@@ -60,9 +60,6 @@ async fn the_first_login_applies_wherever_nothing_else_selects_a_cluster() {
     assert_eq!(home.cluster_of("other"), "first");
     let url = format!("quicraft get cluster --endpoints https://{}", first.endpoint(0));
     assert_eq!(home.run("other", &url).1, "first");
-
-    assert!(home.login("b", &second, "ops").contains("QUICRAFT_CERTS="));
-    assert_eq!([home.cluster_of("b"), home.cluster_of("other")], ["second", "first"]);
 
     for (dir, setup) in [
         ("node", "touch node.toml"),
@@ -77,6 +74,32 @@ async fn the_first_login_applies_wherever_nothing_else_selects_a_cluster() {
         assert!(!succeeded, "{dir}: {text}");
     }
     assert!(home.cluster_of("node").contains("may be for another cluster"));
+
+    assert!(home.login("b", &second, "ops").contains("no default"));
+    assert_eq!([home.cluster_of("a"), home.cluster_of("b")], ["first", "second"]);
+    // Neither login becomes the default again.
+    home.login("c", &first, "app");
+    assert!(home.cluster_of("other").contains("no cluster is selected"));
+    for (cluster, name) in [(&first, "first"), (&second, "second")] {
+        let context = cluster.client().await.local_status().await.unwrap().cluster;
+        assert!(home.run("other", &format!("quicraft context use {context}")).0);
+        assert_eq!(home.cluster_of("other"), name);
+    }
+}
+
+#[tokio::test]
+async fn a_login_into_the_directory_of_another_cluster_leaves_its_token_unused() {
+    let (first, second, home) = (cluster("first").await, cluster("second").await, Home::new());
+    home.login("a", &first, "ops");
+    let files = || fs::read_dir(home.path("a/certs")).unwrap().count();
+    let before = files();
+    let login = String::from_utf8(second.cli(&["token", "client", "ops"]).stdout).unwrap();
+    let (succeeded, text) = home.run("a", &login);
+    assert!(!succeeded && text.contains("belongs to another cluster"), "{text}");
+    assert_eq!((files(), &*home.cluster_of("other")), (before, "first"));
+
+    let line = format!("{} --context b && quicraft get cluster --context b", login.trim());
+    assert!(home.run("a", &line).1.ends_with("second"));
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The command line: its inputs, outputs and exit codes.
 
 mod bench;
+mod contexts;
 mod etcd_port;
 mod exit_codes;
 mod false_success;

@@ -11,6 +11,8 @@ test_native_and_etcd!(
     bulk_delete_and_undelete_prompt_for_confirmation,
     interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown,
     a_single_value_keeps_its_text_on_a_terminal,
+    only_a_terminal_shows_the_name_of_the_cluster,
+    the_shell_completes_keys_one_folder_at_a_time,
 );
 
 /// Runs a command on a terminal. Returns its output, including standard error, and its exit code.
@@ -94,7 +96,7 @@ async fn bulk_delete_and_undelete_prompt_for_confirmation(mode: Bootstrap) {
     let exists = async || client.get("user/ann").await.unwrap().is_some();
     let undelete = format!("undelete --prefix user/ --at {before}");
     for (line, prompt, typed, expected) in [
-        ("del --prefix user/", "delete 1 key with prefix 'user/'? [y/N] ", "\n", true),
+        ("del --prefix user/", "delete 1 key with prefix 'user/' in cluster ", "\n", true),
         ("del --prefix user/", "? [y/N] ", "y\n", false),
         (&undelete, "restore 1 key with prefix 'user/' from revision ", "no\n", false),
         (&undelete, "? [y/N] ", "Yes\n", true),
@@ -119,6 +121,46 @@ async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown(mode: Boots
     input.write_all(b"exit\n").unwrap();
     shell.wait().unwrap();
     assert!(!timing.contains("unknown"), "{timing}");
+}
+
+async fn only_a_terminal_shows_the_name_of_the_cluster(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let name = client.local_status().await.unwrap().cluster;
+    let undelete = format!("undelete a --yes --at {}", client.put("a", "1").await.unwrap());
+    std::fs::write(cluster.path("rows"), r#"{"key": "b", "value": "2"}"#).unwrap();
+    for line in ["status", "import rows", "del --prefix a --yes", &undelete] {
+        let (text, code) = on_tty(&cluster, line);
+        assert!(code == 0 && text.lines().next().unwrap().contains(&name), "{line}: {text}");
+        let piped = cluster.cli(&Vec::from_iter(line.split(' '))).stdout;
+        assert!(!String::from_utf8(piped).unwrap().contains(&name), "{line}");
+    }
+
+    client.leases().grant(std::time::Duration::from_secs(3600)).await.unwrap();
+    for (line, typed) in [("lease revoke --unused 0s", "n\n"), ("shell", "exit\n")] {
+        let (text, code) = on_tty_with_input(&cluster, line, typed);
+        assert!(code == 0 && text.contains(&name), "{line}: {text}");
+    }
+}
+
+async fn the_shell_completes_keys_one_folder_at_a_time(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    client.put("tenants/big corp/plan", "gold").await.unwrap();
+    client.put("tenants/small/plan", "free").await.unwrap();
+    let mut command = cluster.command_of("script");
+    command.args(["-qec", &format!("stty cols 80; exec {} shell", binary()), "/dev/null"]);
+    command.env("SHELL", "/bin/sh").env("TERM", "xterm").env("XDG_STATE_HOME", cluster.path(""));
+    let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut input = shell.stdin.take().unwrap();
+    let mut output = BufReader::new(shell.stdout.take().unwrap());
+    output.read_until(b'>', &mut Vec::new()).unwrap();
+    input.write_all(b"get t\tb\t\t\n").unwrap();
+    let mut lines = output.lines().map(Result::unwrap);
+    let result = lines.find(|line| line.contains("gold") || line.ends_with("s)")).unwrap();
+    input.write_all(b"exit\n").unwrap();
+    shell.wait().unwrap();
+    assert!(result.contains("gold"), "{result}");
 }
 
 // Modes: native only, because `cert show` lists the files of Quicraft's CA.

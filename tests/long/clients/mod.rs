@@ -6,6 +6,7 @@ mod examples;
 mod folders;
 mod forwarding;
 mod implicit_leases;
+mod jobs;
 mod lease_reads;
 mod leases;
 mod lock_commands;

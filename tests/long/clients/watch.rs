@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdout, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use harness::programs::ChildGuard;
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Error, ScanRequest, Watch, key, prefix};
@@ -25,6 +26,8 @@ test_native_and_etcd! {
     a_watch_prints_a_line_for_each_change_through_a_restart,
     a_slow_watcher_sees_deletions_from_compacted_revisions,
     a_change_waits_until_its_command_can_be_started,
+    a_command_runs_once_per_revision_and_once_for_the_current_values,
+    a_signal_ends_a_watch_whose_output_is_blocked,
 }
 
 const WATCHERS: u64 = 20;
@@ -372,4 +375,39 @@ async fn a_change_waits_until_its_command_can_be_started(mode: Bootstrap) {
     assert_eq!(watcher.next().len(), long.len() + " 4".len());
     kill_process(Pid::from_child(&watcher.child), Signal::INT).unwrap();
     assert_eq!(watcher.child.wait().unwrap().code(), Some(0));
+}
+
+async fn a_command_runs_once_per_revision_and_once_for_the_current_values(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let first = client.put("db/user", "ann").await.unwrap();
+    let second = client.put("db/password", "1").await.unwrap();
+    let current = client.put("other", "").await.unwrap();
+    let handler = "echo run $WATCH_REVISION ${WATCH_KEY-}.; cat";
+    let mut command = cluster.command();
+    command.args("watch --prefix db/ --present --per-revision -- sh -c".split(' ')).arg(handler);
+    let mut watch = ChildGuard(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut expect = |text: String| {
+        assert_eq!(Vec::from_iter(lines.by_ref().take(3)), Vec::from_iter(text.lines()));
+    };
+    expect(format!("run {current} .\n{first}\tput\tdb/user\tann\n{second}\tput\tdb/password\t1"));
+
+    let txn = client.txn().then(key("db/password").delete()).then(key("db/user").put("b\nob"));
+    let both = txn.commit().await.unwrap().revision;
+    expect(format!("run {both} .\n{both}\tdel\tdb/password\n{both}\tput\tdb/user\tb\\nob"));
+}
+
+async fn a_signal_ends_a_watch_whose_output_is_blocked(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    for number in 0..16 {
+        client.put(format!("k/{number}"), incompressible(100_000)).await.unwrap();
+    }
+    let mut command = cluster.command();
+    command.args(["watch", "--prefix", "k/", "--present"]).stdout(Stdio::piped());
+    let mut watch = ChildGuard(command.spawn().unwrap());
+    watch.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    kill_process(Pid::from_child(&watch.0), Signal::TERM).unwrap();
+    assert!(until("the watch exits", async || watch.0.try_wait().unwrap()).await.success());
 }

@@ -16,6 +16,7 @@ fn facts() -> ClusterState {
     };
     let status = Status {
         node_id: 1,
+        cluster: "orders-1f0c5e05".to_owned(),
         role: RoleName::Leader,
         term: 3,
         leader: Some(1),
@@ -41,12 +42,10 @@ fn facts() -> ClusterState {
 #[test]
 fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
     let evaluation = evaluate(&facts());
-    let problem = evaluation.problem().unwrap();
-    let details = std::iter::once(problem.text.clone()).chain(details(problem));
-    let text = text(&facts(), details, None);
+    let text = piped_text(&facts(), &evaluation, None);
     let lines: Vec<_> = text.lines().map(|line| line.split_whitespace().collect()).collect();
     let [header, first, second, problem, why, next]: [Vec<&str>; 6] = lines.try_into().unwrap();
-    assert_eq!(header, COLUMNS.map(|(name, _)| name));
+    assert_eq!(header, PIPED_COLUMNS);
     assert_eq!(
         first,
         ["n1", "leader", "3", "120", "118", "2", "100", "1.5", "KiB", "7", "90", "1", "0", "0"]
@@ -63,14 +62,24 @@ fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
 }
 
 #[test]
+fn a_terminal_shows_the_cluster_and_its_health_before_the_nodes() {
+    let text = overview(&facts(), &evaluate(&facts()), Some("staging"), Some(80));
+    let lines = Vec::from_iter(text.lines());
+    assert_eq!(lines[0], "Cluster orders-1f0c5e05 (context staging), leader n1");
+    assert!(lines[1].starts_with("no quorum"), "{text}");
+    let words = |line: usize| Vec::from_iter(lines[lines.len() - line].split_whitespace());
+    assert_eq!(words(3)[..5], ["NODE", "ROLE", "ADDRESS", "KEYS", "SIZE"]);
+    assert_eq!(words(1), ["n2", "unreachable", "127.0.0.1:7002"]);
+}
+
+#[test]
 fn a_narrow_terminal_shows_what_matters_most() {
     let mut facts = facts();
     let status = &mut facts.members[0].report.as_mut().unwrap().status;
     (status.commit_index, status.applied_index) = (u64::MAX / 3, u64::MAX / 3);
-    let problem = "no quorum: 1 of 2 voters is down (n2); writes are blocked".to_owned();
-    let narrow = text(&facts, std::iter::once(problem), Some(40));
+    let narrow = overview(&facts, &evaluate(&facts), None, Some(40));
     assert!(narrow.lines().all(|line| line.chars().count() <= 40), "{narrow}");
-    let header = narrow.lines().next().unwrap();
+    let header = narrow.lines().find(|line| line.starts_with("NODE")).unwrap();
     assert!(["NODE", "ROLE", "LAG", "KEYS"].iter().all(|name| header.contains(name)), "{narrow}");
 }
 

@@ -4,35 +4,53 @@
 
 use std::fs;
 
-use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
 
-struct Process {
-    pid: Pid,
-    parent: Option<Pid>,
+/// A process at the time of a scan.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    pub(super) parent: Option<Pid>,
+    pub(super) group: Option<Pid>,
+    /// The start time in clock ticks, which distinguishes processes with the same PID.
+    started: u64,
     /// Whether the process has exited but has not been reaped yet.
     is_zombie: bool,
 }
 
-/// Returns the live processes among `roots` and their descendants, parents before children. If
-/// `/proc` is unavailable, returns `roots`.
-pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
-    let all: Vec<_> = all().filter(|process| !process.is_zombie).collect();
-    if all.is_empty() {
-        return roots.to_vec();
+impl Process {
+    pub(super) fn find(pid: Pid) -> Option<Process> {
+        parse(pid, &fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
-    let is_root = |process: &&Process| roots.contains(&process.pid);
-    let mut found: Vec<_> = all.iter().filter(is_root).map(|process| process.pid).collect();
+
+    pub(super) fn is_same_as(&self, other: &Process) -> bool {
+        (self.pid, self.started) == (other.pid, other.started)
+    }
+
+    /// Whether the PID still belongs to this process, and the process has not exited.
+    pub(super) fn is_running(&self) -> bool {
+        Process::find(self.pid).is_some_and(|now| now.is_same_as(self) && !now.is_zombie)
+    }
+}
+
+/// Returns the live processes among `roots` and their descendants, parents before children.
+pub(super) fn find_tree(roots: &[Pid]) -> Vec<Process> {
+    let live = all().filter(|process| !process.is_zombie);
+    let (mut found, mut others): (Vec<_>, Vec<_>) = live.partition(|it| roots.contains(&it.pid));
     let mut next = 0;
-    while let Some(&parent) = found.get(next) {
-        for child in all.iter().filter(|process| process.parent == Some(parent)) {
-            if !found.contains(&child.pid) {
-                found.push(child.pid);
-            }
-        }
+    while let Some(parent) = found.get(next).map(|process| process.pid) {
+        found.extend(others.extract_if(.., |process| process.parent == Some(parent)));
         next += 1;
     }
     found
+}
+
+/// The PIDs of [`find_tree`]. If `/proc` is unavailable, returns `roots`.
+pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
+    if Process::find(getpid()).is_none() {
+        return roots.to_vec();
+    }
+    find_tree(roots).into_iter().map(|process| process.pid).collect()
 }
 
 /// Sends a signal to each process, ignoring those that have already exited.
@@ -42,18 +60,11 @@ pub(super) fn send(pids: &[Pid], signal: Signal) {
     }
 }
 
-/// Waits for `child` to exit without reaping it, so that its PID cannot be reused.
-pub(super) fn wait(child: Pid) {
-    let unread = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    while !matches!(waitid(WaitId::Pid(child), unread | WaitIdOptions::NOHANG), Ok(Some(_))) {
-        // Reap other children meanwhile: as a subreaper, this process adopts orphans.
-        if matches!(waitid(WaitId::All, unread), Err(Errno::CHILD)) {
-            return;
-        }
-        let is_over = |process: &Process| process.is_zombie && process.parent == Some(getpid());
-        for Process { pid, .. } in all().filter(is_over).filter(|process| process.pid != child) {
-            let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED);
-        }
+/// Reaps the children other than `command` that have exited. A subreaper adopts orphans.
+pub(super) fn reap_others(command: Pid) {
+    let is_over = |process: &Process| process.is_zombie && process.parent == Some(getpid());
+    for Process { pid, .. } in all().filter(is_over).filter(|process| process.pid != command) {
+        let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
     }
 }
 
@@ -72,19 +83,21 @@ pub(super) fn name(pid: Pid) -> String {
 fn all() -> impl Iterator<Item = Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(Pid::from_raw).filter_map(|pid| {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        parse(pid, &stat)
-    })
+    pids.filter_map(Pid::from_raw).filter_map(Process::find)
 }
 
-/// Parses `/proc/PID/stat`: `PID (NAME) STATE PARENT …`. The name may contain any byte.
+/// Parses `/proc/PID/stat`: `PID (NAME) STATE PARENT GROUP …`, with the start time as field 22.
+/// The name may contain any byte.
 fn parse(pid: Pid, stat: &[u8]) -> Option<Process> {
     let name_end = stat.iter().rposition(|&byte| byte == b')')?;
     let rest = str::from_utf8(&stat[name_end + 1..]).ok()?;
     let mut fields = rest.split_ascii_whitespace();
     let is_zombie = matches!(fields.next()?, "Z" | "X" | "x");
-    Some(Process { pid, parent: Pid::from_raw(fields.next()?.parse().ok()?), is_zombie })
+    let parent = Pid::from_raw(fields.next()?.parse().ok()?);
+    // The group of a dead process is -1.
+    let group = Pid::from_raw(fields.next()?.parse::<i32>().ok()?.max(0));
+    let started = fields.nth(16)?.parse().ok()?;
+    Some(Process { pid, parent, group, started, is_zombie })
 }
 
 #[cfg(test)]
@@ -93,9 +106,11 @@ mod tests {
 
     #[test]
     fn stat_is_parsed_despite_parentheses_in_the_name() {
-        let parsed = parse(getpid(), b"17 (a) S 3 (b)) Z 42 17 17 0").unwrap();
+        let stat = b"17 (a) S 3 (b)) Z 42 16 15 0 -1 4194304 9 0 0 0 1 2 0 0 20 0 1 0 777 5 6";
+        let parsed = parse(getpid(), stat).unwrap();
         assert!(parsed.is_zombie);
-        assert_eq!(parsed.parent, Pid::from_raw(42));
+        assert_eq!((parsed.parent, parsed.group), (Pid::from_raw(42), Pid::from_raw(16)));
+        assert_eq!(parsed.started, 777);
         assert!(parse(getpid(), b"17 (a").is_none());
     }
 }

@@ -17,11 +17,6 @@ pub(super) struct Terminal {
     modes: Termios,
 }
 
-/// Whether this process group is in the terminal's foreground, so that Ctrl-C reaches all of it.
-pub(super) fn is_foreground() -> bool {
-    open().is_some()
-}
-
 /// Opens the controlling terminal, if this process group is in its foreground.
 fn open() -> Option<File> {
     let device = File::options().read(true).write(true).open("/dev/tty").ok()?;

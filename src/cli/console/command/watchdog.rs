@@ -1,19 +1,20 @@
 //! A watchdog process that kills a command running under a lock when `quicraft lock` cannot,
-//! because it has been killed, or stopped by Ctrl-Z or a debugger.
+//! because it has been killed, or stopped by Ctrl-Z or a debugger. It also stops the command of
+//! `quicraft register`, which has no deadline, if that process dies.
 //!
 //! The watchdog starts first, so the command never runs unsupervised. It reads little-endian 64-bit
 //! numbers from standard input:
 //!
 //! 1. the lock's deadline, in milliseconds on the monotonic clock;
 //! 2. the command's PID, which that process writes before its `exec`;
-//! 3. a new deadline after each renewal;
+//! 3. a new deadline after each renewal, or [`ORPHAN`] plus the PID of an orphan of the command;
 //! 4. [`DONE`], once the command has exited or failed to start.
 //!
 //! End of input without [`DONE`] means that `quicraft lock` has died.
 //!
 //! The watchdog kills the command at the deadline, and sends SIGTERM first if `quicraft lock` has
 //! died. It runs in its own process group, so job-control signals do not reach it. It cannot find
-//! processes that daemonized before `quicraft lock` was killed.
+//! processes that daemonized before `quicraft lock` was signaled.
 
 use std::io::{self, stdin};
 use std::os::fd::AsFd;
@@ -27,9 +28,8 @@ use rustix::io::{ioctl_fionbio, read, write};
 use rustix::process::{Pid, Signal, getpid, getppid};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::processes::{send, tree};
+use super::processes::{Process, send, tree};
 use super::terminal;
-use crate::cli::console::signals;
 
 /// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
 pub(super) struct Watchdog {
@@ -39,8 +39,8 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Starts a watchdog process for `command`, which the caller spawns next, under a lock that
-    /// is held until `until`.
-    pub(super) fn start(command: &mut Command, until: Instant) -> io::Result<Watchdog> {
+    /// is held until `until`, if any.
+    pub(super) fn start(command: &mut Command, until: Option<Instant>) -> io::Result<Watchdog> {
         // Use /proc/self/exe, because the binary may have been replaced on disk.
         let mut watchdog = Command::new("/proc/self/exe");
         watchdog.arg0("quicraft").arg(NAME).arg(getpid().to_string());
@@ -50,15 +50,13 @@ impl Watchdog {
         let watchdog = Watchdog { pid: Pid::from_child(&process), pipe };
         // Non-blocking, so that a stopped watchdog cannot block this process.
         ioctl_fionbio(&watchdog.pipe, true)?;
-        watchdog.set_deadline(until);
+        match until {
+            Some(until) => watchdog.set_deadline(until),
+            None => watchdog.send(NO_DEADLINE),
+        }
         let pipe = watchdog.pipe.as_fd().try_clone_to_owned()?;
         let before_exec = move || {
             write(&pipe, &u64::from(std::process::id()).to_le_bytes())?;
-            // A Ctrl-C before this point missed the command, and will not be forwarded to it.
-            if signals::is_from_kernel() {
-                // SAFETY: `_exit` is async-signal-safe and runs no destructors.
-                unsafe { libc::_exit(130) };
-            }
             Ok(())
         };
         // SAFETY: the closure calls only async-signal-safe functions, and does not allocate.
@@ -72,9 +70,14 @@ impl Watchdog {
         self.send(now_ms() + left.as_millis() as u64);
     }
 
-    fn send(&self, until_ms: u64) {
+    /// Sends the watchdog a process that it cannot find among the descendants of the command.
+    pub(super) fn add_orphan(&self, pid: Pid) {
+        self.send(ORPHAN | u64::from(pid.as_raw_pid().unsigned_abs()));
+    }
+
+    fn send(&self, number: u64) {
         // Ignore a failed write to the watchdog: this process also enforces the lock's deadline.
-        let _ = write(&self.pipe, &until_ms.to_le_bytes());
+        let _ = write(&self.pipe, &number.to_le_bytes());
     }
 }
 
@@ -95,10 +98,14 @@ pub(crate) fn main() -> Option<ExitCode> {
 /// Supervises the command until it exits. `lock` is the `quicraft lock` process that starts it.
 fn supervise(lock: Pid) {
     let Some(until_ms) = receive() else { return };
-    let Some(command) = receive().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) else {
-        return;
+    let Some(command) = receive().and_then(to_pid) else { return };
+    let mut orphans = Vec::new();
+    let until_ms = match wait_for_deadline(until_ms, &mut orphans) {
+        None => return,
+        Some(NO_DEADLINE) => now_ms() + TIMEOUT_MS,
+        Some(until_ms) => until_ms,
     };
-    let Some(until_ms) = wait_for_deadline(until_ms) else { return };
+
     // Include the descendants of the `quicraft lock` process only while it is still our parent.
     // Once it has died, its PID may have been reused.
     let find = |mut roots: Vec<Pid>| {
@@ -107,7 +114,8 @@ fn supervise(lock: Pid) {
         found.retain(|&pid| pid != lock && pid != getpid());
         found
     };
-    let mut left = find(vec![command]);
+    let orphans = orphans.iter().filter(|orphan| orphan.is_running()).map(|orphan| orphan.pid);
+    let mut left = find(orphans.chain([command]).collect());
     if now_ms() < until_ms {
         send(&left, Signal::TERM);
     }
@@ -123,7 +131,7 @@ fn supervise(lock: Pid) {
 
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
 /// Returns `None` if the command exits first.
-fn wait_for_deadline(mut until_ms: u64) -> Option<u64> {
+fn wait_for_deadline(mut until_ms: u64, orphans: &mut Vec<Process>) -> Option<u64> {
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
         let left = Timespec::try_from(left).expect("a poll timeout of at most one day must fit");
@@ -131,6 +139,10 @@ fn wait_for_deadline(mut until_ms: u64) -> Option<u64> {
             Ok(1..) => match receive() {
                 None => return Some(until_ms),
                 Some(DONE) => return None,
+                Some(orphan) if orphan & ORPHAN != 0 => {
+                    orphans.retain(Process::is_running);
+                    orphans.extend(to_pid(orphan & !ORPHAN).and_then(Process::find));
+                }
                 Some(renewed) => until_ms = renewed,
             },
             Ok(0) if now_ms() >= until_ms => return Some(until_ms),
@@ -145,6 +157,10 @@ fn receive() -> Option<u64> {
     (read(stdin(), &mut bytes) == Ok(bytes.len())).then(|| u64::from_le_bytes(bytes))
 }
 
+fn to_pid(number: u64) -> Option<Pid> {
+    Pid::from_raw(number.try_into().ok()?)
+}
+
 /// The monotonic clock in milliseconds, which is comparable across processes.
 fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
@@ -154,8 +170,11 @@ fn now_ms() -> u64 {
 /// The internal first argument that starts the binary as a watchdog.
 const NAME: &str = "lock-guard";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for a killed process to exit.
+/// How long to wait for a killed process to exit, and for a terminated one without a deadline.
 const TIMEOUT_MS: u64 = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Value that `quicraft lock` sends the watchdog instead of a deadline once the command has exited.
 const DONE: u64 = 0;
+/// The bit that distinguishes a PID from a deadline.
+const ORPHAN: u64 = 1 << 63;
+const NO_DEADLINE: u64 = ORPHAN - 1;

@@ -50,15 +50,15 @@ impl Etcd {
             tokio::select! {
                 _ = self.exits.recv() => {}
                 received = self.signals.recv() => {
-                    kill_process(Pid::from_child(&self.process), received.signal)?;
-                    return Ok(Event::Signal(received.signal));
+                    kill_process(Pid::from_child(&self.process), received)?;
+                    return Ok(Event::Signal(received));
                 }
             }
         }
     }
 
     pub(super) async fn next_signal(&mut self) -> Signal {
-        self.signals.recv().await.signal
+        self.signals.recv().await
     }
 
     /// Kills etcd, and returns any termination signal that has not been handled yet.

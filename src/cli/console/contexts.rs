@@ -1,0 +1,268 @@
+//! Stores the user's contexts, which are named connection settings, and the default cluster.
+//!
+//! | Path in `~/.config/quicraft` | Content |
+//! |---|---|
+//! | `contexts/NAME/context.toml` | A [`Context`] |
+//! | `contexts/NAME/certs` | The certificate directory of `login --context NAME` |
+//! | `current-context` | The name of the context that the user has selected |
+//! | `certs` | A link to the certificate directory of the first login |
+//!
+//! The link is a default that the user has not chosen, so it is removed as soon as there is a
+//! second cluster. It is not a copy, so that a renewal has only one certificate to replace.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+
+use super::failure::{Failure, Result};
+use super::target::write_text;
+use crate::pki::{CA_CERT_FILE, Certificate, Subject};
+use crate::text_input::read_settings;
+
+/// The certificate directory inside the directory of a context.
+pub(crate) const OWN_CERTS: &str = "certs";
+const CONTEXT_FILE: &str = "context.toml";
+const NAME_CHARS_MAX: usize = 100;
+
+/// How to connect to one cluster. It never contains a password.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Context {
+    /// The certificate directory; `None` for the etcd port.
+    pub(crate) certs: Option<PathBuf>,
+    /// The certificate to use in `certs`.
+    pub(crate) client: Option<String>,
+    /// If there are none, those of `client.toml` in `certs` apply.
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) cacert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
+    pub(crate) user: Option<String>,
+    pub(crate) insecure_skip_tls_verify: bool,
+}
+
+impl Context {
+    pub(crate) fn of_directory(certs: impl Into<PathBuf>) -> Context {
+        Context { certs: Some(certs.into()), ..Context::default() }
+    }
+
+    pub(crate) fn uses_etcd_port(&self) -> bool {
+        self.certs.is_none()
+    }
+
+    /// The name of the cluster, if the certificate directory shows it.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        cluster_of(self.certs.as_ref()?)
+    }
+
+    /// Whether the context uses the certificate directory `dir`, by any path.
+    pub(crate) fn has_directory(&self, dir: &Path) -> bool {
+        let own = self.certs.as_ref().and_then(|certs| certs.canonicalize().ok());
+        own.is_some() && own == dir.canonicalize().ok()
+    }
+}
+
+/// The name of the cluster whose CA certificate is in a certificate directory.
+pub(crate) fn cluster_of(certs: &Path) -> Option<String> {
+    let authority = CertificateDer::from_pem_file(certs.join(CA_CERT_FILE)).ok()?;
+    match Certificate::parse(&authority).ok()?.subject {
+        Subject::Authority { cluster } => Some(cluster),
+        Subject::Leaf(_) => None,
+    }
+}
+
+/// Checks the name of a context, which is also the name of its directory.
+pub(crate) fn parse_name(name: &str) -> Result<String, String> {
+    let is_valid = name.len() <= NAME_CHARS_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    if !is_valid {
+        return Err(format!(
+            "a context name starts with a letter or a digit, and has at most {NAME_CHARS_MAX} \
+             letters, digits, '.', '_' and '-'"
+        ));
+    }
+    Ok(name.to_owned())
+}
+
+/// Quicraft's directory in the user's configuration directory, whether or not it exists.
+pub(crate) struct Contexts(PathBuf);
+
+impl Contexts {
+    /// Returns `None` if the user has no home directory. A relative `XDG_CONFIG_HOME` is invalid.
+    pub(crate) fn find() -> Option<Contexts> {
+        let variable = |name| env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+        let home = || Some(variable("HOME")?.join(".config"));
+        Some(Contexts(variable("XDG_CONFIG_HOME").or_else(home)?.join("quicraft")))
+    }
+
+    pub(crate) fn require() -> Result<Contexts> {
+        let text = "contexts need a configuration directory: set HOME or XDG_CONFIG_HOME";
+        Contexts::find().ok_or_else(|| Failure::usage(text))
+    }
+
+    /// The link to the first login.
+    pub(crate) fn link(&self) -> PathBuf {
+        self.0.join("certs")
+    }
+
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
+        self.0.join("contexts").join(name)
+    }
+
+    fn selection_file(&self) -> PathBuf {
+        self.0.join("current-context")
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.dir(name).join(CONTEXT_FILE).exists()
+    }
+
+    /// The names of all contexts, in order.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.0.join("contexts")).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| parse_name(entry.file_name().to_str()?).ok());
+        let mut names = Vec::from_iter(names.filter(|name| self.contains(name)));
+        names.sort();
+        names
+    }
+
+    /// The contexts that can be read.
+    pub(crate) fn readable(&self) -> Vec<(String, Context)> {
+        let load = |name: String| self.load(&name).ok().map(|context| (name, context));
+        self.names().into_iter().filter_map(load).collect()
+    }
+
+    /// Fails unless a context has this name.
+    pub(crate) fn check_exists(&self, name: &str) -> Result {
+        if parse_name(name).is_ok() && self.contains(name) {
+            return Ok(());
+        }
+        let advice = match &self.names()[..] {
+            [] => "create it with `quicraft login --context` or `quicraft context add`".to_owned(),
+            names => format!("the contexts are {}", names.join(", ")),
+        };
+        Err(Failure::usage(format!("unknown context {name:?}: {advice}")))
+    }
+
+    /// Reads a context. Relative paths in its file refer to its directory.
+    pub(crate) fn load(&self, name: &str) -> Result<Context> {
+        self.check_exists(name)?;
+        let dir = self.dir(name);
+        let path = dir.join(CONTEXT_FILE);
+        let text = File::open(&path).and_then(read_settings).map_err(Failure::io("read", &path))?;
+        let invalid = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
+        let mut context: Context = toml::from_str(&text).map_err(|it| invalid(it.message()))?;
+        if context.uses_etcd_port() && context.endpoints.iter().all(|it| it.trim().is_empty()) {
+            return Err(invalid("a context needs `certs` or `endpoints`"));
+        }
+
+        let Context { certs, cacert, cert, key, .. } = &mut context;
+        for file in [certs, cacert, cert, key].into_iter().flatten() {
+            *file = dir.join(&file);
+        }
+        Ok(context)
+    }
+
+    /// Creates the directory of a context, which only the user can read.
+    pub(crate) fn create_dir(&self, name: &str) -> Result<PathBuf> {
+        let dir = self.dir(name);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.map_err(Failure::io("create the directory", &dir))?;
+        Ok(dir)
+    }
+
+    pub(crate) fn save(&self, name: &str, context: &Context) -> Result {
+        let text = toml::to_string(context)
+            .map_err(|error| Failure::usage(format!("cannot save the context {name}: {error}")))?;
+        write_text(&self.create_dir(name)?.join(CONTEXT_FILE), &text)
+    }
+
+    /// Gives a certificate directory a context that is named after its cluster, unless it has a
+    /// context already. Returns the name of the context.
+    pub(crate) fn adopt(&self, certs: &Path, cluster: &str) -> Result<String> {
+        if let Some((name, _)) = self.readable().into_iter().find(|it| it.1.has_directory(certs)) {
+            return Ok(name);
+        }
+        let mut name = cluster.to_owned();
+        let mut number = 1;
+        while self.contains(&name) {
+            number += 1;
+            name = format!("{cluster}-{number}");
+        }
+        let certs = certs.canonicalize().map_err(Failure::io("read", certs))?;
+        self.save(&name, &Context::of_directory(certs))?;
+        Ok(name)
+    }
+
+    /// The name of the context that the user has selected.
+    pub(crate) fn selected(&self) -> Result<Option<String>> {
+        let path = self.selection_file();
+        match File::open(&path).and_then(read_settings) {
+            Ok(name) => Ok(Some(name.trim().to_owned())),
+            // Under `sudo` and in containers, the directory may be another user's.
+            Err(_) if !path.exists() => Ok(None),
+            Err(error) => Err(Failure::io("read", &path)(error)),
+        }
+    }
+
+    pub(crate) fn select(&self, name: &str) -> Result {
+        write_text(&self.selection_file(), &format!("{name}\n"))?;
+        self.remove_link()
+    }
+
+    pub(crate) fn deselect(&self) -> Result {
+        remove_file(&self.selection_file())
+    }
+
+    /// Removes the link to the first login, which remains available as a context.
+    pub(crate) fn remove_link(&self) -> Result {
+        let link = self.link();
+        if !link.is_symlink() {
+            return Ok(());
+        }
+        if let Some(cluster) = cluster_of(&link) {
+            self.adopt(&link, &cluster)?;
+        }
+        remove_file(&link)
+    }
+}
+
+fn remove_file(path: &Path) -> Result {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Failure::io("remove", path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_leave_the_directory_of_the_contexts() {
+        for name in ["", ".", "..", "../a", "a/b", "-a", "a b", "é", &"a".repeat(101)] {
+            assert!(parse_name(name).is_err(), "{name}");
+        }
+        assert!(parse_name("Prod_eu-1.b").is_ok());
+    }
+
+    #[test]
+    fn a_context_that_names_no_cluster_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let contexts = Contexts(dir.path().to_owned());
+        contexts.save("a", &Context::of_directory(OWN_CERTS)).unwrap();
+        assert_eq!(contexts.load("a").unwrap().certs, Some(contexts.dir("a").join("certs")));
+        for text in ["", "endpoints = [\" \"]", "cert_dir = \"x\"", "certs = 1"] {
+            fs::write(contexts.dir("a").join(CONTEXT_FILE), text).unwrap();
+            assert!(contexts.load("a").unwrap_err().to_string().contains(CONTEXT_FILE), "{text}");
+        }
+    }
+}

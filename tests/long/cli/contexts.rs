@@ -1,0 +1,274 @@
+//! Which cluster a command reaches, on a workstation that knows several.
+//!
+//! Modes: both in each test, because a user can have logins and etcd ports at the same time.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use harness::{Bootstrap, Cluster, documents, etcd_flags, test_size};
+use quicraft::client::Client;
+use tempfile::TempDir;
+
+/// The commands that write. `undelete` finds `$at` in the environment.
+const WRITES: [&str; 14] = [
+    "put k v",
+    "append k v",
+    "del k",
+    "del --prefix k --yes",
+    "undelete k --at $at --yes --overwrite",
+    "txn $HOME/script",
+    "shell < $HOME/script",
+    "import $HOME/rows",
+    "lease grant 1h",
+    "lock inner -- true",
+    "elect inner v -- true",
+    "register inner v -- true",
+    "token client app",
+    "client grant app --prefix app/",
+];
+
+struct Workstation {
+    home: TempDir,
+    /// Production, staging, and a cluster with etcd's flags. The key `cluster` has their names.
+    clusters: Vec<(&'static str, Cluster, Client)>,
+}
+
+impl Workstation {
+    /// Logs in to production in `~/production`, and then to staging with a context.
+    async fn start() -> Workstation {
+        let mut clusters = Vec::new();
+        for (name, mode) in [
+            ("production", Bootstrap::Tokens),
+            ("staging", Bootstrap::Tokens),
+            ("legacy", Bootstrap::EtcdFlags),
+        ] {
+            let cluster = Cluster::builder().mode(mode).start().await;
+            let client = cluster.client().await;
+            client.put("cluster", name).await.unwrap();
+            clusters.push((name, cluster, client));
+        }
+        let station = Workstation { home: tempfile::tempdir().unwrap(), clusters };
+        station.succeed(
+            "",
+            r#"mkdir -p production/scripts node; touch node/node.toml; echo put k v > script
+               echo '{"key": "k", "value": "v"}' > rows"#,
+        );
+        station.succeed("production", &station.login(0));
+        station.succeed("", &format!("{} --context staging", station.login(1)));
+        station.succeed("", &format!("quicraft context add legacy {}", station.etcd_flags()));
+        station
+    }
+
+    fn login(&self, index: usize) -> String {
+        let token = self.clusters[index].1.cli(&["token", "client", "ops", "--role", "admin"]);
+        String::from_utf8(token.stdout).unwrap().trim().to_owned()
+    }
+
+    fn etcd_flags(&self) -> String {
+        let variables = etcd_flags::variables(&self.clusters[2].1.path("")).into_iter();
+        let flag = |(name, value): (String, _)| format!("--{} {value}", name[8..].to_lowercase());
+        Vec::from_iter(variables.map(flag)).join(" ")
+    }
+
+    /// Runs a command line in a subdirectory of the home directory.
+    fn run(&self, dir: &str, line: &str) -> (bool, String) {
+        let home = self.home.path();
+        let line = format!("unset XDG_CONFIG_HOME; export HOME={}; {line}", home.display());
+        documents::run(&home.join(dir), &line)
+    }
+
+    fn succeed(&self, dir: &str, line: &str) -> String {
+        let (succeeded, text) = self.run(dir, line);
+        assert!(succeeded, "{line}: {text}");
+        text
+    }
+
+    /// For each cluster, what any of [`WRITES`] changes.
+    async fn states(&self) -> Vec<(u64, usize, Vec<u8>)> {
+        let mut states = Vec::new();
+        for (_, cluster, client) in &self.clusters {
+            let revision = client.txn().commit().await.unwrap().revision;
+            let leases = client.leases().list().await.unwrap().len();
+            let tokens = cluster.cli(&["token", "list"]).stdout;
+            let clients = cluster.cli(&["client", "list", "-o", "json"]).stdout;
+            let is_granted = String::from_utf8(clients).unwrap().contains("app/");
+            states.push((revision, leases, [tokens, vec![is_granted.into()]].concat()));
+        }
+        states
+    }
+
+    /// Runs all writes, and checks that they reach only `expected`, or fail if that is `None`.
+    async fn check_writes(&self, dir: &str, template: &str, expected: Option<&str>) {
+        let mut at = 1;
+        if let Some((.., client)) = self.clusters.iter().find(|it| Some(it.0) == expected) {
+            at = client.put("k", "old").await.unwrap();
+        }
+        // The etcd port has neither tokens nor confined clients.
+        let count = if expected == Some("legacy") { WRITES.len() - 2 } else { WRITES.len() };
+        let line = |write| format!("quicraft {write} > /dev/null 2>> $HOME/errors; echo code $?\n");
+        let job = format!("at={at}\n{}", String::from_iter(WRITES[..count].iter().map(line)));
+        fs::write(self.home.path().join("job"), job).unwrap();
+
+        let before = self.states().await;
+        let text = self.run(dir, &format!("rm -f $HOME/errors; {template}")).1;
+        let errors = fs::read_to_string(self.home.path().join("errors")).unwrap_or_default();
+        let case = format!("in ~/{dir}: {template}: {text}{errors}");
+        let code = if expected.is_some() { "code 0" } else { "code 2" };
+        assert_eq!(text.lines().filter(|line| *line == code).count(), count, "{case}");
+        for ((name, ..), (old, new)) in
+            self.clusters.iter().zip(before.iter().zip(self.states().await))
+        {
+            assert_eq!(*old != new, Some(*name) == expected, "{name} {case}");
+        }
+    }
+}
+
+/// The wrappers, each with these flags and a job that runs `~/job`.
+fn wrappers(flags: &str) -> [String; 4] {
+    [
+        format!("quicraft lock outer {flags} -- sh $HOME/job"),
+        format!("quicraft elect outer v {flags} -- sh -c 'cd $HOME/production; sh ../job'"),
+        format!("quicraft register outer v {flags} -- sh -c 'cd /; sh $HOME/job'"),
+        format!("quicraft watch cluster --present {flags} -- sh -c 'sh $HOME/job; kill $PPID'"),
+    ]
+}
+
+#[tokio::test]
+async fn a_write_reaches_only_the_cluster_that_the_user_has_named_or_selected() {
+    let station = Workstation::start().await;
+    for selected in [None, Some("staging"), Some("legacy")] {
+        if let Some(name) = selected {
+            station.succeed("", &format!("quicraft context use {name}"));
+        }
+        for (dir, default) in [
+            ("", selected),
+            ("production", Some("production")),
+            ("production/scripts", selected),
+            ("node", None),
+        ] {
+            station.check_writes(dir, "sh $HOME/job", default).await;
+            station
+                .check_writes(dir, "QUICRAFT_CONTEXT=staging sh $HOME/job", Some("staging"))
+                .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_under_a_wrapper_reaches_only_the_cluster_of_the_wrapper() {
+    let station = Workstation::start().await;
+    station.succeed("", "quicraft context use staging");
+    let etcd_flags = station.etcd_flags();
+    let mut number = 0;
+    for (dir, flags, expected) in [
+        ("", "", "staging"),
+        ("", "--certs production/certs", "production"),
+        ("production", "", "production"),
+        ("production", "--context staging", "staging"),
+        ("production", &etcd_flags, "legacy"),
+        ("production/scripts", "--context legacy", "legacy"),
+        ("node", "--context staging", "staging"),
+    ] {
+        for wrapper in wrappers(flags) {
+            number += 1;
+            // The quick size tries each wrapper and each directory, but not each pair.
+            if number % test_size(3, 1) == 0 {
+                station.check_writes(dir, &wrapper, Some(expected)).await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_child_can_name_another_cluster_and_gets_no_password() {
+    let station = Workstation::start().await;
+    let etcd_flags = station.etcd_flags();
+    let etcd_variables = etcd_flags::variables(&station.clusters[2].1.path("")).into_iter();
+    let etcd_variables =
+        String::from_iter(etcd_variables.map(|(name, it)| format!("{name}={it} ")));
+    let staging = format!("--context staging --endpoints {}", station.clusters[1].1.endpoint(0));
+    for parent in [&staging, &etcd_flags] {
+        for (child, expected) in [
+            ("quicraft get cluster --certs production/certs", "production"),
+            ("env QUICRAFT_CERTS=production/certs quicraft get cluster", "production"),
+            ("env QUICRAFT_CONTEXT=legacy quicraft get cluster", "legacy"),
+            (&format!("env {etcd_variables} quicraft get cluster"), "legacy"),
+            ("quicraft lock b -q --certs production/certs -- quicraft get cluster", "production"),
+            ("quicraft lock b -q -- quicraft get cluster --certs production/certs", "production"),
+        ] {
+            let line = format!("quicraft lock a -q {parent} -- {child}");
+            assert_eq!(station.succeed("", &line), expected, "{line}");
+        }
+    }
+
+    for user in ["--user root:s3cret", "--user root --password s3cret"] {
+        let lock = format!("quicraft lock a --context legacy {user} --");
+        let variables = station.succeed("", &format!("{lock} env"));
+        assert!(variables.contains("QUICRAFT_ENDPOINTS=https://"), "{variables}");
+        assert!(!variables.contains("s3cret") && !variables.contains("ETCDCTL_"), "{variables}");
+        let child = format!("{lock} quicraft get cluster");
+        assert!(station.run("", &child).1.contains("ETCDCTL_PASSWORD"));
+        assert!(
+            station.succeed("", &format!("ETCDCTL_PASSWORD=s3cret {child}")).ends_with("legacy")
+        );
+    }
+}
+
+#[tokio::test]
+async fn ambiguous_and_invalid_selections_are_rejected() {
+    let station = Workstation::start().await;
+    station.succeed("", "quicraft context use staging");
+    let list = station.succeed("", "quicraft context");
+    for (line, error) in [
+        ("quicraft get k --context staging --certs production/certs", "both select a cluster"),
+        ("QUICRAFT_CONTEXT=staging QUICRAFT_CERTS=a quicraft get k", "both select a cluster"),
+        ("QUICRAFT_CONTEXT=staging QUICRAFT_ENDPOINTS=a quicraft get k", "both select a cluster"),
+        ("quicraft get k --context stagin", "unknown context"),
+        ("quicraft get k --context ''", "unknown context"),
+        ("quicraft backup status --context ../contexts/staging", "unknown context"),
+        ("quicraft get k --user root:x", "add --endpoints URL"),
+        ("quicraft context use nothing", "unknown context"),
+        ("quicraft context remove ..", "unknown context"),
+        ("quicraft context add staging --certs production/certs", "already exists"),
+        ("quicraft context add a/b --certs production/certs", "a context name"),
+        ("quicraft context add a --certs production", "ca.crt"),
+        ("quicraft context add a --endpoints localhost:7001", "add --certs"),
+        ("quicraft context add a --endpoints http://localhost --user a:b", "no password"),
+        (&format!("{} --context staging", station.login(0)), "another cluster"),
+        (&format!("{} --context legacy", station.login(0)), "choose another name"),
+    ] {
+        let text = station.run("", &format!("{line}; echo code $?")).1;
+        assert!(text.contains(error) && text.ends_with("\ncode 2\n"), "{line}: {text}");
+    }
+    assert_eq!(station.succeed("", "quicraft context list"), list);
+
+    // A flag overrides every variable.
+    let variables = "QUICRAFT_CERTS=a QUICRAFT_ENDPOINTS=a QUICRAFT_CLIENT=a QUICRAFT_CONTEXT=a";
+    assert_eq!(
+        station.succeed("", &format!("{variables} quicraft --context legacy get cluster")),
+        "legacy"
+    );
+    let line = "QUICRAFT_CONTEXT=staging quicraft get cluster --certs production/certs";
+    assert_eq!(station.succeed("", line), "production");
+}
+
+#[tokio::test]
+async fn a_context_keeps_its_key_private_and_removes_only_its_own_files() {
+    let station = Workstation::start().await;
+    let dir = station.home.path().join(".config/quicraft/contexts/staging");
+    assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
+    assert!(dir.join("certs/ops.key").exists() && !station.home.path().join("certs").exists());
+
+    station.succeed("", "quicraft context add p --certs production/certs; quicraft context use p");
+    let undo = station.succeed("", "quicraft put a 1; quicraft del --prefix a --yes");
+    assert!(undo.ends_with("--yes --context p\n"), "{undo}");
+    station.succeed("", "quicraft context remove p");
+    assert!(station.run("", "quicraft get cluster").1.contains("no cluster is selected"));
+    assert_eq!(station.succeed("production", "quicraft get cluster"), "production");
+
+    fs::write(dir.join("certs/ca.key"), "").unwrap();
+    assert!(station.run("", "quicraft context remove staging").1.contains("private key of a CA"));
+    fs::remove_file(dir.join("certs/ca.key")).unwrap();
+    station.succeed("", "quicraft context remove staging");
+    assert!(!dir.exists());
+}

@@ -1,0 +1,261 @@
+//! The jobs of `lock`, `elect`, `register` and `watch`: which of their processes receive a signal,
+//! and when they have ended. Perl provides the programs that count signals and fork workers.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+
+use harness::documents::{run, shell};
+use harness::programs::ChildGuard;
+use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+test_native_and_etcd! {
+    the_lock_is_held_until_the_workers_of_a_stopped_job_have_exited,
+    a_signal_reaches_the_command_once_and_none_of_its_children,
+    a_forking_server_reloads_and_drains_its_workers,
+    the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper,
+    a_normal_exit_leaves_background_processes_running,
+    a_wait_has_a_limit_and_can_be_quiet,
+    a_key_is_registered_again_while_its_command_keeps_running,
+}
+
+/// Appends each signal to the file in its argument, and exits once the file `finish` exists.
+const WORKER: &str = r#"
+    my $name = shift;
+    sub note { open my $file, ">>", $name; print $file "@_\n" }
+    $SIG{$_} = sub { note shift } for qw(TERM INT HUP QUIT USR1 USR2);
+    note $$;
+    select undef, undef, undef, 0.02 until -e "finish" or not -e "worker.pl";
+    note "done";
+"#;
+
+/// A pre-forking server. SIGHUP and SIGTERM are only for its main process, and kill a worker.
+const SERVER: &str = r#"
+    use IO::Socket::UNIX;
+    my $listener = IO::Socket::UNIX->new(Local => "socket", Listen => 8) or die;
+    for (1 .. 2) {
+        next if fork;
+        my $client = $listener->accept;
+        print $client "accepted\n";
+        select undef, undef, undef, 0.02 until -e "finish" or not -e "server.pl";
+        print $client "served\n";
+        exit;
+    }
+    sub note { open my $file, ">>", "server"; print $file "@_\n" }
+    $SIG{$_} = sub { note shift } for qw(TERM HUP);
+    note $$;
+    1 while wait > 0;
+"#;
+
+/// Starts `quicraft` in a new process group, without the files of an earlier job.
+fn start(cluster: &Cluster, line: &str) -> ChildGuard {
+    for file in ["finish", "main", "worker", "server", "socket"] {
+        let _ = fs::remove_file(cluster.path(file));
+    }
+    fs::write(cluster.path("worker.pl"), WORKER).unwrap();
+    fs::write(cluster.path("server.pl"), SERVER).unwrap();
+    let mut command = shell(&cluster.path(""), &format!("exec quicraft {line}"));
+    ChildGuard(command.process_group(0).spawn().unwrap())
+}
+
+/// Waits until a program has noted its PID and `count` events, and returns them.
+async fn notes(cluster: &Cluster, name: &str, count: usize) -> (Pid, Vec<String>) {
+    until(name, async || {
+        let text = fs::read_to_string(cluster.path(name)).ok().filter(|it| it.ends_with('\n'))?;
+        let mut lines = text.lines().map(str::to_owned);
+        let pid = Pid::from_raw(lines.next()?.parse().ok()?)?;
+        Some((pid, Vec::from_iter(lines))).filter(|(_, events)| events.len() >= count)
+    })
+    .await
+}
+
+/// Lets the programs exit, and returns the exit code of the wrapper.
+async fn finish(cluster: &Cluster, wrapper: &mut ChildGuard) -> Option<i32> {
+    fs::write(cluster.path("finish"), "").unwrap();
+    until("the wrapper exits", async || wrapper.0.try_wait().unwrap()).await.code()
+}
+
+async fn exited(pid: Pid) {
+    let stat = || fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let is_running = || stat().rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'));
+    until("the process exits", async || (!is_running()).then_some(())).await;
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Receiver {
+    Wrapper,
+    Group,
+    Command,
+}
+
+async fn the_lock_is_held_until_the_workers_of_a_stopped_job_have_exited(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    const SCRIPT: &str = "perl worker.pl worker; :";
+    for (wrapper, job, receiver, signal, received) in [
+        ("lock job", SCRIPT, Receiver::Wrapper, Signal::TERM, "TERM"),
+        ("lock job", SCRIPT, Receiver::Wrapper, Signal::HUP, "TERM"),
+        ("lock job", SCRIPT, Receiver::Group, Signal::TERM, "TERM"),
+        ("lock job", SCRIPT, Receiver::Command, Signal::KILL, "TERM"),
+        ("lock job", "perl worker.pl worker | cat", Receiver::Wrapper, Signal::TERM, "TERM"),
+        ("lock job", "setsid perl worker.pl worker & wait", Receiver::Group, Signal::TERM, "TERM"),
+        (
+            "lock job",
+            "sh -c \"perl worker.pl worker; :\"; :",
+            Receiver::Wrapper,
+            Signal::TERM,
+            "TERM",
+        ),
+        ("lock job", "perl worker.pl worker & wait", Receiver::Group, Signal::INT, "INT"),
+        ("elect job me", SCRIPT, Receiver::Wrapper, Signal::TERM, "TERM"),
+    ] {
+        let case = format!("{wrapper} -- {job}: {signal:?} to {receiver:?}");
+        let mut holder = start(&cluster, &format!("{wrapper} -- sh -c 'echo $$ > main; {job}'"));
+        notes(&cluster, "worker", 0).await;
+        let (command, _) = notes(&cluster, "main", 0).await;
+        match receiver {
+            Receiver::Wrapper => kill_process(Pid::from_child(&holder.0), signal).unwrap(),
+            Receiver::Group => kill_process_group(Pid::from_child(&holder.0), signal).unwrap(),
+            Receiver::Command => kill_process(command, signal).unwrap(),
+        }
+        exited(command).await;
+        notes(&cluster, "worker", 1).await;
+
+        let next = cluster.cli(&["lock", "job", "--wait", "500ms", "--", "true"]);
+        assert_eq!(next.status.code(), Some(8), "{case}");
+        assert_eq!(finish(&cluster, &mut holder).await, Some(128 + signal.as_raw()), "{case}");
+        assert_eq!(notes(&cluster, "worker", 0).await.1, [received, "done"], "{case}");
+    }
+}
+
+async fn a_signal_reaches_the_command_once_and_none_of_its_children(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    cluster.client().await.put("k", "v").await.unwrap();
+    let all = [
+        (Signal::HUP, "HUP"),
+        (Signal::INT, "INT"),
+        (Signal::TERM, "TERM"),
+        (Signal::QUIT, "QUIT"),
+        (Signal::USR1, "USR1"),
+        (Signal::USR2, "USR2"),
+    ];
+    for (wrapper, signals) in
+        [("lock job", &all[..]), ("register s v", &all), ("watch k --present", &all[..4])]
+    {
+        let job = "setsid perl worker.pl worker & exec perl worker.pl main";
+        let mut running = start(&cluster, &format!("{wrapper} -- sh -c '{job}'"));
+        notes(&cluster, "worker", 0).await;
+        notes(&cluster, "main", 0).await;
+        let pid = Pid::from_child(&running.0);
+        let mut expected = Vec::new();
+        // Each signal goes to the group, and then to the wrapper after a different one.
+        for (index, (signal, name)) in signals.iter().enumerate() {
+            let (other, other_name) = signals[(index + 2) % signals.len()];
+            kill_process_group(pid, *signal).unwrap();
+            expected.push(*name);
+            notes(&cluster, "main", expected.len()).await;
+            kill_process(pid, other).unwrap();
+            expected.push(other_name);
+            assert_eq!(notes(&cluster, "main", expected.len()).await.1, expected, "{wrapper}");
+        }
+        assert!(notes(&cluster, "worker", 0).await.1.is_empty(), "{wrapper}");
+        assert_eq!(finish(&cluster, &mut running).await, Some(0), "{wrapper}");
+        assert_eq!(notes(&cluster, "main", 0).await.1.len(), expected.len() + 1, "{wrapper}");
+    }
+}
+
+async fn a_forking_server_reloads_and_drains_its_workers(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    for (job, signals, code) in [
+        ("perl server.pl", &[Signal::HUP, Signal::TERM][..], 0),
+        ("sh -c 'perl server.pl; :'", &[Signal::TERM], 143),
+    ] {
+        let mut leader = start(&cluster, &format!("elect web a -- {job}"));
+        notes(&cluster, "server", 0).await;
+        let request = || {
+            let mut lines =
+                BufReader::new(UnixStream::connect(cluster.path("socket")).unwrap()).lines();
+            assert_eq!(lines.next().unwrap().unwrap(), "accepted");
+            lines
+        };
+        let requests = [request(), request()];
+        for (index, signal) in signals.iter().enumerate() {
+            kill_process(Pid::from_child(&leader.0), *signal).unwrap();
+            notes(&cluster, "server", index + 1).await;
+        }
+        assert_eq!(cluster.cli(&["lock", "web", "--now"]).status.code(), Some(8), "{job}");
+        assert_eq!(finish(&cluster, &mut leader).await, Some(code), "{job}");
+        for mut lines in requests {
+            assert_eq!(lines.next().map(Result::unwrap).as_deref(), Some("served"), "{job}");
+        }
+    }
+}
+
+async fn the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let holder = start(&cluster, "lock job --ttl 4s -- sh -c 'perl worker.pl worker; :'");
+    let (worker, _) = notes(&cluster, "worker", 0).await;
+    kill_process(Pid::from_child(&holder.0), Signal::TERM).unwrap();
+    notes(&cluster, "worker", 1).await;
+    drop(holder);
+    exited(worker).await;
+
+    let registered = start(&cluster, "register s v -- sh -c 'echo $$ > main; exec sleep 600'");
+    let (command, _) = notes(&cluster, "main", 0).await;
+    drop(registered);
+    exited(command).await;
+}
+
+async fn a_normal_exit_leaves_background_processes_running(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let mut holder = start(&cluster, "lock job -- sh -c 'perl worker.pl worker & exit 3'");
+    let status = until("the wrapper exits", async || holder.0.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(3));
+    notes(&cluster, "worker", 0).await;
+    finish(&cluster, &mut holder).await;
+    assert_eq!(notes(&cluster, "worker", 1).await.1, ["done"]);
+}
+
+async fn a_wait_has_a_limit_and_can_be_quiet(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let lock = |flags: &str| {
+        run(&cluster.path(""), &format!("quicraft lock job {flags} -- echo ran; echo $?")).1
+    };
+    assert_eq!(lock("--quiet --wait 1ms"), "ran\n0\n");
+
+    let held = client.lock("job").await.unwrap();
+    assert_eq!([lock("--quiet --now"), lock("--quiet --wait 1500ms")], ["8\n", "8\n"]);
+    assert!(lock("--wait 100ms").starts_with("error: lock job is held by another client"));
+    let mut waiter = start(&cluster, "lock job --wait 1h -- true");
+    held.release().await.unwrap();
+    assert_eq!(finish(&cluster, &mut waiter).await, Some(0));
+    assert_eq!(client.leader_of("job").await, Ok(None));
+}
+
+async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let mut service = start(&cluster, "register s address --ttl 2s -- perl worker.pl main 2> log");
+    notes(&cluster, "main", 0).await;
+    let registered = async |former| {
+        let value = async || client.get("s").await.ok()?.filter(|value| value.lease != former);
+        until("the key is registered", value).await.lease
+    };
+    let first = registered(Default::default()).await;
+
+    cluster.pause(0).await;
+    let log = || fs::read_to_string(cluster.path("log")).unwrap();
+    until("the lease is lost", async || log().contains("lost").then_some(())).await;
+    cluster.resume(0);
+    let second = registered(first).await;
+    client.leases().revoke(second).await.unwrap();
+    let third = registered(second).await;
+    client.delete("s").await.unwrap();
+    registered(third).await;
+
+    assert_eq!(finish(&cluster, &mut service).await, Some(0));
+    assert_eq!(notes(&cluster, "main", 0).await.1, ["done"]);
+    assert_eq!(client.get("s").await, Ok(None));
+}
