@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod application;
 mod failover;
 mod manual;
 mod minority;
