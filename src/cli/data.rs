@@ -109,7 +109,7 @@ pub(super) enum DataCommand {
     /// Prints each key and its value on one line, separated by a tab, all from the same revision.
     /// Backslashes, tabs and line breaks are escaped as \\, \t, \n and \r.
     #[command(aliases = ["ls", "list"])]
-    Scan(scan::ScanArgs),
+    Scan(Box<scan::ScanArgs>),
     /// Watch a key, prefix or range for changes
     ///
     /// Prints one tab-separated line per change: revision, `put` or `del`, key and value. Runs
@@ -318,7 +318,7 @@ impl DataCommand {
                 DataCommand::Compact { revision } => compact(revision, client, output).await,
                 DataCommand::History(args) => history::run(args, client, output).await,
                 DataCommand::Undelete(args) => undelete::run(args, client, flags, output).await,
-                DataCommand::Scan(scan) => scan::run(scan, client, output).await,
+                DataCommand::Scan(scan) => scan::run(*scan, client, output).await,
                 DataCommand::Watch(args) => watch::run(args, client, flags, output).await,
                 DataCommand::Member(command) => member::run(&command, client, output).await,
                 DataCommand::Token(_) if client.uses_etcd_port() => Err(needs_ca()),

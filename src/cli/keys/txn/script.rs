@@ -311,6 +311,9 @@ fn step(mut words: Vec<OsString>, outer: ValueSyntax) -> Result<Action, String> 
             return Ok(if prev { delete.previous().into() } else { delete.into() });
         }
         Step::Get { key: name } => return Ok(key(name.into_vec()).get().into()),
+        Step::Scan(args) if args.depth.is_some() => {
+            return Err("--depth cannot be used inside a transaction".to_owned());
+        }
         Step::Scan(args) => return scan(args.request()),
     };
     Ok(if prev { put.previous().into() } else { put.into() })

@@ -65,6 +65,7 @@ fn errors_include_the_line_number() {
         ("put cfg {\"a\":1}", "line 1: ambiguous quotes"),
         ("put a", "line 1: the following required arguments"),
         ("scan --local", "line 1: --local"),
+        ("scan --depth 1", "line 1: --depth"),
         ("get a --limit 3", "line 1: unexpected argument"),
         ("put a -", "line 1: '-' is standard input"),
     ] {
