@@ -48,6 +48,9 @@ async fn the_client_examples_print_the_expected_output() {
     assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
     let leaders = ["ann leads", "ann, soon on holiday leads", "bob leads"];
     assert_eq!(lines("election", &cluster), leaders);
+    let tree = lines("tree", &cluster);
+    assert_eq!(tree[1..3], ["depth 1: folder tenants/bob/", "depth 1: key tenants/limit"]);
+    assert_eq!(tree[3..5], ["depth 2: key tenants/ann/plan", "depth 2: folder tenants/ann/users/"]);
     for _ in 0..2 {
         let config = lines("config", &cluster);
         assert_eq!(config[1], r#"config: {"config/color": "red", "config/size": "7"}"#);
