@@ -12,7 +12,7 @@ use crate::cli::console::{
     terminal_width,
 };
 use crate::client::directory::client_file;
-use crate::pki::CA_CERT_FILE;
+use crate::pki::{self, CA_CERT_FILE, CA_KEY_FILE};
 
 /// Arguments of `quicraft context`.
 #[derive(Clone, Debug, Args)]
@@ -206,13 +206,10 @@ fn remove(contexts: &Contexts, name: &str) -> Result {
     let dir = contexts.dir(name);
     let own_certs = dir.join(OWN_CERTS);
     // A CA rotation stores the new CA next to the administrator's certificate.
-    let files = fs::read_dir(&own_certs).into_iter().flatten().flatten();
-    let mut names = files.map(|file| file.file_name().to_string_lossy().into_owned());
-    let is_ca_key = |file: &String| file == "ca.key" || file.ends_with(".ca.key");
-    if let Some(key) = names.find(|file| is_ca_key(file) && file != "new.ca.key") {
+    if own_certs.join(CA_KEY_FILE).exists() || pki::has_next(&own_certs) {
         return Err(Failure::usage(format!(
-            "{} is the private key of a CA: move it to a safe place first",
-            own_certs.join(key).display()
+            "{} contains the private key of a CA: move the directory to a safe place first",
+            own_certs.display()
         )));
     }
 

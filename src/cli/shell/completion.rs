@@ -79,7 +79,7 @@ fn candidates(definition: &clap::Command, line: &str) -> (usize, Candidates) {
     };
     let nothing = (start, Candidates::Words(Vec::new()));
 
-    let Ok(before) = shell_words::split(line[..start].as_bytes()) else { return nothing };
+    let Ok(before) = shell_words::split(&line.as_bytes()[..start]) else { return nothing };
     let before = Vec::from_iter(before.iter().map(|word| word.to_string_lossy().into_owned()));
     let Some((name, arguments)) = before.split_first() else {
         let names = definition.get_subcommands().map(|it| it.get_name().to_owned());

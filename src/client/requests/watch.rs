@@ -21,8 +21,8 @@
 //! with [`Watch::fill_gaps`], the net effect of the missed changes. A watch never resumes in a
 //! cluster whose revisions mean something else: it fills that gap too, or fails.
 //!
-//! `state` makes the decisions, with the help of `known_keys`. `source` performs its requests, whose
-//! results are a `listing` or a `subscription`. `backlog` holds the changes until the caller takes
+//! `state` makes the decisions, with the help of `known_keys`. `source` performs its requests,
+//! which yield a `listing` or a `subscription`. `backlog` holds the changes until the caller takes
 //! them.
 
 mod backlog;
