@@ -6,7 +6,7 @@ use harness::ports::base_port;
 use harness::states::deployment::Deployment;
 use harness::states::suggestions::form;
 use harness::values::incompressible;
-use harness::{Bootstrap, Cluster, open_log, until, web};
+use harness::{Bootstrap, Cluster, documents, open_log, until, web};
 
 use super::{empty_machine, suggested};
 
@@ -30,6 +30,21 @@ async fn the_status_page_of_a_remote_node_is_served_locally() {
     let serve = until_suggested(&deployment, 0, &line, "ui --serve").await;
     let output = deployment.exec_and_interrupt(&deployment.node_dir(0), &serve);
     assert!(String::from_utf8_lossy(&output.stdout).contains("#token="), "{output:?}");
+}
+
+#[tokio::test]
+async fn the_advice_for_a_missing_context_works() {
+    let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
+    let home = tempfile::tempdir().unwrap();
+    let run = |line: &str| documents::run(home.path(), &format!("XDG_CONFIG_HOME=$PWD {line}"));
+    let token = String::from_utf8(cluster.cli(&["token", "client", "ops"]).stdout).unwrap();
+    let login = suggested(&run("quicraft status --context a").1, "login --context");
+    assert!(run(&format!("{login} a {}", token.trim_start_matches("quicraft login "))).0);
+
+    assert!(run("quicraft context unset").0);
+    let select = suggested(&run("quicraft put key value").1, "context");
+    assert!(run(&select.replace("NAME", "a")).0);
+    assert!(run("quicraft put key value").0);
 }
 
 #[tokio::test]
