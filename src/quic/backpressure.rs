@@ -2,12 +2,13 @@
 //!
 //! - A tunnel sends in arrival order. A connection waits while its tunnel has a backlog, so that
 //!   its data stays in QUIC's streams, where heartbeats can pass it.
-//! - While the send buffer of the UDP socket is full, connections take turns. The kernel reports
-//!   space only when the buffer is half empty, which another connection could otherwise prevent.
+//! - While the send buffer of the UDP socket is full, connections queue for a permit, which allows
+//!   one send. The kernel reports space only when the buffer is half empty, which another
+//!   connection could otherwise prevent.
 //!
 //! quinn waits for a socket as a whole, and names neither the connection nor the destination. Each
 //! connection has its own task, so its [`State`] is a task-local variable. The end of that task
-//! also gives up its turn.
+//! also releases its permit.
 
 use std::cell::RefCell;
 use std::io;
@@ -32,10 +33,10 @@ tokio::task_local! {
 /// Where a task has sent its last datagrams, and what it waits for.
 enum State {
     Udp,
-    AwaitsTurn(Boxed<'static, OwnedMutexGuard<()>>),
+    AwaitsPermit(Boxed<'static, OwnedMutexGuard<()>>),
     /// No other connection sends over UDP until this one has.
-    HasTurn {
-        _turn: OwnedMutexGuard<()>,
+    HasPermit {
+        _permit: OwnedMutexGuard<()>,
     },
     Tunnel,
     AwaitsTunnel(Boxed<'static, ()>),
@@ -43,17 +44,23 @@ enum State {
     HasAwaitedTunnel,
 }
 
-/// Returns the previous state. A task that quinn has not spawned cannot wait, and has none.
+/// Returns the previous state. A task that quinn has not spawned has none.
 fn replace_state(state: State) -> Option<State> {
     STATE.try_with(|current| current.replace(state)).ok()
 }
 
-/// Queues the datagrams in a tunnel.
+/// Queues the datagrams in a tunnel, or discards them if it is closed. Either releases the task's
+/// permit.
 ///
 /// # Errors
-/// `WouldBlock` if the tunnel has a backlog. The task's [`Poller`] then waits for it.
-pub(super) fn send_to_tunnel(tunnel: &Arc<Tunnel>, transmit: &Transmit<'_>) -> io::Result<()> {
+/// `WouldBlock` if the tunnel has a backlog. A connection's [`Poller`] then waits for it, and the
+/// endpoint discards its own responses.
+pub(super) fn send_to_tunnel(
+    tunnel: Option<&Arc<Tunnel>>,
+    transmit: &Transmit<'_>,
+) -> io::Result<()> {
     let can_wait = !matches!(replace_state(State::Tunnel), Some(State::HasAwaitedTunnel) | None);
+    let Some(tunnel) = tunnel else { return Ok(()) };
     if can_wait && tunnel.has_backlog() {
         let tunnel = Arc::clone(tunnel);
         replace_state(State::AwaitsTunnel(Box::pin(async move {
@@ -65,16 +72,16 @@ pub(super) fn send_to_tunnel(tunnel: &Arc<Tunnel>, transmit: &Transmit<'_>) -> i
     Ok(())
 }
 
-/// Sends the datagrams over UDP, which ends the task's turn.
+/// Sends the datagrams over UDP, which releases the task's permit.
 ///
 /// # Errors
-/// `WouldBlock` if the send buffer is full. The task then keeps its turn.
+/// `WouldBlock` if the send buffer is full. The task then keeps its permit.
 pub(super) fn send_to_udp(udp: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     let sent = udp.try_send(transmit);
-    if let Some(turn @ State::HasTurn { .. }) = replace_state(State::Udp)
+    if let Some(permit @ State::HasPermit { .. }) = replace_state(State::Udp)
         && sent.is_err()
     {
-        replace_state(turn);
+        replace_state(permit);
     }
     sent
 }
@@ -89,18 +96,21 @@ pub(super) fn uses_tunnel() -> bool {
 }
 
 /// The queue of the connections that wait for one UDP socket, in arrival order.
-pub(super) type Turns = Arc<Mutex<()>>;
+pub(super) type SendQueue = Arc<Mutex<()>>;
 
 /// Lets one connection wait until it may send.
 #[derive(Debug)]
 pub(super) struct Poller {
     /// `None` for a socket that has only a tunnel.
-    udp: Option<(Pin<Box<dyn UdpPoller>>, Turns)>,
+    udp: Option<(Pin<Box<dyn UdpPoller>>, SendQueue)>,
 }
 
 impl Poller {
-    pub(super) fn with_udp(udp: Pin<Box<dyn UdpPoller>>, turns: Turns) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { udp: Some((udp, turns)) })
+    pub(super) fn with_udp(
+        udp: Pin<Box<dyn UdpPoller>>,
+        queue: SendQueue,
+    ) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller { udp: Some((udp, queue)) })
     }
 
     pub(super) fn without_udp() -> Pin<Box<dyn UdpPoller>> {
@@ -117,17 +127,17 @@ impl Poller {
                 (State::Tunnel | State::HasAwaitedTunnel, _) | (_, None) => {
                     return Poll::Ready(Ok(()));
                 }
-                (State::Udp, Some((udp, turns))) => {
-                    let is_anyone_waiting = turns.try_lock().is_err();
+                (State::Udp, Some((udp, queue))) => {
+                    let is_anyone_waiting = queue.try_lock().is_err();
                     if !is_anyone_waiting && udp.as_mut().poll_writable(context)?.is_ready() {
                         return Poll::Ready(Ok(()));
                     }
-                    State::AwaitsTurn(Box::pin(Arc::clone(turns).lock_owned()))
+                    State::AwaitsPermit(Box::pin(Arc::clone(queue).lock_owned()))
                 }
-                (State::AwaitsTurn(turn), _) => {
-                    State::HasTurn { _turn: ready!(turn.as_mut().poll(context)) }
+                (State::AwaitsPermit(permit), _) => {
+                    State::HasPermit { _permit: ready!(permit.as_mut().poll(context)) }
                 }
-                (State::HasTurn { .. }, Some((udp, _))) => {
+                (State::HasPermit { .. }, Some((udp, _))) => {
                     return udp.as_mut().poll_writable(context);
                 }
             };

@@ -4,6 +4,8 @@
 //! unresponsive host. Each dial therefore also sends a one-byte datagram from a connected socket,
 //! for which the kernel reports "connection refused". A forged ICMP error fails only that one dial,
 //! and only if TCP is unavailable too (`fallback`).
+//!
+//! The dial of a peer starts its handshake only when the host has responded to a probe.
 
 use std::future::pending;
 use std::io;
@@ -23,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::backpressure::WithBackpressure;
 use super::fallback::wire::canonical;
-use super::fallback::{self, FallbackSocket};
+use super::fallback::{self, FallbackSocket, UdpPort};
 use super::network::{ANY_SOURCE, Network, OsNetwork};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
@@ -264,10 +266,11 @@ pub(super) async fn connect(
     let is_peer = matches!(kind, PortKind::Peer);
     let routes = fallback::routes(endpoint);
 
+    let mut udp_port = UdpPort::Unknown;
     if is_peer && let Some(routes) = &routes {
         tokio::select! {
             biased;
-            () = routes.wait_for_host(addr) => {}
+            probed = routes.wait_for_host(addr) => udp_port = probed,
             () = peer_dial_timeout() => return Err(Error::TimedOut { addr }),
         }
     }
@@ -276,7 +279,12 @@ pub(super) async fn connect(
         let Some(routes) = &routes else { return Ok(start()?.await) };
         loop {
             routes.wait_for_switch(addr).await;
-            let udp_error = unreachable_on(&*routes.network, addr);
+            let udp_error = async {
+                match udp_port {
+                    UdpPort::Closed => Error::NothingListening { addr: canonical(addr) },
+                    UdpPort::Unknown => unreachable_on(&*routes.network, addr).await,
+                }
+            };
             tokio::select! {
                 biased;
                 outcome = start()? => {

@@ -62,7 +62,8 @@ pub(crate) struct OsNetwork;
 impl Network for OsNetwork {
     fn probe_socket(&self, source: IpAddr, addr: SocketAddr) -> io::Result<Box<dyn ProbeSocket>> {
         let socket = connected_socket(source, addr)?;
-        // The kernel rounds the size up to its minimum, which holds two probes.
+        // Linux rounds the size up to its minimum, which holds two probes.
+        #[cfg(target_os = "linux")]
         SockRef::from(&socket).set_send_buffer_size(1)?;
         socket.set_nonblocking(true)?;
         Ok(Box::new(UdpSocket::from_std(socket)?))

@@ -102,7 +102,8 @@ impl Tunnel {
 
     pub(super) fn has_backlog(&self) -> bool {
         let state = self.state.lock();
-        state.frames.len() + state.writing_bytes >= BACKLOG_BYTES
+        let limit = if state.is_trusted { BACKLOG_BYTES } else { UNTRUSTED_BACKLOG_BYTES };
+        state.frames.len() + state.writing_bytes >= limit
     }
 
     pub(super) async fn wait_for_space(&self) {
@@ -293,7 +294,7 @@ impl AsyncUdpSocket for StreamSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        backpressure::send_to_tunnel(&self.tunnel, transmit)
+        backpressure::send_to_tunnel(Some(&self.tunnel), transmit)
     }
 
     fn poll_recv(
@@ -323,7 +324,7 @@ impl Drop for StreamSocket {
     }
 }
 
-/// The unwritten bytes from which connections wait. A heartbeat waits behind them.
+/// The unwritten bytes at or above which connections wait. A heartbeat waits behind them.
 const BACKLOG_BYTES: usize = 16 << 10;
 /// The limit of a send queue. The pump holds at most as many bytes again while it writes.
 const QUEUE_BYTES_MAX: usize = 512 << 10;
@@ -331,4 +332,6 @@ const BUFFER_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 /// The send queue and the read buffer of an untrusted tunnel: enough for a handshake.
 const UNTRUSTED_BYTES_MAX: usize = 16 << 10;
+/// Leaves space in that queue for one more datagram.
+const UNTRUSTED_BACKLOG_BYTES: usize = UNTRUSTED_BYTES_MAX / 2;
 const UNTRUSTED_READ_DELAY: Duration = Duration::from_millis(10);

@@ -5,6 +5,7 @@
 //! few dead hosts would block the sends to the others. The probes therefore use separate sockets.
 
 use std::future::pending;
+use std::io;
 use std::io::ErrorKind::{ConnectionRefused, WouldBlock};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,11 +16,20 @@ use super::routes::{Routes, UDP_HEAD_START};
 use super::wire;
 use crate::quic::network::ProbeSocket;
 
+/// What the probes have shown. A host reports a closed port only about once per second, so the
+/// handshake might not learn it again.
+#[derive(Clone, Copy)]
+pub(in crate::quic) enum UdpPort {
+    Closed,
+    Unknown,
+}
+
 impl Routes {
-    /// Completes when the host responds over UDP or TCP, even with an error, or if it cannot be
-    /// probed. The handshake then finds the reason.
-    pub(in crate::quic) async fn wait_for_host(&self, addr: SocketAddr) {
-        let Ok(socket) = self.network.probe_socket(self.local.ip(), addr) else { return };
+    /// Completes when the host responds over UDP or TCP, or if it cannot be probed.
+    pub(in crate::quic) async fn wait_for_host(&self, addr: SocketAddr) -> UdpPort {
+        let Ok(socket) = self.network.probe_socket(self.local.ip(), addr) else {
+            return UdpPort::Unknown;
+        };
         let over_tcp = async {
             sleep(UDP_HEAD_START).await;
             let connected = self.network.connect(self.local, addr).await;
@@ -27,17 +37,21 @@ impl Routes {
                 pending().await
             }
         };
-        tokio::select! {
+        let error = tokio::select! {
             biased;
-            _ = socket.receive() => {}
-            () = self.wait_for_probe_response(addr) => {}
-            () = self.send_host_probes(&*socket, addr) => {}
-            () = over_tcp => {}
+            received = socket.receive() => received.err(),
+            () = self.wait_for_probe_response(addr) => None,
+            error = self.send_host_probes(&*socket, addr) => Some(error),
+            () = over_tcp => None,
+        };
+        match error.map(|error| error.kind()) {
+            Some(ConnectionRefused) => UdpPort::Closed,
+            Some(_) | None => UdpPort::Unknown,
         }
     }
 
     /// Sends probes until the socket reports an error.
-    async fn send_host_probes(&self, socket: &dyn ProbeSocket, addr: SocketAddr) {
+    async fn send_host_probes(&self, socket: &dyn ProbeSocket, addr: SocketAddr) -> io::Error {
         let probe = wire::probe(0);
         let mut interval = PROBE_INTERVAL_MIN;
         let mut departed = 0;
@@ -45,9 +59,9 @@ impl Routes {
             match socket.send(&probe) {
                 Ok(()) => departed += 1,
                 Err(error) if error.kind() == WouldBlock => departed = 0,
-                Err(_) => return,
+                Err(error) => return error,
             }
-            // The probes leave this machine, so a firewall may pass only the endpoint's own port.
+            // The kernel does not hold the probes, and a firewall may pass only the endpoint's port.
             if departed == PROBES_BEFORE_OWN_PORT {
                 self.send_from_endpoint(addr, &probe);
                 departed -= PROBES_HELD_MAX + 1;
@@ -62,6 +76,6 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(160);
 /// The probes that the socket accepts although the kernel holds them.
 const PROBES_HELD_MAX: u32 = 2;
-/// The socket accepts as many again when the kernel discards the held probes. If the kernel starts
-/// to hold them in the middle of a dial, it gets at most one from the endpoint's socket.
+/// More than the probe socket accepts in a row for a dead host, even if the kernel discards the
+/// held probes in between. The endpoint's socket thus loses at most one probe to that host.
 const PROBES_BEFORE_OWN_PORT: u32 = 2 * PROBES_HELD_MAX + 1;

@@ -27,11 +27,12 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 
+pub(super) use self::host_probe::UdpPort;
 #[cfg(feature = "server")]
 pub(crate) use self::listener::{Authenticated, TcpPort, address_group, is_tcp};
 pub(crate) use self::monitor::PathMonitor;
 pub(crate) use self::routes::Routes;
-use super::backpressure::{self, Poller, Turns};
+use super::backpressure::{self, Poller, SendQueue};
 use super::network::Network;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;
@@ -43,7 +44,7 @@ static SOCKETS: Mutex<Vec<(SocketAddr, Weak<FallbackSocket>)>> = Mutex::new(Vec:
 /// A UDP socket together with its TCP connections.
 pub(super) struct FallbackSocket {
     udp: Arc<dyn AsyncUdpSocket>,
-    turns: Turns,
+    send_queue: SendQueue,
     received: Mutex<ReceiveQueue>,
     routes: Arc<Routes>,
     #[cfg(feature = "server")]
@@ -64,7 +65,7 @@ impl FallbackSocket {
             routes: Arc::new(Routes::new(local, Arc::downgrade(&udp), network, sender, is_server)),
             received: Mutex::new(received),
             udp,
-            turns: Turns::default(),
+            send_queue: SendQueue::default(),
         });
         let mut sockets = SOCKETS.lock();
         sockets.retain(|(_, socket)| socket.strong_count() > 0);
@@ -104,22 +105,21 @@ pub(crate) fn uses_tcp(endpoint: &Endpoint, connection: &quinn::Connection) -> b
 
 impl AsyncUdpSocket for FallbackSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Poller::with_udp(Arc::clone(&self.udp).create_io_poller(), Arc::clone(&self.turns))
+        Poller::with_udp(Arc::clone(&self.udp).create_io_poller(), Arc::clone(&self.send_queue))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         #[cfg(feature = "server")]
         if is_tcp(transmit.destination) {
-            // The datagrams of a closed TCP connection are lost.
-            let send = |tunnel| backpressure::send_to_tunnel(&tunnel, transmit);
-            return self.port.tunnel(transmit.destination).map_or(Ok(()), send);
+            let tunnel = self.port.tunnel(transmit.destination);
+            return backpressure::send_to_tunnel(tunnel.as_ref(), transmit);
         }
         // A peer's address is the same for dialed and accepted connections, but only the accepted
         // ones specify a source address.
         if transmit.src_ip.is_none()
             && let Some(tunnel) = self.routes.tunnel(transmit.destination)
         {
-            return backpressure::send_to_tunnel(&tunnel, transmit);
+            return backpressure::send_to_tunnel(Some(&tunnel), transmit);
         }
         let padded = wire::pad_probe_response(transmit.contents);
         let contents = padded.as_deref().unwrap_or(transmit.contents);

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 pub(crate) const GREETING: &[u8; 14] = b"QUICRAFT/1\r\n\r\n";
-/// The unsent bytes of a TCP connection from which the kernel accepts no further write.
+/// The unsent bytes of a TCP connection at or above which the kernel accepts no further write.
 #[cfg(target_os = "linux")]
 pub(crate) const UNSENT_BYTES_MAX: u32 = 16 << 10;
 

@@ -112,6 +112,25 @@ impl Cluster {
         Neighbor { received, _tasks: tasks }
     }
 
+    /// Sends the leader the start of a handshake from this host, and closes the TCP connection.
+    pub(super) async fn abandon_handshake_over_tcp(&self, from: usize) {
+        let leader = self.shared.addresses[LEADER];
+        let mut stream = self.switch.connect(ip_of(from), leader).await.unwrap();
+        fallback::wire::greet(&mut stream, 1).await.unwrap();
+        let (socket, pump) = quic::socket_over(stream, (ip_of(from), 1).into(), leader);
+        let runtime = Arc::new(quinn::TokioRuntime);
+        let endpoint =
+            Endpoint::new_with_abstract_socket(Default::default(), None, socket, runtime);
+        let (endpoint, credentials) = (endpoint.unwrap(), self.members[from].1.credentials());
+        let name = name_of(LEADER);
+        tokio::select! {
+            biased;
+            _ = quic::dial(&endpoint, leader, &name, &credentials, PortKind::Peer) => {}
+            _ = pump => {}
+            () = sleep(Duration::from_millis(1)) => {}
+        }
+    }
+
     /// Waits for a condition, for up to 60 s.
     pub(super) async fn wait_until(&self, what: &str, condition: impl Fn(&Cluster) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(60);

@@ -95,6 +95,18 @@ fn connections_take_turns_at_a_full_send_buffer() {
 }
 
 #[test]
+fn an_abandoned_handshake_over_tcp_does_not_block_a_full_send_buffer() {
+    simulate(async {
+        let cluster = busy_cluster(3, LinkConfig::new(24, ms(100)), Firewall::Open).await;
+        cluster.change(LEADER, |host| host.send_buffer_bytes = 65_536);
+        run_for(ms(500)).await;
+        cluster.abandon_handshake_over_tcp(1).await;
+        let period = run_for(ms(4000)).await;
+        cluster.followers().for_each(|it| cluster.check_progress(it, &period, ms(250)));
+    });
+}
+
+#[test]
 fn machines_without_power_delay_no_survivor_even_with_a_small_send_buffer() {
     for send_buffer_bytes in [425_984, 16_384] {
         simulate(async {
