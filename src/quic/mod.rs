@@ -65,6 +65,7 @@ pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 pub(crate) use resolve::is_own_interface;
 pub(crate) use transport::Mtu;
 pub(crate) use validity::invalidated_since;
+pub(crate) use window_sharing::Shuffler;
 
 /// Internals shared by the node and the client library. Not part of the public API.
 #[cfg_attr(not(interior), doc(hidden))]

@@ -12,15 +12,15 @@ use std::task::Poll;
 use quinn::StreamId;
 
 /// The pseudorandom choices of one stream's writer.
-pub(super) struct Shuffler(u64);
+pub(crate) struct Shuffler(u64);
 
 impl Shuffler {
-    pub(super) fn new(stream: StreamId) -> Shuffler {
+    pub(crate) fn new(stream: StreamId) -> Shuffler {
         Shuffler(stream.into())
     }
 
     /// Runs a write. One that does not have to wait is not delayed.
-    pub(super) async fn write<T>(&mut self, write: impl Future<Output = T>) -> T {
+    pub(crate) async fn write<T>(&mut self, write: impl Future<Output = T>) -> T {
         let mut write = pin!(write);
         let mut yields = false;
         let attempt = poll_fn(|context| {

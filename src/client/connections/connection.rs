@@ -253,8 +253,10 @@ impl Link {
             _permit: permit,
         };
         let header = encode_header(kind, 1, body.len());
-        send.write_all(&header).await.map_err(|error| lost(&error))?;
-        send.write_all(body).await.map_err(|error| lost(&error))?;
+        let mut shuffler = quic::Shuffler::new(send.id());
+        for part in [&header, body] {
+            shuffler.write(send.write_all(part)).await.map_err(|error| lost(&error))?;
+        }
         // The node may now execute the request. Until here, it had only a part, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;

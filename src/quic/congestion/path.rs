@@ -12,7 +12,7 @@ pub(super) struct PathEstimate {
     base_rtt: Duration,
     /// When a sample last confirmed the base RTT.
     confirmed_at: Instant,
-    /// Since when the window must be small, so that the base RTT can be measured again.
+    /// When the current drain started. It ends with a new sample of the base RTT.
     draining_since: Option<Instant>,
     /// The delivery rate in bytes per second.
     rate: f64,
@@ -63,7 +63,7 @@ impl PathEstimate {
 
     pub(super) fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool) {
         let rtt = now.saturating_duration_since(sent);
-        if sent > self.round.started {
+        if sent.min(now) > self.round.started {
             self.finish_round(now);
         }
         self.round.acked_bytes += bytes;

@@ -324,8 +324,8 @@ impl Dialler {
         self.context.etcd_peers.is_none()
     }
 
-    /// Returns 50% to 100% of `wait`, by the link, so that nodes that were disconnected together do
-    /// not redial in lockstep.
+    /// Returns 50% to 100% of `wait`, depending on the two node IDs, so that nodes that were
+    /// disconnected together do not redial in lockstep.
     fn staggered(&self, wait: Duration) -> Duration {
         let slot = self.context.own.0.wrapping_mul(7).wrapping_add(self.to.0) % 16;
         wait / 32 * (16 + slot as u32)

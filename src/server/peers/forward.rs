@@ -296,7 +296,7 @@ fn decode(frame: &Frame) -> Result<Response, Malformed> {
     }
 }
 
-/// Maximum pending writes, equal to the inbox's request limit. Further ones get `Busy`.
+/// Maximum pending requests per stream, as in the inbox. Further ones get `Busy`.
 const PENDING_MAX: usize = 65_536;
 
 #[cfg(test)]
