@@ -80,6 +80,23 @@ impl Target {
         Ok(None)
     }
 
+    /// An intact segment that contains an entry.
+    ///
+    /// # Errors
+    /// If the target cannot be read.
+    pub fn segment_with(
+        &self,
+        timeline: &Timeline,
+        index: Index,
+    ) -> Result<Option<Segment>, Error> {
+        let mut found = None;
+        self.read_run(timeline, index, &mut |segment, _| {
+            found = Some(segment.clone());
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(found)
+    }
+
     /// Visits segments that together contain the consecutive entries from `from` onward. Each
     /// contains the entry after the previous segment's last. Returns `None` if `visit` stops.
     pub(super) fn read_run(

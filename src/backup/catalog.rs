@@ -7,12 +7,23 @@ use std::path::PathBuf;
 
 use super::error::Error;
 use super::manifest::{Backup, MANIFEST_BYTES_MAX};
-use super::names::{BackupName, MANIFEST_SUFFIX, SNAPSHOT_SUFFIX, Timeline, nonce};
+use super::names::{BackupName, EMPTY_ORIGIN, MANIFEST_SUFFIX, SNAPSHOT_SUFFIX, Timeline, nonce};
 use super::options::Phase;
 use super::pack::Input;
 use super::target::{Object, Target};
 use crate::raft::Index;
 use crate::store::snapshot::{self, Header, SnapshotMeta};
+
+/// A timeline and the names of its backups.
+pub(super) struct History {
+    pub(super) timeline: Timeline,
+    /// Oldest first.
+    pub(super) backups: Vec<BackupName>,
+    /// The parent in the newest readable manifest.
+    pub(super) parent: Option<u64>,
+    /// Whether the timeline belongs to a schedule, rather than holding single backups.
+    pub(super) is_scheduled: bool,
+}
 
 /// The backups of a timeline.
 #[derive(Debug, Default)]
@@ -214,6 +225,15 @@ impl Target {
     /// The names of a timeline's backups, oldest first, without reading their manifests.
     pub(super) fn backup_names(&self, timeline: &Timeline) -> Result<Vec<BackupName>, Error> {
         Ok(manifest_names(&self.backup_objects(timeline)?))
+    }
+
+    pub(super) fn history(&self, timeline: Timeline) -> Result<History, Error> {
+        let backups = self.backup_names(&timeline)?;
+        let newest = backups.iter().rev().find_map(|name| self.manifest(&timeline, name).ok());
+        let parent = newest.and_then(|backup| backup.parent);
+        let is_scheduled = parent == Some(EMPTY_ORIGIN)
+            || self.segments(&timeline, Index(0)).next().transpose()?.is_some();
+        Ok(History { timeline, backups, parent, is_scheduled })
     }
 
     pub(super) fn listing(

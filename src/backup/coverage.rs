@@ -1,6 +1,6 @@
 //! Determines which log entries the archive contains, mainly from the names of its objects.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use super::error::Error;
 use super::manifest::Backup;
@@ -40,10 +40,7 @@ impl Target {
         backups: &[Backup],
         archived: &[Entries],
     ) -> Result<Vec<RangeInclusive<u64>>, Error> {
-        let reach = |backup: &Backup| {
-            let range = archived.iter().find(|range| range.contains(&backup.index.next()));
-            range.map_or(backup.index, |range| *range.end())
-        };
+        let reach = |backup: &Backup| reach(backup.index, archived);
         let end = backups.last().map(reach).max(archived.last().map(|range| *range.end()));
         let period = |run: &[Backup]| {
             let newest = &run[run.len() - 1];
@@ -57,22 +54,20 @@ impl Target {
 
     /// The time of the last write in the few segments that follow `backup` and end with `last`.
     fn last_write_ms(&self, backup: &Backup, mut last: Index) -> Result<Option<u64>, Error> {
-        let mut time_ms = None;
         for _ in 0..TAIL_SEGMENTS_MAX {
-            if time_ms.is_some() || last <= backup.index {
+            if last <= backup.index {
                 break;
             }
-            let from = std::mem::replace(&mut last, Index(0));
-            self.read_run(&backup.timeline, from, &mut |segment, _| {
-                let entries = segment.batches.iter().flat_map(|batch| batch.borrowed());
-                let commands = entries.filter(|(entry, _)| entry.kind == EntryKind::Command);
-                let stamps = commands.filter_map(|(_, body)| decode_stamped_entry(body).ok()?.2);
-                time_ms = stamps.filter_map(|stamp| stamp.time_ms).max();
-                last = Index(segment.first_index().0 - 1);
-                Ok(ControlFlow::Break(()))
-            })?;
+            let Some(segment) = self.segment_with(&backup.timeline, last)? else { break };
+            let entries = segment.batches.iter().flat_map(|batch| batch.borrowed());
+            let commands = entries.filter(|(entry, _)| entry.kind == EntryKind::Command);
+            let stamps = commands.filter_map(|(_, body)| decode_stamped_entry(body).ok()?.2);
+            if let Some(time_ms) = stamps.filter_map(|stamp| stamp.time_ms).max() {
+                return Ok(Some(time_ms));
+            }
+            last = Index(segment.first_index().0 - 1);
         }
-        Ok(time_ms)
+        Ok(None)
     }
 
     /// The parts of `entries` that are not archived, or only in objects that `scrub` has rejected.
@@ -158,6 +153,11 @@ impl Target {
         listed.into_iter().for_each(|range| append(&mut ranges, range));
         Ok(ranges)
     }
+}
+
+/// The last entry that can be reached from a backup at `index` through the `archived` entries.
+pub(super) fn reach(index: Index, archived: &[Entries]) -> Index {
+    archived.iter().find(|range| range.contains(&index.next())).map_or(index, |range| *range.end())
 }
 
 /// Adds a range that does not end before any of the others, and joins those that touch it.

@@ -84,8 +84,8 @@ pub enum Error {
         next_backup: Option<Revision>,
     },
     #[error(
-        "the archive in {url} does not continue the backup: the state hash differs at log entry \
-         {index}. Check whether a copy of the cluster wrote to the same target"
+        "the archive in {url} mixes two histories at log entry {index}: stop any copy of the \
+         cluster that writes to the same target"
     )]
     Diverged { url: String, index: Index },
     #[error(
@@ -98,12 +98,13 @@ pub enum Error {
          these objects, or add --allow-missing-withdrawals and repeat the withdrawals afterwards"
     )]
     MissingWithdrawals(String),
+    /// `missing` describes the other lost entries that need `--allow-missing-withdrawals`.
     #[error(
-        "nothing was restored, because the later cluster {0} has fewer permissions, other \
-         passwords, a revocation or a dropped CA. If it replaced this cluster, add --successor {0} \
-         to adopt these changes; otherwise add --rehearsal {0}"
+        "nothing was restored, because access that a later cluster has withdrawn could return: \
+         add --successor NAME or --rehearsal NAME for {}",
+        descendants.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", ")
     )]
-    UnknownRelation(String),
+    Undeclared { descendants: Vec<Descendant>, missing: Vec<String> },
     #[error(
         "{0:?} is not the name of another cluster in this target, or is given as both a successor \
          and a rehearsal"
@@ -111,6 +112,17 @@ pub enum Error {
     UnrelatedTimeline(String),
     #[error("the operation was cancelled")]
     Cancelled,
+}
+
+/// A descendant of the restored cluster that the operator must declare a successor or a rehearsal.
+#[derive(Debug)]
+pub struct Descendant {
+    /// The name of its timeline.
+    pub name: String,
+    /// What the restored state would lose if that cluster were a successor.
+    pub withdrawals: Vec<store::Withdrawal>,
+    /// Why some of its changes are unknown.
+    pub gap: Option<String>,
 }
 
 impl Error {

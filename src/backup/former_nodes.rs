@@ -5,23 +5,18 @@
 //! state. Later removals therefore become revocations, except for a voter of the recovery point
 //! that the operator restores. Later revocations apply to such a voter too.
 
+use super::metadata_replay::MetadataReplay;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations, revocation_of};
 use crate::raft::Membership;
 use crate::store::ClusterMetadata;
 
-/// A membership, and a time by which it was committed.
-#[derive(Clone, Default)]
-pub(super) struct DatedMembership {
-    pub(super) membership: Membership,
-    pub(super) time_ms: u64,
-}
-
 /// Decides which nodes a restore revokes.
+#[derive(Default)]
 pub(super) struct FormerNodes {
     /// The membership at the recovery point.
     recovered: Membership,
-    /// The voters of that membership that are members of the new cluster.
-    restored: Vec<String>,
+    /// The members of the new cluster. Empty if the restore revokes all old nodes in any case.
+    pub(super) members: Vec<String>,
     /// The members at the recovery point and at the end of its timeline.
     names: Vec<String>,
 }
@@ -31,28 +26,23 @@ impl FormerNodes {
     pub(super) fn new(
         recovered: Membership,
         last: &Membership,
-        members: Option<&[String]>,
+        members: Option<Vec<String>>,
     ) -> FormerNodes {
-        let voters = recovered.voters.iter().filter_map(|id| recovered.name_of(*id));
-        let mut restored: Vec<String> = voters.map(str::to_owned).collect();
-        if let Some(members) = members {
-            restored.retain(|name| members.contains(name));
-        }
+        let members = members.unwrap_or_else(|| voters_of(&recovered).collect());
         let names = names_of(&recovered).chain(names_of(last)).collect();
-        FormerNodes { recovered, restored, names }
+        FormerNodes { recovered, members, names }
     }
 
     /// Whether this voter of the recovery point is a member of the new cluster.
-    pub(super) fn is_restored(&self, name: &String) -> bool {
-        self.restored.contains(name)
+    fn is_restored(&self, name: &String) -> bool {
+        self.members.contains(name) && voters_of(&self.recovered).any(|voter| voter == *name)
     }
 
-    /// The node revocations that `metadata` lacks, according to a later state and its `members`.
+    /// The node revocations that `metadata` lacks, according to a later state.
     pub(super) fn missing_revocations(
         &self,
         metadata: &ClusterMetadata,
-        later: &ClusterMetadata,
-        members: &DatedMembership,
+        MetadataReplay { metadata: later, members, .. }: &MetadataReplay,
     ) -> Revocations {
         let mut all = Revocations::clone(&later.enrollment.revocations);
         all.retain(|owner, _| owner.is_node && owner.name != ALL_NODES);
@@ -77,6 +67,10 @@ impl FormerNodes {
         });
         all
     }
+}
+
+fn voters_of(membership: &Membership) -> impl Iterator<Item = String> {
+    membership.voters.iter().filter_map(|id| membership.name_of(*id)).map(str::to_owned)
 }
 
 fn names_of(membership: &Membership) -> impl Iterator<Item = String> {

@@ -6,16 +6,22 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 
+use super::catalog::History;
 use super::error::Error;
-use super::former_nodes::DatedMembership;
 use super::names::format_time;
-use super::selection::History;
 use super::target::Target;
 use crate::proto;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
 use crate::proto::users::MetadataOp;
-use crate::raft::{EntryKind, Index};
+use crate::raft::{EntryKind, Index, Membership};
 use crate::store::ClusterMetadata;
+
+/// A membership, and a time by which it was committed.
+#[derive(Clone, Default)]
+pub(super) struct DatedMembership {
+    pub(super) membership: Membership,
+    pub(super) time_ms: u64,
+}
 
 /// The metadata of a cluster at one log index.
 #[derive(Clone)]
@@ -26,7 +32,7 @@ pub(super) struct MetadataReplay {
     pub(super) level: Level,
     pub(super) index: Index,
     /// The time of the last replayed write or, if there was none, of the initial state.
-    pub(super) written_ms: u64,
+    written_ms: u64,
     /// Whether a migration continued, which can replace the users and is not replayed.
     pub(super) has_migration: bool,
     /// A description of the first entries that could not be replayed.
@@ -52,9 +58,32 @@ impl Target {
         base.map(|base| self.replay_metadata(history, base, end)).transpose()
     }
 
+    /// Whether a timeline has had the users and roles of `other` after the same number of changes.
+    pub(super) fn has_had(&self, history: &History, other: &MetadataReplay) -> Result<bool, Error> {
+        let other = &other.metadata;
+        let is_same = |it: &ClusterMetadata| {
+            (it.revision, &it.users, &it.roles, &it.confinements)
+                == (other.revision, &other.users, &other.roles, &other.confinements)
+        };
+        let mut end = END;
+        while let Some(backup) = self.newest_readable(history, Index(0)..end)? {
+            if backup.metadata.revision == other.revision {
+                return Ok(is_same(&backup.metadata));
+            } else if backup.metadata.revision < other.revision {
+                let (level, mut state) = (backup.level, backup.metadata.clone());
+                return Ok(self.replay_metadata(history, backup, end)?.changes.iter().any(|op| {
+                    state.apply_at(level, op);
+                    is_same(&state)
+                }));
+            }
+            end = backup.index;
+        }
+        Ok(false)
+    }
+
     /// The metadata in the newest readable backup among `indexes`. The archive after an older
     /// backup also has the changes in an unreadable newer one.
-    pub(super) fn newest_readable(
+    fn newest_readable(
         &self,
         history: &History,
         indexes: Range<Index>,
@@ -81,7 +110,7 @@ impl Target {
     /// Replays the entries that precede `before`, and records the first gap.
     pub(super) fn replay_metadata(
         &self,
-        History { timeline, backups }: &History,
+        History { timeline, backups, .. }: &History,
         mut replay: MetadataReplay,
         before: Index,
     ) -> Result<MetadataReplay, Error> {

@@ -19,6 +19,7 @@
 mod archive;
 mod catalog;
 mod coverage;
+mod descent;
 mod error;
 mod former_nodes;
 mod location;
@@ -28,9 +29,7 @@ mod metadata_replay;
 mod names;
 mod options;
 mod pack;
-mod passwords;
 mod recovery;
-mod relatives;
 mod replay;
 mod retention;
 mod salvages;
@@ -42,7 +41,7 @@ mod withdrawals;
 
 pub use self::catalog::{Listing, Unarchived};
 pub use self::coverage::Scrub;
-pub use self::error::Error;
+pub use self::error::{Descendant, Error};
 pub use self::location::Location;
 pub use self::manifest::Backup;
 pub use self::names::{Timeline, format_time};

@@ -1,12 +1,12 @@
 //! Point-in-time recovery: selects a backup, and replays the archive on it.
 
 use super::archive::RunEnd;
+use super::catalog::History;
 use super::error::Error;
 use super::manifest::Backup;
 use super::names::{BackupName, format_time};
 use super::options::Phase;
 use super::replay::{RecoveryOptions, RecoveryTarget, Replay};
-use super::selection::History;
 use super::target::Target;
 use crate::proto::command::Revision;
 use crate::raft::Index;
@@ -55,14 +55,15 @@ impl Target {
         let (backup, mut replay) = self.load(history, target, options, &mut warnings)?;
         if !replay.has_reached_revision() {
             let mut done = 0;
+            let search_end = clock_search_end(history, target, options.now_ms);
             let end =
                 self.read_run(&history.timeline, backup.index.next(), &mut |segment, bytes| {
                     done += bytes;
                     self.options.report(Phase::Replay, done, 0);
-                    replay.on_segment(segment)
+                    replay.on_segment(segment, search_end)
                 });
             // Nothing after the recovery time is needed, so it may be unreadable.
-            if !replay.has_reached_time()
+            if !replay.has_reached_time
                 && let Some(end) = end?
             {
                 // The target may be in the time between this cluster and its successor.
@@ -85,9 +86,11 @@ impl Target {
             )
         }));
         let Replay { store, meta, time_ms, .. } = replay;
-        let related = self.related_timelines(&history.timeline, &histories);
-        let related = histories.iter().filter(|it| related.contains(&it.timeline));
-        let revisions = related.filter_map(|history| Some(history.backups.last()?.revision));
+        // The clients may have used any cluster with this name, and those restored from one.
+        let namesakes = histories.iter().filter(|it| it.shares_name(history));
+        let families: Vec<_> = namesakes.map(|it| it.family(&histories)).collect();
+        let related = histories.iter().filter(|it| families.contains(&it.family(&histories)));
+        let revisions = related.filter_map(|it| Some(it.backups.last()?.revision));
         let highest_revision = revisions.fold(store.revision(), Revision::max);
         let replayed = meta.index.0 - backup.index.0;
         Ok(Recovered { store, meta, backup, replayed, time_ms, highest_revision, warnings })
@@ -197,3 +200,19 @@ impl Target {
         Ok(())
     }
 }
+
+/// The entry up to which the archive is searched for a clock that was set back: that of the first
+/// backup which is well after the recovery time, and is not dated in the future.
+fn clock_search_end(history: &History, target: RecoveryTarget, now_ms: u64) -> Index {
+    let (mut end, mut limit_ms) = (Index(u64::MAX), now_ms);
+    let is_later = |it: &&BackupName| target.is_before(it.time_ms.saturating_sub(CLOCK_ERROR_MS));
+    for backup in history.backups.iter().rev().take_while(is_later) {
+        if backup.time_ms <= limit_ms {
+            (end, limit_ms) = (backup.index, backup.time_ms);
+        }
+    }
+    end
+}
+
+/// The order of the backups may not reveal a smaller error, such as a wrong time zone.
+const CLOCK_ERROR_MS: u64 = 24 * 3600 * 1000;

@@ -18,7 +18,7 @@ use super::names::format_time;
 use super::segment::Segment;
 use crate::proto::command::{Command, Op, Revision, decode_stamped_entry};
 use crate::proto::level::{self, Levels};
-use crate::raft::EntryKind;
+use crate::raft::{EntryKind, Index};
 use crate::store::snapshot::SnapshotMeta;
 use crate::store::{self, Pace, RevisionAtTime, Scratch, Store};
 use crate::wal::EntryMeta;
@@ -76,8 +76,8 @@ pub(super) struct Replay {
     url: String,
     /// Why the recovered state may not be the one at the recovery time.
     pub(super) uncertainty: Option<&'static str>,
-    /// Once the recovery time is reached, how much more of the archive is searched for that time.
-    lookahead_bytes: Option<usize>,
+    /// Whether the target is a time, and a write after that time has been found.
+    pub(super) has_reached_time: bool,
     /// The store size at which the next memory compaction is due.
     compact_at_bytes: u64,
 }
@@ -101,7 +101,7 @@ impl Replay {
             options,
             url,
             uncertainty: is_ambiguous.then_some(CLOCK_SET_BACK),
-            lookahead_bytes: None,
+            has_reached_time: false,
             compact_at_bytes: 0,
         };
         replay.schedule_compaction();
@@ -113,20 +113,19 @@ impl Replay {
         matches!(self.target, RecoveryTarget::Revision(last) if self.store.revision() >= last)
     }
 
-    /// Whether the target is a time, and a write after that time has been found.
-    pub(super) fn has_reached_time(&self) -> bool {
-        self.lookahead_bytes.is_some()
-    }
-
-    /// Processes the next segment. Breaks if no further segment is needed.
-    pub(super) fn on_segment(&mut self, segment: &Segment) -> Result<ControlFlow<()>, Error> {
-        if !self.has_reached_time() && self.apply_segment(segment)?.is_continue() {
+    /// Processes the next segment. Breaks if no further segment is needed. The entries between the
+    /// recovery time and `search_end` are searched for that time.
+    pub(super) fn on_segment(
+        &mut self,
+        segment: &Segment,
+        search_end: Index,
+    ) -> Result<ControlFlow<()>, Error> {
+        if !self.has_reached_time && self.apply_segment(segment)?.is_continue() {
             return Ok(ControlFlow::Continue(()));
         }
         let RecoveryTarget::Time(last_ms) = self.target else { return Ok(ControlFlow::Break(())) };
-        let mut bytes = 0;
+        self.has_reached_time = true;
         for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
-            bytes += body.len();
             if entry.index > self.store.applied_index()
                 && entry.kind == EntryKind::Command
                 && let Ok((_, _, Some(stamp))) = decode_stamped_entry(body)
@@ -135,9 +134,7 @@ impl Replay {
                 self.uncertainty.get_or_insert(CLOCK_SET_BACK);
             }
         }
-        let left = self.lookahead_bytes.get_or_insert(LOOKAHEAD_BYTES);
-        *left = left.saturating_sub(bytes.max(LOOKAHEAD_BYTES / LOOKAHEAD_SEGMENTS));
-        let is_done = *left == 0 || self.uncertainty.is_some();
+        let is_done = segment.last_index() >= search_end || self.uncertainty.is_some();
         Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
@@ -264,9 +261,6 @@ impl Replay {
 const NO_STAMPS: &str =
     "an older version did not record the times of its writes, so earlier writes may be missing";
 const CLOCK_SET_BACK: &str = "the cluster's clock was set back, so that time occurred twice";
-/// The limits of the search for a clock that was set back: 5 minutes of continuous writes.
-const LOOKAHEAD_SEGMENTS: usize = 150;
-const LOOKAHEAD_BYTES: usize = 64 << 20;
 const GROWTH_BYTES_MIN: u64 = 32 << 20;
 /// More than the splits, merges and compactions that all shards of a store can need.
 const COMPACTIONS_PER_ROUND_MAX: u64 = 256;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::catalog::{Listing, manifest_names};
+use super::coverage::reach;
 use super::error::Error;
 use super::names::{
     BackupName, CORRUPT_SUFFIX, MANIFEST_SUFFIX, PROBE_SUFFIX, SNAPSHOT_SUFFIX, SegmentName,
@@ -117,10 +118,7 @@ impl Target {
         let pairs: Vec<_> = backups.windows(2).filter(|pair| is_candidate(&pair[1])).collect();
         let Some(first) = pairs.first() else { return Ok(retained) };
         let ranges = self.archived_ranges(timeline, first[0].index)?;
-        let reach = |backup: BackupName| {
-            let range = ranges.iter().find(|range| range.contains(&backup.index.next()));
-            range.map_or(backup.index, |range| *range.end())
-        };
+        let reach = |backup: BackupName| reach(backup.index, &ranges);
         let end = ranges.last().map_or(Index(0), |range| *range.end());
         for pair in pairs {
             let backup = pair[1];

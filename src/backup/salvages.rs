@@ -4,9 +4,9 @@
 //! They are repeated on the latest state, as the operator should have done, before a restore
 //! carries that state forward.
 
+use super::catalog::History;
 use super::error::Error;
 use super::metadata_replay::MetadataReplay;
-use super::selection::History;
 use super::target::Target;
 use crate::store::ClusterMetadata;
 

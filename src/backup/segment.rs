@@ -49,6 +49,15 @@ impl Segment {
         self.batches.last().expect("a segment has entries").last_index()
     }
 
+    /// The last entry that has another body in `other`, which are consecutive batches.
+    pub fn last_difference(&self, other: &[Batch]) -> Option<Index> {
+        let first = self.first_index().max(other.first()?.first_index());
+        let [own, other] = [&self.batches[..], other].map(|batches| {
+            batches.iter().flat_map(Batch::borrowed).skip_while(move |(it, _)| it.index < first)
+        });
+        own.zip(other).filter(|(own, other)| own.1 != other.1).map(|(own, _)| own.0.index).last()
+    }
+
     /// The earliest recorded time by which the entry at `index` was committed.
     pub(super) fn committed_by(&self, index: Index) -> u64 {
         let mark = self.marks.get(self.marks.partition_point(|mark| mark.index < index));

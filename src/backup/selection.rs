@@ -4,18 +4,11 @@
 //! replaced the original or was only a rehearsal. A timeline is therefore selected only if no other
 //! cluster existed at the recovery target.
 
+use super::catalog::History;
 use super::error::Error;
-use super::names::{BackupName, EMPTY_ORIGIN, Timeline, format_time};
+use super::names::{BackupName, Timeline, format_time};
 use super::replay::RecoveryTarget;
 use super::target::Target;
-use crate::raft::Index;
-
-/// A timeline that has backups or archived entries.
-pub(super) struct History {
-    pub(super) timeline: Timeline,
-    /// Oldest first.
-    pub(super) backups: Vec<BackupName>,
-}
 
 impl History {
     /// The backups from which `target` can be reached, newest first.
@@ -33,13 +26,15 @@ impl Target {
     pub(super) fn histories(&self) -> Result<Vec<History>, Error> {
         let mut histories = Vec::new();
         for timeline in self.all_timelines()? {
-            let backups = match self.backup_names(&timeline) {
+            let is_selected = self.is_selected(&timeline);
+            match self.history(timeline.clone()) {
                 // Another cluster's backups may belong to another user.
-                Err(_) if !self.is_selected(&timeline) => continue,
-                backups => backups?,
-            };
-            if !backups.is_empty() || self.is_selected(&timeline) && self.has_archive(&timeline)? {
-                histories.push(History { timeline, backups });
+                Err(_) if !is_selected => {
+                    let backups = Vec::new();
+                    histories.push(History { timeline, backups, parent: None, is_scheduled: true });
+                }
+                Ok(it) if it.backups.is_empty() && !(is_selected && it.is_scheduled) => {}
+                history => histories.push(history?),
             }
         }
         histories.sort_by_key(|history| history.backups.first().map(|oldest| oldest.time_ms));
@@ -62,7 +57,7 @@ impl Target {
         };
         let may_contain = |history: &History| history.before(target).next().is_some();
         if let [single, scheduled] = histories[..]
-            && self.is_same_cluster(single, scheduled)?
+            && scheduled.is_schedule_of(single)
         {
             histories = vec![if may_contain(scheduled) { scheduled } else { single }];
         }
@@ -73,8 +68,10 @@ impl Target {
         };
         let choices = histories.iter().map(|history| self.describe(history, all)).collect();
         let ambiguity = Error::SeveralClusters { url, choices };
-        let is_later_restore =
-            |other: &&History| !may_contain(other) && self.parent_of(other, all).is_some();
+        let is_later_restore = |other: &&History| {
+            !may_contain(other)
+                && (other.parent_in(all).is_some() || other.is_schedule_of(original))
+        };
         if others.iter().all(is_later_restore) {
             Ok((original, Some(ambiguity)))
         } else {
@@ -82,44 +79,26 @@ impl Target {
         }
     }
 
-    /// Whether `single` holds the backups that a cluster took before it enabled the schedule that
-    /// writes `scheduled`. Only a timeline without a schedule has no parent.
-    pub(super) fn is_same_cluster(
-        &self,
-        single: &History,
-        scheduled: &History,
-    ) -> Result<bool, Error> {
-        let spans = (self.backup_span(&single.timeline)?, self.backup_span(&scheduled.timeline)?);
-        let (Some((_, earlier)), Some((first, later))) = spans else { return Ok(false) };
-        Ok(single.timeline.cluster == scheduled.timeline.cluster
-            && earlier.parent.is_none()
-            && later.parent == Some(single.timeline.id)
-            && earlier.index <= first
-            && earlier.time_ms <= scheduled.backups[0].time_ms
-            && !self.has_archive(&single.timeline)?)
-    }
-
-    fn has_archive(&self, timeline: &Timeline) -> Result<bool, Error> {
-        Ok(self.segments(timeline, Index(0)).next().transpose()?.is_some())
-    }
-
-    /// The timeline among `all` that `history` is known to continue.
-    fn parent_of<'a>(&self, history: &History, all: &'a [History]) -> Option<&'a Timeline> {
-        let (_, newest) = self.backup_span(&history.timeline).ok()??;
-        all.iter().map(|it| &it.timeline).find(|it| {
-            Some(it.id) == newest.parent
-                && (it.id != EMPTY_ORIGIN || it.cluster == history.timeline.cluster)
-        })
-    }
-
     fn describe(&self, history: &History, all: &[History]) -> String {
         // The URL is meant to be pasted into a shell, and may contain `?`, `&` or spaces.
         let url = self.url(&history.timeline.to_string()).replace('\'', r"'\''");
-        let Some(BackupName { time_ms, revision, .. }) = history.backups.last() else {
-            return format!("\n  '{url}'  (archived entries, but no backup)");
+        let state = match self.latest_time_ms(&history.timeline) {
+            Ok(Some(time_ms)) => format!("latest state: {}", format_time(time_ms)),
+            _ if history.backups.is_empty() => "archived entries, but no backup".to_owned(),
+            _ => "unreadable".to_owned(),
         };
-        let parent = self.parent_of(history, all).map(|parent| format!("; continues {parent}"));
-        let (time, parent) = (format_time(*time_ms), parent.unwrap_or_default());
-        format!("\n  '{url}'  (newest backup: {time}, revision {revision}{parent})")
+        let origin = match history.parent_in(all) {
+            Some(parent) => format!("; restored from {}", parent.timeline),
+            None if history.started_empty() => "; started empty".to_owned(),
+            None => String::new(),
+        };
+        format!("\n  '{url}'  ({state}{origin})")
+    }
+
+    /// The time of the last archived write, or of the newest backup if no write follows it.
+    fn latest_time_ms(&self, timeline: &Timeline) -> Result<Option<u64>, Error> {
+        let Some((_, newest)) = self.backup_span(timeline)? else { return Ok(None) };
+        let archived = self.archived_ranges(timeline, newest.index)?;
+        Ok(self.restorable_times(&[newest], &archived)?.pop().map(|period| *period.end()))
     }
 }

@@ -3,7 +3,8 @@
 use std::ops::{ControlFlow, RangeInclusive};
 
 use super::error::Error;
-use super::names::Timeline;
+use super::metadata_replay::END;
+use super::names::{SegmentName, Timeline};
 use super::options::Phase;
 use super::target::Target;
 use crate::raft::Index;
@@ -94,11 +95,36 @@ impl Target {
             }
             from = end.resume;
         }
-        result.lacks_withdrawals = result.needs_backup && self.lacks_withdrawals(timeline)?;
+        if let Some(index) = self.last_conflict(timeline)? {
+            result.needs_backup |= intact.last() < Some(&index);
+            result.problems.push(Error::Diverged { url, index });
+        }
+        if result.needs_backup {
+            let latest = self.metadata_before(&self.history(timeline.clone())?, None, END)?;
+            result.lacks_withdrawals = latest.is_some_and(|latest| latest.gap.is_some());
+        }
         intact.dedup();
         intact.retain(|index| !result.restorable.iter().any(|range| range.contains(index)));
         result.restorable.extend(intact.into_iter().map(|index| index..=index));
         result.restorable.sort_by_key(|range| *range.start());
         Ok(result)
+    }
+
+    /// The last entry that differs between two overlapping segments, as it does if a copy of the
+    /// cluster has archived to the same timeline. Merged segments no longer show this.
+    fn last_conflict(&self, timeline: &Timeline) -> Result<Option<Index>, Error> {
+        let (mut conflict, mut previous) = (None, None::<SegmentName>);
+        for stored in self.segments(timeline, Index(0)) {
+            let name = stored?.name;
+            let overlaps = |it: &SegmentName| it.last >= name.first && !it.is_pack && !name.is_pack;
+            // Unreadable segments have been reported, unless their entries have another copy.
+            if let Some(other) = previous.replace(name).filter(overlaps)
+                && let [Ok(one), Ok(other)] =
+                    [name, other].map(|it| self.read_segment(timeline, it))
+            {
+                conflict = conflict.max(one.last_difference(&other.batches));
+            }
+        }
+        Ok(conflict)
     }
 }

@@ -1,21 +1,24 @@
 //! Finds the access that was withdrawn after a recovery point, so that a restore never widens it.
 //!
-//! Whatever the target cannot show is an error, unless the operator has decided it in
-//! [`CarryOptions`].
+//! A restore adopts the withdrawals of its own cluster and of the declared successors. It is
+//! refused if an undeclared descendant allows less, because only the operator knows whether that
+//! cluster was in production. `internals/access.md` lists the exceptions.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::catalog::Listing;
-use super::error::Error;
+use super::catalog::{History, Listing};
+use super::coverage::reach;
+use super::descent::Descent;
+use super::error::{Descendant, Error};
 use super::former_nodes::FormerNodes;
 use super::metadata_replay::{END, MetadataReplay};
 use super::names::Timeline;
 use super::recovery::Recovered;
-use super::salvages::Salvage;
-use super::selection::History;
+use super::replay::RecoveryTarget;
 use super::target::Target;
-use crate::raft::Index;
+use crate::raft::{Index, Membership};
 use crate::store::{ClusterMetadata, Withdrawal};
 
 /// The operator's decisions about what a target cannot show.
@@ -31,25 +34,28 @@ pub struct CarryOptions {
     pub members: Option<Vec<String>>,
 }
 
-/// How another cluster relates to the restored one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Relation {
-    Successor,
-    /// It started before the restored cluster's last write.
-    Concurrent,
-    /// It is either a successor or a rehearsal next to an idle cluster.
-    Unknown,
+impl CarryOptions {
+    /// The command-line flags of these decisions, each after a space, for the record of a restore.
+    pub fn flags(&self) -> String {
+        let CarryOptions { allows_missing, successors, rehearsals, members: _ } = self;
+        let mut flags = BTreeSet::new();
+        flags.extend(allows_missing.then(|| " --allow-missing-withdrawals".to_owned()));
+        flags.extend(successors.iter().map(|name| format!(" --successor {name}")));
+        flags.extend(rehearsals.iter().map(|name| format!(" --rehearsal {name}")));
+        flags.into_iter().collect()
+    }
 }
 
-/// What applies to a later cluster from the timelines before it.
-struct Predecessors<'a> {
-    /// The older clusters, the restored cluster, and its successors so far, in this order.
-    histories: Vec<&'a History>,
-    /// The name of the restored cluster.
-    cluster: &'a str,
+/// The metadata of a recovery point, to which later withdrawals are being applied.
+#[derive(Default)]
+struct Carry {
+    metadata: ClusterMetadata,
+    /// The metadata before any other cluster was adopted.
+    of_own_cluster: ClusterMetadata,
     former_nodes: FormerNodes,
-    /// The salvages of the restored cluster.
-    salvages: Vec<Salvage>,
+    /// Descriptions of the log entries that may contain withdrawals, but cannot be read.
+    missing: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Target {
@@ -63,147 +69,224 @@ impl Target {
         recovered: &mut Recovered,
         options: &CarryOptions,
     ) -> Result<Vec<Withdrawal>, Error> {
-        let Recovered { store, meta, backup: loaded, warnings, time_ms, .. } = recovered;
-        let mut metadata = ClusterMetadata::clone(store.metadata());
-        let own = self.history(loaded.timeline.clone())?;
-        let start = MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms);
-        let latest = self.metadata_before(&own, Some(&start), END)?;
-        let mut latest = latest.expect("the replay can start at the recovered state");
-        let salvages = self.salvages(&own, Some(&start), &mut latest)?;
-        salvages.iter().for_each(|salvage| salvage.repeat_withdrawals(&mut latest.metadata));
-        latest.check(&own.timeline, options.allows_missing, warnings)?;
-        metadata.carry_revocations(&latest.metadata);
-        metadata.carry_permissions(&latest.metadata);
+        let Recovered { store, meta, backup, warnings, time_ms, .. } = recovered;
+        let index = store.applied_index();
+        let start = MetadataReplay::new(store.metadata(), store.level(), index, *time_ms);
         let membership = meta.decoded_membership().unwrap_or_default();
-        let former_nodes =
-            FormerNodes::new(membership, &latest.members.membership, options.members.as_deref());
-        let nodes = former_nodes.missing_revocations(&metadata, &latest.metadata, &latest.members);
-        Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
-        // The certificates that were issued later are still accepted.
-        metadata.certificates.clone_from(&latest.metadata.certificates);
-        metadata.read_only.clone_from(&latest.metadata.read_only);
-
-        let times = own.backups.iter().map(|backup| backup.time_ms);
-        let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
-        let others = self.related_histories(&own.timeline, options, warnings)?;
-        let is_declared =
-            |other: &History| options.successors.contains(&other.timeline.to_string());
-        let (mut histories, later): (Vec<_>, Vec<_>) = others.iter().partition(|other| {
-            !is_declared(other) && other.backups.iter().all(|it| it.time_ms <= loaded.time_ms)
-        });
-        histories.push(&own);
-        let cluster = &own.timeline.cluster;
-        let mut earlier = Predecessors { histories, cluster, former_nodes, salvages };
-        for other in later {
-            let relation = if is_declared(other) || self.is_same_cluster(&own, other)? {
-                Relation::Successor
-            } else if other.backups[0].time_ms < ended_ms {
-                Relation::Concurrent
-            } else {
-                Relation::Unknown
-            };
-            self.carry_from(other, relation, options, &earlier, &mut metadata, warnings)?;
-            if relation == Relation::Successor {
-                earlier.histories.push(other);
-            }
+        let own = self.history(backup.timeline.clone())?;
+        let mut carry = self.carry(&own, &self.histories()?, &start, membership, options)?;
+        if !carry.missing.is_empty() && !options.allows_missing {
+            return Err(Error::MissingWithdrawals(carry.missing.join("; ")));
         }
 
-        let withdrawals = metadata.withdrawals_since(store.metadata());
-        store.replace_metadata(metadata);
+        warnings.extend(carry.missing.iter().map(|cause| format!("{cause}: {REPEAT}")));
+        warnings.append(&mut carry.warnings);
+        let withdrawals = carry.metadata.withdrawals_since(store.metadata());
+        store.replace_metadata(carry.metadata);
         Ok(withdrawals)
     }
 
-    /// Whether every restore of this timeline requires [`CarryOptions::allows_missing`].
-    pub(super) fn lacks_withdrawals(&self, timeline: &Timeline) -> Result<bool, Error> {
-        let history = self.history(timeline.clone())?;
-        Ok(self.metadata_before(&history, None, END)?.is_some_and(|latest| latest.gap.is_some()))
-    }
-
-    pub(super) fn history(&self, timeline: Timeline) -> Result<History, Error> {
-        Ok(History { backups: self.backup_names(&timeline)?, timeline })
-    }
-
-    /// Adopts the revocations of a cluster with the same name, and all withdrawals of a successor.
-    fn carry_from(
-        &self,
-        other: &History,
-        relation: Relation,
-        options: &CarryOptions,
-        Predecessors { histories, cluster, former_nodes, salvages }: &Predecessors<'_>,
-        metadata: &mut ClusterMetadata,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), Error> {
-        let timeline = &other.timeline;
-        let allows_missing = options.allows_missing || relation == Relation::Concurrent;
-        let Some(mut latest) = self.metadata_before(other, None, END)? else {
-            let cause = format!("{timeline} has no readable backup");
-            return report_missing(cause, allows_missing, warnings);
-        };
-        for salvage in self.salvages(other, None, &mut latest)? {
-            salvage.repeat_withdrawals(&mut latest.metadata);
-        }
-        // This reads old backups, and the passwords of a concurrent cluster are never adopted.
-        if relation != Relation::Concurrent
-            && let Err(error) =
-                self.replace_outdated_passwords(histories, metadata, other, &mut latest.metadata)
+    /// Predicts whether other clusters prevent a restore of the latest state, without loading keys.
+    ///
+    /// # Errors
+    /// As [`Target::carry_withdrawals`], except for [`Error::MissingWithdrawals`].
+    pub fn check_descendants(&self, options: &CarryOptions) -> Result<(), Error> {
+        let all = self.histories()?;
+        let (own, _) = self.select_history(&all, RecoveryTarget::Latest)?;
+        if all.len() > 1
+            && let Some(latest) = self.metadata_before(own, None, END)?
         {
-            report_missing(error.to_string(), allows_missing, warnings)?;
-        }
-        for salvage in salvages {
-            salvage.repeat_withdrawals(&mut latest.metadata);
-        }
-        latest.check(timeline, allows_missing, warnings)?;
-
-        // A revocation has only a name and a time, and another name can mean another CA.
-        if relation == Relation::Successor || timeline.cluster == *cluster {
-            warnings.extend(carry_revocations(metadata, timeline, &latest, relation, former_nodes));
-        }
-
-        match relation {
-            Relation::Successor => metadata.carry_permissions(&latest.metadata),
-            _ if !metadata.allows_more_than(&latest.metadata) => {}
-            Relation::Concurrent => warnings.push(format!(
-                "{timeline} has other passwords or fewer permissions, which were not adopted. \
-                 Unless it was a rehearsal, {REPEAT}"
-            )),
-            Relation::Unknown => return Err(Error::UnknownRelation(timeline.to_string())),
+            self.carry(own, &all, &latest, latest.members.membership.clone(), options)?;
         }
         Ok(())
     }
+
+    /// Applies the rule to the state `start` of the timeline `own`, which had this membership.
+    fn carry(
+        &self,
+        own: &History,
+        all: &[History],
+        start: &MetadataReplay,
+        membership: Membership,
+        options: &CarryOptions,
+    ) -> Result<Carry, Error> {
+        self.check_names(&own.timeline, options)?;
+        let latest = self.metadata_before(own, Some(start), END)?;
+        let mut latest = latest.expect("the replay can start at the recovered state");
+        let salvages = self.salvages(own, Some(start), &mut latest)?;
+        salvages.iter().for_each(|salvage| salvage.repeat_withdrawals(&mut latest.metadata));
+        let members = options.members.clone();
+        let former_nodes = FormerNodes::new(membership, &latest.members.membership, members);
+        let mut carry =
+            Carry { metadata: start.metadata.clone(), former_nodes, ..Carry::default() };
+        carry.adopt(&own.timeline, &latest);
+        // The certificates that were issued later are still accepted.
+        carry.metadata.certificates.clone_from(&latest.metadata.certificates);
+        carry.metadata.read_only.clone_from(&latest.metadata.read_only);
+        carry.of_own_cluster = carry.metadata.clone();
+
+        let is_named = |it: &History, names: &[String]| names.contains(&it.timeline.to_string());
+        let mut others = Vec::from_iter(all.iter().filter(|it| it.timeline != own.timeline));
+        others.retain(|it| !is_named(it, &options.rehearsals));
+        // A restore starts above the revisions in its target, so the last successor comes last.
+        others.sort_by_key(|it| it.backups.first().map(|name| name.revision));
+        let declared = others.iter().filter(|it| is_named(it, &options.successors));
+        let successors: Vec<u64> = declared.map(|it| it.timeline.id).collect();
+
+        let mut undeclared = Vec::new();
+        for other in others {
+            let (name, is_declared) = (&other.timeline, is_named(other, &options.successors));
+            match other.descent(own, &successors, all) {
+                _ if is_declared => {}
+                Descent::Descendant => {}
+                Descent::Separate => {
+                    carry.warnings.push(format!(
+                        "ignoring {name}, which is not known to descend from this cluster. If it \
+                         has replaced this cluster, restore with --successor {name}"
+                    ));
+                    continue;
+                }
+                Descent::None => continue,
+            }
+            match self.last_state(other)? {
+                // Only a salvage lowers the auth revision, so this is another empty cluster.
+                Some(MetadataReplay { metadata, .. })
+                    if !is_declared
+                        && other.started_empty()
+                        && metadata.last_restore.is_none()
+                        && metadata.revision < latest.metadata.revision => {}
+                Some(mut last) if is_declared || other.is_schedule_of(own) => {
+                    salvages.iter().for_each(|it| it.repeat_withdrawals(&mut last.metadata));
+                    carry.adopt(name, &last);
+                }
+                None if is_declared => carry.missing.push(format!("{name} {UNREADABLE}")),
+                last => undeclared.push((other, last)),
+            }
+        }
+
+        self.check_undeclared(own, undeclared, options, carry)
+    }
+
+    fn check_names(&self, own: &Timeline, options: &CarryOptions) -> Result<(), Error> {
+        let all = self.all_timelines()?;
+        for name in options.rehearsals.iter().chain(&options.successors) {
+            let is_both = options.rehearsals.contains(name) && options.successors.contains(name);
+            if is_both || !all.iter().any(|it| it != own && it.to_string() == *name) {
+                return Err(Error::UnrelatedTimeline(name.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The final metadata of another cluster; `None` if it has no readable backup.
+    fn last_state(&self, history: &History) -> Result<Option<MetadataReplay>, Error> {
+        let Some(mut last) = self.metadata_before(history, None, END)? else { return Ok(None) };
+        for salvage in self.salvages(history, None, &mut last)? {
+            salvage.repeat_withdrawals(&mut last.metadata);
+        }
+        Ok(Some(last))
+    }
+
+    /// Fails with all undeclared descendants that may have withdrawn access. Each comes with its
+    /// last state, if that is readable.
+    fn check_undeclared(
+        &self,
+        own: &History,
+        mut undeclared: Vec<(&History, Option<MetadataReplay>)>,
+        options: &CarryOptions,
+        mut carry: Carry,
+    ) -> Result<Carry, Error> {
+        // An adopted revocation must not hide one under another CA.
+        undeclared.sort_by_key(|(other, _)| other.shares_name(own));
+        let mut descendants = Vec::new();
+        for (other, last) in undeclared {
+            let (mut withdrawals, mut gap) = (Vec::new(), Some(UNREADABLE.to_owned()));
+            if let Some(last) = last {
+                // A revocation has only a name and a time, so it is specific to one CA.
+                if other.shares_name(own) {
+                    carry.adopt_revocations(&other.timeline, &last);
+                }
+                // A successor's new password must not make another descendant look narrower.
+                if !carry.of_own_cluster.withdrawals_in(&last.metadata).is_empty() {
+                    withdrawals = carry.metadata.withdrawals_in(&last.metadata);
+                }
+                // A cluster that has only inherited its users merely lacks the later grants.
+                if withdrawals.iter().any(Withdrawal::is_of_user) && self.has_had(own, &last)? {
+                    withdrawals.retain(|it| !it.is_of_user());
+                }
+                carry.note_migration(&other.timeline, &last);
+                gap = last.gap;
+            }
+
+            let name = other.timeline.to_string();
+            if withdrawals.is_empty() && (gap.is_none() || options.allows_missing) {
+                carry.missing.extend(gap.map(|gap| format!("{name} {gap}")));
+            } else {
+                descendants.push(Descendant { name, withdrawals, gap });
+            }
+        }
+        if descendants.is_empty() {
+            return Ok(carry);
+        }
+        let missing = if options.allows_missing { Vec::new() } else { carry.missing };
+        Err(Error::Undeclared { descendants, missing })
+    }
 }
 
-/// Adopts the revocations of another cluster. Returns a warning about those that do not apply.
-fn carry_revocations(
-    metadata: &mut ClusterMetadata,
-    timeline: &Timeline,
-    latest: &MetadataReplay,
-    relation: Relation,
-    former_nodes: &FormerNodes,
-) -> Option<String> {
-    metadata.carry_revocations(&latest.metadata);
-    let nodes = former_nodes.missing_revocations(metadata, &latest.metadata, &latest.members);
-    let mut ignored = Vec::new();
-    for (owner, revocation) in nodes {
-        // A rehearsal on other machines revokes the certificates of the real members.
-        let is_adopted = match relation {
-            Relation::Successor => true,
-            Relation::Unknown => !former_nodes.is_restored(&owner.name),
-            Relation::Concurrent => false,
-        };
-        if is_adopted {
-            Arc::make_mut(&mut metadata.enrollment.revocations).insert(owner, revocation);
-        } else {
-            ignored.push(owner.name);
+impl Carry {
+    /// Adopts all withdrawals in the last state of a timeline.
+    fn adopt(&mut self, timeline: &Timeline, last: &MetadataReplay) {
+        let metadata = &mut self.metadata;
+        metadata.carry_revocations(&last.metadata);
+        metadata.carry_permissions(&last.metadata);
+        let nodes = self.former_nodes.missing_revocations(metadata, last);
+        Arc::make_mut(&mut metadata.enrollment.revocations).extend(nodes);
+        // The restore warns about a CA that has issued certificates since, but is not in its files.
+        let trusted = last.metadata.authorities.trusted.iter().cloned();
+        Arc::make_mut(&mut metadata.authorities).trusted.extend(trusted);
+
+        self.missing.extend(last.gap.iter().map(|gap| format!("{timeline} {gap}")));
+        self.note_migration(timeline, last);
+    }
+
+    /// Adopts the revocations of an undeclared descendant, except those of the new members, which
+    /// every rehearsal on other machines revokes.
+    fn adopt_revocations(&mut self, timeline: &Timeline, last: &MetadataReplay) {
+        let before = Arc::clone(&self.metadata.enrollment.revocations);
+        self.metadata.carry_revocations(&last.metadata);
+        self.of_own_cluster.carry_revocations(&last.metadata);
+        if self.metadata.enrollment.revocations != before {
+            self.warnings.push(format!(
+                "the client revocations of {timeline} apply. If that cluster was a test, restore \
+                 with --rehearsal {timeline}"
+            ));
+        }
+        if self.former_nodes.members.is_empty() {
+            return;
+        }
+
+        let mut members = Vec::new();
+        for (owner, revocation) in self.former_nodes.missing_revocations(&self.metadata, last) {
+            if self.former_nodes.members.contains(&owner.name) {
+                members.push(owner.name);
+            } else {
+                Arc::make_mut(&mut self.metadata.enrollment.revocations).insert(owner, revocation);
+            }
+        }
+        if !members.is_empty() {
+            self.warnings.push(format!(
+                "{timeline} has revoked earlier certificates of {}, which stay valid. If that \
+                 cluster was in production, restore with --successor {timeline}",
+                members.join(", ")
+            ));
         }
     }
 
-    (!ignored.is_empty()).then(|| {
-        format!(
-            "{timeline} has revoked earlier certificates of {}, which was not adopted. Unless it \
-             was a rehearsal, restore with --successor {timeline}",
-            ignored.join(", ")
-        )
-    })
+    fn note_migration(&mut self, timeline: &Timeline, last: &MetadataReplay) {
+        if last.has_migration {
+            self.warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
+        }
+    }
 }
 
 impl Listing {
@@ -211,38 +294,10 @@ impl Listing {
     /// are intact. `archived` has the timeline's ranges of archived entries.
     pub fn lacks_withdrawals(&self, archived: &[RangeInclusive<Index>]) -> bool {
         let Some(base) = self.backups.last() else { return false };
-        let run = archived.iter().find(|range| range.contains(&base.index.next()));
-        let reached = run.map_or(base.index, |range| *range.end());
+        let reached = reach(base.index, archived);
         reached < self.newest_index || archived.last().is_some_and(|last| reached < *last.end())
     }
 }
 
-pub(super) fn report_missing(
-    cause: String,
-    is_allowed: bool,
-    warnings: &mut Vec<String>,
-) -> Result<(), Error> {
-    if !is_allowed {
-        return Err(Error::MissingWithdrawals(cause));
-    }
-    warnings.push(format!("{cause}: {REPEAT}"));
-    Ok(())
-}
-
-impl MetadataReplay {
-    /// Reports the changes that could not be replayed.
-    fn check(
-        &self,
-        timeline: &Timeline,
-        allows_missing: bool,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), Error> {
-        if self.has_migration {
-            warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
-        }
-        let Some(gap) = &self.gap else { return Ok(()) };
-        report_missing(format!("{timeline} {gap}"), allows_missing, warnings)
-    }
-}
-
+const UNREADABLE: &str = "has no readable backup";
 const REPEAT: &str = "repeat any revocation or withdrawal of permissions that was recorded there";

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
-use super::{FORCED, FORCED_STAGING, FORMED, RESTORED, RESTORING, lock_wal};
+use super::{FORCED, FORCED_STAGING, FORMED, RESTORE_FLAGS, RESTORED, RESTORING, lock_wal};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 
 /// The record of a restore into a directory.
@@ -14,7 +14,18 @@ pub struct RestoreRecord {
     /// The command-line arguments that selected the backup. They are empty while the restore has
     /// no files in the directory, because it is still reading the backup or has failed.
     pub arguments: String,
+    /// The other flags of `--restore`; `None` if an earlier release has not recorded them.
+    pub flags: Option<String>,
     pub is_complete: bool,
+}
+
+impl RestoreRecord {
+    /// Whether a command with these arguments and flags has started the restore. Flags that an
+    /// earlier release has not recorded are assumed to be the same.
+    pub fn is_result_of(&self, arguments: &str, flags: &str) -> bool {
+        let has_same_flags = self.flags.as_ref().is_none_or(|recorded| recorded == flags);
+        self.arguments == arguments && has_same_flags
+    }
 }
 
 /// The latest restore into `dir`, if there was one.
@@ -23,14 +34,20 @@ pub struct RestoreRecord {
 /// I/O errors.
 pub fn restore_record(dir: &Path) -> disk::Result<Option<RestoreRecord>> {
     for (name, is_complete) in [(RESTORING, false), (RESTORED, true)] {
-        if dir.join(name).is_file()
-            && let Some(bytes) = files::read(&ReadDisk::default(), &dir.join(name), TEXT_BYTES_MAX)?
-        {
-            let arguments = String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned();
-            return Ok(Some(RestoreRecord { arguments, is_complete }));
+        if let Some(arguments) = read_line(&dir.join(name))? {
+            let flags = read_line(&dir.join(RESTORE_FLAGS))?;
+            return Ok(Some(RestoreRecord { arguments, flags, is_complete }));
         }
     }
     Ok(None)
+}
+
+fn read_line(path: &Path) -> disk::Result<Option<String>> {
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let bytes = files::read(&ReadDisk::default(), path, TEXT_BYTES_MAX)?;
+    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned()))
 }
 
 /// Records that a restore has started.
@@ -40,6 +57,15 @@ pub fn restore_record(dir: &Path) -> disk::Result<Option<RestoreRecord>> {
 pub fn start_restore(dir: &Path, arguments: &str) -> disk::Result<()> {
     files::create_dir(dir)?;
     files::write(&OsDisk, &dir.join(RESTORING), &format!("{arguments}\n"))
+}
+
+/// Adds the flags to the record of a restore that has started. They have a separate file, because
+/// earlier releases compare the whole record with their arguments.
+///
+/// # Errors
+/// I/O errors.
+pub fn record_restore_flags(dir: &Path, flags: &str) -> disk::Result<()> {
+    files::write(&OsDisk, &dir.join(RESTORE_FLAGS), &format!("{flags}\n"))
 }
 
 /// Records that the restore which has started, if any, is complete.
@@ -65,7 +91,7 @@ pub fn reserve_for_restore(dir: &Path) -> disk::Result<()> {
 /// Removes the record of an unfinished restore, and up to `levels` directories that only held it.
 pub fn abandon_restore(dir: &Path, levels: usize) {
     // After an error, the restore counts as interrupted, and can be repeated.
-    let _ = files::remove(&dir.join(RESTORING));
+    let _ = [RESTORE_FLAGS, RESTORING].iter().try_for_each(|name| files::remove(&dir.join(name)));
     let _ = dir.ancestors().take(levels).try_for_each(fs::remove_dir);
 }
 
@@ -118,7 +144,7 @@ mod tests {
         start_restore(dir.path(), "--restore backup").unwrap();
         fs::create_dir(dir.path().join(RESTORING).with_extension("new")).unwrap();
         reserve_for_restore(dir.path()).unwrap();
-        let reserved = RestoreRecord { arguments: String::new(), is_complete: false };
+        let reserved = RestoreRecord { arguments: String::new(), flags: None, is_complete: false };
         assert_eq!(restore_record(dir.path()).unwrap(), Some(reserved));
     }
 }

@@ -30,7 +30,7 @@ pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
     RestoreRecord, abandon_restore, allow_forcing, finish_restore, formed_us, mark_forced,
-    mark_formed, reserve_for_restore, restore_record, start_restore,
+    mark_formed, record_restore_flags, reserve_for_restore, restore_record, start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
@@ -120,6 +120,7 @@ const MEMBER_FILE: &str = "etcd-member.toml";
 const OUTDATED: &str = "outdated";
 const RESTORING: &str = "restoring";
 const RESTORED: &str = "restored";
+const RESTORE_FLAGS: &str = "restore-flags";
 const FORMED: &str = "formed";
 const FORCED: &str = "forced";
 const FORCED_STAGING: &str = "forced.new";

@@ -54,6 +54,7 @@ pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
 pub use self::restore::etcd_member::init_etcd_from_backup;
 pub use self::restore::reservation::Reservation;
 pub use self::restore::{
-    Backup, NodeRestore, Restored, RevisionGap, init_from_backup, restore_local_cluster,
+    Backup, NodeRestore, RestoreCommand, Restored, RevisionGap, init_from_backup,
+    restore_local_cluster,
 };
 pub use self::run::{Launch, Prepare, RunStandby, run};

@@ -2,7 +2,7 @@
 //!
 //! The data directory records the arguments of the restore before anything else is written. The
 //! same command therefore repeats an interrupted restore and restarts the node after a complete
-//! one, and no other command bootstraps in between.
+//! one, and no other command bootstraps in between. A command with other flags is refused.
 
 mod certificates;
 pub(super) mod etcd_member;
@@ -18,9 +18,9 @@ use std::time::SystemTime;
 use self::certificates::OldCa;
 use super::bootstrap::initial_members;
 use super::directory::{decide, preview};
-use super::error::Result;
+use super::error::{Error, Result};
 use super::first_start::{self, write_first_files};
-use super::plan::{Action, Intent};
+use super::plan::{Action, Intent, Obstacle};
 use super::successor::{OldNodes, plan_successor};
 use crate::config::ConfigArgs;
 use crate::datadir::{self, Joined};
@@ -43,6 +43,40 @@ pub struct Backup {
     pub etcd: Option<ImportSummary>,
     /// The highest revision that the old cluster is known to have reached.
     pub highest_revision: Revision,
+    /// The flags of `snapshot restore`, each after a space, which become part of its record.
+    pub flags: String,
+}
+
+impl Backup {
+    /// The record of a `snapshot restore` from `file`.
+    fn record(&self, file: &Path) -> String {
+        format!("snapshot restore {}{}", file.display(), self.flags)
+    }
+}
+
+/// Everything on the command line that changes the result of `--restore`.
+#[derive(Clone, Debug)]
+pub struct RestoreCommand {
+    /// The source and the recovery point.
+    pub arguments: String,
+    /// All other flags, each after a space.
+    pub flags: String,
+}
+
+impl RestoreCommand {
+    /// Whether the restore in `dir` was started by this command.
+    pub fn is_recorded_in(&self, dir: &Path) -> bool {
+        let record = datadir::restore_record(dir).ok().flatten();
+        record.is_some_and(|record| record.is_result_of(&self.arguments, &self.flags))
+    }
+
+    /// Like [`recorded`], and also records the flags.
+    fn recorded<T>(&self, dir: &Path, restore: impl FnOnce() -> Result<T>) -> Result<T> {
+        recorded(dir, &self.arguments, || {
+            datadir::record_restore_flags(dir, &self.flags)?;
+            restore()
+        })
+    }
 }
 
 /// How a member that is restored independently chooses its first revision.
@@ -64,6 +98,8 @@ pub struct Restored {
     pub has_old_ca: bool,
     /// The CAs that were removed from `ca.crt`, because the old cluster had dropped them.
     pub dropped_cas: BTreeSet<String>,
+    /// The CAs that the old cluster trusted, but that `ca.crt` lacks.
+    pub missing_cas: BTreeSet<String>,
 }
 
 /// A checked `quicraft node --new --restore`, which only lacks the backup.
@@ -73,7 +109,7 @@ pub struct NodeRestore {
     pub limits: Settings,
     /// The configuration file and its text, if it does not exist yet.
     new_config: Option<(PathBuf, String)>,
-    arguments: String,
+    command: RestoreCommand,
     old_ca: Option<OldCa>,
 }
 
@@ -83,7 +119,7 @@ impl NodeRestore {
         flags: &ConfigArgs,
         host: Option<&str>,
         ca_from: Option<&Path>,
-        arguments: String,
+        command: RestoreCommand,
     ) -> Result<Option<NodeRestore>> {
         let (file, exists) = flags.file();
         let (new_config, settings, limits) = if exists {
@@ -95,14 +131,22 @@ impl NodeRestore {
             (Some((file, text)), settings, flags.load_without_file()?.settings)
         };
         let _lock = datadir::lock(&settings.data)?;
-        if decide(&settings.data, &Intent::Restore(arguments.clone()))? == Action::Open {
+        let intent = Intent::Restore(command.arguments.clone());
+        if decide(&settings.data, &intent)? == Action::Open {
+            if !command.is_recorded_in(&settings.data) {
+                return Err(Error::Plan {
+                    dir: settings.data,
+                    intent,
+                    obstacle: Obstacle::HasData,
+                });
+            }
             if let Some((file, text)) = &new_config {
                 write_first_files(&settings, file, text)?;
             }
             return Ok(None);
         }
         let old_ca = certificates::find_ca(&settings, ca_from, is_interrupted(&settings.data)?)?;
-        Ok(Some(NodeRestore { settings, limits, new_config, arguments, old_ca }))
+        Ok(Some(NodeRestore { settings, limits, new_config, command, old_ca }))
     }
 
     /// Fails if an existing node would be restored next to its running cluster.
@@ -126,7 +170,7 @@ impl NodeRestore {
                 same_ca::check_not_revoked(settings, &backup.about)?;
             }
         }
-        let restored = recorded(&settings.data, &self.arguments, || {
+        let restored = self.command.recorded(&settings.data, || {
             certificates::create(settings, old_ca.as_ref(), &backup.about)?;
             into_nodes(std::slice::from_ref(settings), backup, old_ca.is_some())
         })?;
@@ -154,7 +198,7 @@ pub async fn init_from_backup(
         initial.members = saved.initial_members(settings)?;
     }
     same_ca::check(settings, &initial.members, &backup.about, &saved).await?;
-    let arguments = format!("snapshot restore {}", file.display());
+    let arguments = backup.record(file);
     recorded(&settings.data, &arguments, || {
         if members_from_backup && initial.members.len() > 1 {
             record_members(&initial)?;
@@ -202,7 +246,7 @@ fn into_member(settings: &Settings, backup: Backup, gap: RevisionGap) -> Result<
 pub fn restore_local_cluster(
     root: &Path,
     nodes: &[Settings],
-    arguments: &str,
+    command: &RestoreCommand,
     backup: Backup,
     has_old_ca: bool,
 ) -> Result<Restored> {
@@ -219,9 +263,7 @@ pub fn restore_local_cluster(
             return Err(node::Error::NotEmpty(data.clone()).into());
         }
     }
-    recorded(root, arguments, || {
-        into_nodes(nodes, backup, has_old_ca).inspect_err(|_| remove_all())
-    })
+    command.recorded(root, || into_nodes(nodes, backup, has_old_ca).inspect_err(|_| remove_all()))
 }
 
 /// Whether an unfinished restore may have left files.
@@ -260,5 +302,10 @@ fn into_nodes(nodes: &[Settings], backup: Backup, has_old_ca: bool) -> Result<Re
     for settings in nodes {
         node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
     }
-    Ok(Restored { about, rebase: new.rebase, has_old_ca, dropped_cas })
+    let mut missing_cas =
+        &about.metadata.authorities.trusted - &about.metadata.dropped_authorities();
+    for settings in nodes {
+        missing_cas = &missing_cas - &server::load_credentials(settings)?.authority_ids();
+    }
+    Ok(Restored { about, rebase: new.rebase, has_old_ca, dropped_cas, missing_cas })
 }

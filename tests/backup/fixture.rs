@@ -74,6 +74,27 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster that starts from a recovered state at the revision `first`. With a new `name`, it
+    /// has a new CA.
+    pub(crate) fn restored(
+        Recovered { mut store, backup, .. }: Recovered,
+        id: u64,
+        name: Option<String>,
+        first: Revision,
+    ) -> Cluster {
+        store.rebase(&Rebase { keeps_ca: name.is_none(), ..Rebase::to(first) });
+        let index = store.applied_index().0;
+        Cluster {
+            timeline: Timeline { cluster: name.unwrap_or(backup.timeline.cluster), id },
+            parent: Some(backup.timeline.id),
+            store,
+            log: Vec::new(),
+            first_index: index + 1,
+            archived: index,
+            ..Cluster::new(id)
+        }
+    }
+
     pub(crate) fn apply(&mut self, command: &Command<'_>) {
         self.now_ms += 10;
         let owner = if command.is_internal() { Principal::CLUSTER } else { Principal(7) };
@@ -245,6 +266,12 @@ impl Storage {
             Storage::Directory(_) => open(location, Vec::new()),
             Storage::Bucket(s3) => open(location, s3.env()),
         }
+    }
+
+    /// Opens the directory of one cluster in a directory target.
+    pub(crate) fn open_timeline(&self, cluster: &Cluster) -> Target {
+        let Storage::Directory(root) = self else { panic!("the target is not a directory") };
+        self.open(root.path().join(cluster.timeline.to_string()).to_str().unwrap())
     }
 
     /// The sorted paths or keys of the objects whose names end with `suffix`.

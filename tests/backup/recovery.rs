@@ -1,7 +1,7 @@
 //! Point-in-time recovery: exact states, corrupt backups, gaps, and several clusters in one target.
 
 use quicraft::backup::RecoveryTarget::{self, Latest, Time};
-use quicraft::backup::{CarryOptions, RecoveryOptions, Segment};
+use quicraft::backup::{CarryOptions, RecoveryOptions, Segment, format_time};
 use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Command, Op, Revision};
 use quicraft::proto::lease::LeaseId;
@@ -203,6 +203,7 @@ fn several_clusters_in_one_target_need_a_choice_that_works_as_printed() {
         let choices: Vec<_> = message.lines().skip(1).collect();
         assert_eq!(choices.len(), 2, "{message}");
         for (line, cluster) in choices.into_iter().zip(&clusters) {
+            assert_contains(line, &format!("latest state: {}", format_time(cluster.now_ms)));
             cluster.assert_recoverable(&storage.open(line.split('\'').nth(1).unwrap()));
         }
     }
@@ -219,7 +220,7 @@ fn a_restored_cluster_is_never_assumed_to_have_replaced_the_original() {
     new.put_some(20);
     new.back_up(&target).unwrap();
     for point in [Latest, Time(new.now_ms), Time(old.now_ms + 1), revision(5)] {
-        assert_contains(refusal(&target, point), "continues prod.0000000000000002");
+        assert_contains(refusal(&target, point), "restored from prod.0000000000000002");
     }
     let earlier = target.recover(Time(old.now_ms - 1), &RECOVERY).unwrap();
     assert_eq!((earlier.backup.timeline.id, earlier.store.revision().0), (2, 3));
@@ -252,6 +253,44 @@ fn a_time_among_writes_without_stamps_is_uncertain() {
 }
 
 #[test]
+fn a_clock_correction_is_found_after_many_segments_and_backups() {
+    for ahead_ms in [HOUR_MS / 2, 14 * HOUR_MS, 1000 * HOUR_MS] {
+        let (_storage, target) = Storage::directory();
+        let mut cluster = Cluster::backed_up(1, &target);
+        cluster.now_ms += ahead_ms;
+        for _ in 0..2 {
+            (0..80).for_each(|_| cluster.put_archived(1, &target));
+            cluster.back_up(&target).unwrap();
+        }
+        cluster.now_ms -= ahead_ms;
+        cluster.put_archived(1, &target);
+        let time_ms = cluster.now_ms;
+        cluster.put_archived(1, &target);
+        cluster.back_up(&target).unwrap();
+        let warnings = target.recover(Time(time_ms), &RECOVERY).unwrap().warnings;
+        assert_contains(warnings.concat(), "clock was set back");
+    }
+}
+
+#[test]
+fn verification_finds_the_segments_of_a_copied_cluster() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.put_archived(3, &target);
+    target.upload_segment(&cluster.timeline, &cluster.segment(4, 5)).unwrap();
+    assert!(target.verify(&cluster.timeline, None, LATER_MS).unwrap().problems.is_empty());
+
+    let mut copy = Cluster::new(3);
+    copy.put_some(2);
+    target.upload_segment(&cluster.timeline, &copy.segment(4, 4)).unwrap();
+    let verified = target.verify(&cluster.timeline, None, LATER_MS).unwrap();
+    assert_contains(&verified.problems[0], "two histories at log entry 4");
+    assert!(verified.needs_backup);
+    cluster.back_up(&target).unwrap();
+    assert!(!target.verify(&cluster.timeline, None, LATER_MS).unwrap().needs_backup);
+}
+
+#[test]
 fn the_last_write_of_an_idle_cluster_is_recovered_by_its_time() {
     let (_storage, target) = Storage::directory();
     let mut cluster = Cluster::backed_up(1, &target);
@@ -270,7 +309,7 @@ fn entries_of_a_copied_cluster_or_a_newer_version_are_refused() {
     let mut copy = Cluster::new(3);
     copy.put_some(2);
     target.upload_segment(&cluster.timeline, &copy.segment(4, 4)).unwrap();
-    assert_contains(refusal(&target, Latest), "the state hash differs at log entry 4");
+    assert_contains(refusal(&target, Latest), "two histories at log entry 4");
     storage.delete(&storage.find(".seg")[0]);
     let mut builder = BatchBuilder::new(Index(4));
     builder.push(Term(1), EntryKind::Command, &[0, 0, 0, 0, 0, 0, 0, 0, 99]);
@@ -331,7 +370,7 @@ fn a_later_cluster_passes_on_its_withdrawals_only_as_a_declared_successor() {
         target.carry_withdrawals(&mut target.recover(revision(2), &RECOVERY).unwrap(), &options)
     };
     let later = [cluster.timeline.to_string()];
-    assert_contains(carry(&[], &[]).unwrap_err(), &format!("--rehearsal {}", later[0]));
+    assert_contains(carry(&[], &[]).unwrap_err(), &format!("--rehearsal NAME for {}", later[0]));
     assert_eq!(carry(&[], &later).unwrap(), []);
     assert_eq!(carry(&later, &[]).unwrap(), [store::Withdrawal::Authority("old".to_owned())]);
     assert_contains(carry(&later, &later).unwrap_err(), "given as both");

@@ -273,7 +273,8 @@ impl Rotation<'_> {
         }
         eprint_line(
             "Each node now holds an intermediate CA key that can issue certificates: \
-             certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
+             certs/signer.ca.key. Store ca.crt and the new ca.key outside the cluster now, because \
+             a restore needs them. Next: `quicraft ca drop`, which invalidates all certificates \
              issued by the old CA.",
         );
         Ok(format!("CA {id} now issues all certificates"))

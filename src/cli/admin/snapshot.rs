@@ -21,8 +21,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 pub(crate) use self::members::members_note;
-pub(crate) use self::sources::PointFlags;
-use self::sources::dir_of;
+pub(crate) use self::sources::{PointFlags, flag_text};
+use self::sources::{dir_of, switch_text};
 use super::health;
 use crate::backup::{Location, format_time};
 use crate::cli::console::source::is_stdin;
@@ -227,8 +227,8 @@ fn snapshot_failed(client: &Client) -> Failure {
     let name = leader.map(|member| terminal_text(member.name.as_bytes()));
     let name = name.as_deref().unwrap_or("the leader");
     Failure::refused(format!(
-        "{name} cannot write a snapshot: free space on its disk, or check its logs for another \
-         cause, such as a repair in progress, and retry"
+        "{name} cannot write a snapshot: run `quicraft status` to find the cause, such as a full \
+         disk, a repair in progress or a deleted data directory, and retry"
     ))
 }
 
@@ -296,6 +296,30 @@ impl RestoreArgs {
         }
     }
 
+    /// The flags for the record of the restore. The node's settings are stored elsewhere.
+    fn recorded(&self) -> String {
+        let RestoreArgs { file: _, skip_revisions, members_from_backup, point, node: _, etcd } =
+            self;
+        let EtcdMemberFlags {
+            data_dir: _,
+            initial_cluster,
+            initial_cluster_token,
+            initial_advertise_peer_urls,
+        } = etcd;
+        let (point, others) = point.recorded();
+        let skipped = Some(skip_revisions).filter(|count| **count != SKIP_REVISIONS_DEFAULT);
+        [
+            point,
+            others,
+            flag_text("skip-revisions", skipped),
+            switch_text("members-from-backup", *members_from_backup),
+            flag_text("initial-cluster", initial_cluster),
+            flag_text("initial-cluster-token", initial_cluster_token),
+            flag_text("initial-advertise-peer-urls", initial_advertise_peer_urls),
+        ]
+        .concat()
+    }
+
     /// Whether the cluster may continue at the first revision of another member.
     pub(crate) fn is_proposal(&self, members: &[Member]) -> bool {
         matches!(self.gap(), RevisionGap::AtLeast(_)) && members.len() > 1
@@ -339,36 +363,33 @@ pub(crate) fn restore_member(
     let configured = (!args.members_from_backup).then_some(&*settings.members);
     let opened = open(&args.file, &args.point, configured, settings, &reservation);
     let restored = opened.and_then(|backup| {
-        members::print_differences(&backup, settings, args.members_from_backup);
+        let backup = Backup { flags: args.recorded(), ..backup };
+        if !args.members_from_backup {
+            members::print_differences(&backup, settings);
+        }
         let voters = backup.members(settings).voters;
         let members = configured.unwrap_or(&voters);
         let note = members_note(&backup, settings, members);
         let (about, status) = (backup.about.clone(), || format!("restoring {}", data.display()));
         let first = with_progress(status, || init(backup, gap));
         let first = first.inspect_err(|error| reservation.on_error(error)).map_err(explain)?;
-        Ok((about, first, note, args.is_proposal(members)))
+        Ok((about, first, note))
     });
     // A failed restore also creates files.
     let given = owner.map(DirOwner::give_files).transpose();
-    let (about, first, note, is_proposal) = restored?;
+    let (about, first, note) = restored?;
     if let Err(error) = given {
         eprint_line(format_args!(
             "warning: {error}. If the member does not run as root, change the owner of its files"
         ));
     }
     eprint_line(restored_note(&about));
-    eprint_line(note);
+    note.iter().for_each(eprint_line);
     if matches!(gap, RevisionGap::Exactly(1..)) {
         eprint_line(format_args!(
             "warning: if the old cluster or an earlier restore has reached revision {first}, open \
              watches will miss writes. To avoid this, restore without --skip-revisions"
         ));
-    }
-    if is_proposal {
-        eprint_line(
-            "Each member proposes the time of its restore as the first revision. The members \
-             agree on one proposal when they start.",
-        );
     }
     suspension_note(&about).iter().for_each(eprint_line);
     Ok(about.revision..first)
@@ -385,10 +406,8 @@ pub(crate) fn restored_note(about: &Preview) -> String {
 pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
     let target = &about.metadata.backup_schedule()?.destination.target;
     Some(format!(
-        "Backups are suspended in the new cluster. If it replaces the original cluster, run \
-         `quicraft backup enable '{target}'`. A node with `backup_target` or \
-         QUICRAFT_BACKUP_TARGET does so at startup, without changing the original's backups: \
-         unset it for a rehearsal."
+        "Backups are suspended, unless `backup_target` is set. If this cluster replaces the \
+         original, run `quicraft backup enable '{target}'`."
     ))
 }
 

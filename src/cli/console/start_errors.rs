@@ -26,7 +26,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Plan { dir, intent, obstacle } => {
-                let text = match unused_restore(&dir, &intent) {
+                let text = match earlier_restore(&dir, &intent) {
                     Some(text) if obstacle == Obstacle::HasData => text,
                     Some(_) | None => explain(&dir, &intent, &obstacle),
                 };
@@ -70,10 +70,11 @@ fn has_outdated_etcd(dir: &Path) -> bool {
     dir.ancestors().nth(2).is_some_and(|data_dir| EtcdDir::new(data_dir).has_outdated_etcd())
 }
 
-/// Describes a complete restore on which no node has run. Its command may have been killed before
-/// it reported success.
-fn unused_restore(dir: &Path, intent: &Intent) -> Option<String> {
+/// Describes a complete restore that the command does not repeat, unless it is `snapshot restore`
+/// and a node has run since. The earlier command may have been killed before it reported success.
+fn earlier_restore(dir: &Path, intent: &Intent) -> Option<String> {
     let start = match intent {
+        Intent::Restore(_) => return other_restore(dir),
         Intent::InitFromBackup => "Start that node with `quicraft node`",
         Intent::InitEtcdFromBackup => "Start the member with its usual flags",
         _ => return None,
@@ -85,9 +86,23 @@ fn unused_restore(dir: &Path, intent: &Intent) -> Option<String> {
     }
     Some(format!(
         "{} has already been restored completely ({}); nothing was changed. {start}. To restore \
-         another backup or other members, first move the directory away",
+         another backup, or with other flags or members, first move the directory away",
         dir.display(),
         record.arguments
+    ))
+}
+
+fn other_restore(dir: &Path) -> Option<String> {
+    let record =
+        datadir::restore_record(dir).ok()?.filter(|record| !record.arguments.is_empty())?;
+    Some(format!(
+        "{} was restored with other arguments ({}{}); nothing was changed. To start that node, run \
+         `quicraft node`. To discard all writes since that restore and restore again, stop all \
+         nodes and move the directory away. With another --ca-from, also move the certificate \
+         directory away",
+        dir.display(),
+        record.arguments,
+        record.flags.unwrap_or_default()
     ))
 }
 

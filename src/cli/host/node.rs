@@ -5,13 +5,14 @@
 //! SIGTERM and SIGINT shut the node down gracefully, even while it is starting or joining; a second
 //! signal exits immediately (`stop`). SIGHUP reloads the certificates and never stops the node.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::{Arc, OnceLock};
 
-use clap::{Arg, Args};
+use clap::{Arg, Args, Command};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
@@ -433,16 +434,22 @@ fn systemd_unit(groups: &str) -> Option<String> {
 
 /// Returns the flags needed for a restart, omitting those that apply only to the first start.
 fn restart_flags(flags: &[String]) -> Vec<String> {
-    const WITH_VALUE: [&str; 7] =
-        ["--join", "--token", "--host", "--restore", "--at", "--revision", "--ca-from"];
+    let restore = RestoreFlags::augment_args(Command::new("restore"));
+    let of_restore = restore
+        .get_arguments()
+        .filter_map(|arg| Some((arg.get_long()?, arg.get_action().takes_values())));
+    let with_value = ["join", "token", "host", "ca-from"].map(|name| (name, true));
+    let switches = ["rejoin", "new", "force-new-cluster"].map(|name| (name, false));
+    let takes_value: BTreeMap<_, _> = of_restore.chain(with_value).chain(switches).collect();
+
     let mut kept = Vec::new();
     let mut flags = flags.iter();
     while let Some(flag) = flags.next() {
-        match &flag[..] {
-            flag if WITH_VALUE.contains(&flag) => drop(flags.next()),
-            "--rejoin" | "--new" | "--force-new-cluster" | "--skip-hash-check" => {}
-            flag if flag.split_once('=').is_some_and(|(name, _)| WITH_VALUE.contains(&name)) => {}
-            flag => kept.push(flag.to_owned()),
+        let name = flag.strip_prefix("--").and_then(|rest| rest.split('=').next());
+        match name.and_then(|name| takes_value.get(name)) {
+            Some(true) if !flag.contains('=') => drop(flags.next()),
+            Some(_) => {}
+            None => kept.push(flag.clone()),
         }
     }
     kept
@@ -467,6 +474,7 @@ mod tests {
             ("--new --host 10.0.0.1 --etcd-listen 0.0.0.0:2379", "--etcd-listen 0.0.0.0:2379"),
             ("--join h:7001 --token qcj_1 --host=h2", ""),
             ("--new --restore s3://b/p --at=10m --ca-from safe --force-new-cluster", ""),
+            ("--new --restore t --successor a --rehearsal=b --allow-missing-withdrawals", ""),
             ("--init-or-join", "--init-or-join"),
         ] {
             assert_eq!(restart_flags(&words(first)), words(later));

@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::forced::how_to_add_nodes;
-use crate::cli::admin::snapshot::{self, PointFlags};
+use crate::cli::admin::snapshot::{self, PointFlags, flag_text};
 use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
 use crate::pki::{CA_CERT_FILE, has_signer};
 use crate::server::{Settings, own_member};
-use crate::startup::{self, Backup, NodeRestore, Reservation, Restored};
+use crate::startup::{self, Backup, NodeRestore, Reservation, RestoreCommand, Restored};
 use crate::store::snapshot::Preview;
+use crate::text::shell_quote;
 
 /// The flags that bootstrap a new cluster from a backup.
 #[derive(Args, Clone, Debug, Default)]
@@ -22,9 +23,9 @@ pub(crate) struct RestoreFlags {
     /// Bootstrap the new cluster from a backup target (a directory or s3://BUCKET/PREFIX), a backup
     /// file, an etcd snapshot, or the data directory of a stopped node
     ///
-    /// Existing data is never overwritten: repeating the command resumes an interrupted restore, or
-    /// restarts the restored cluster. With the old cluster's CA, existing client certificates stay
-    /// valid.
+    /// Existing data is never overwritten: repeating the command with the same flags resumes an
+    /// interrupted restore, or restarts the restored cluster. With the old cluster's CA, existing
+    /// client certificates stay valid.
     #[arg(id = "restore", long = "restore", value_name = "SOURCE")]
     pub(super) source: Option<PathBuf>,
     #[command(flatten)]
@@ -40,16 +41,16 @@ pub(super) struct Request<'a> {
 impl RestoreFlags {
     /// The request, if there is one. Fails for flags that apply only to `--restore`.
     pub(super) fn request(&self) -> Result<Option<Request<'_>>> {
-        let point = &self.point;
-        if self.source.is_none() && (point.point()?.is_some() || point.skip_hash_check) {
+        let RestoreFlags { source, point } = self;
+        if source.is_none() && (point.point()?.is_some() || point.skip_hash_check) {
             return Err(Failure::usage(
                 "--at, --revision and --skip-hash-check require --restore SOURCE",
             ));
         }
-        if self.source.is_none() {
+        if source.is_none() {
             point.reject_withdrawal_flags()?;
         }
-        Ok(self.source.as_deref().map(|source| Request { source, point }))
+        Ok(source.as_deref().map(|source| Request { source, point }))
     }
 }
 
@@ -76,24 +77,42 @@ impl Request<'_> {
     /// Whether this request has been completed in the directory of a local cluster.
     pub(super) fn is_complete(&self, data: &Path) -> bool {
         let record = datadir::restore_record(data).ok().flatten();
-        record.is_some_and(|record| record.is_complete && record.arguments == self.arguments())
+        record.is_some_and(|record| record.is_complete) && self.command(None).is_recorded_in(data)
     }
 
-    pub(super) fn arguments(&self) -> String {
-        let at = self.point.at.iter().map(|at| format!(" --at {at}"));
-        let revision = self.point.revision.iter().map(|number| format!(" --revision {number}"));
-        let point: String = at.chain(revision).collect();
-        format!("--restore {}{point}", self.source.components().as_path().display())
+    /// The record of this request.
+    pub(super) fn command(&self, ca_from: Option<&Path>) -> RestoreCommand {
+        let (point, flags) = self.point.recorded();
+        let ca_from = ca_from.map(|dir| dir.components().as_path().to_string_lossy());
+        RestoreCommand {
+            arguments: format!("--restore {}{point}", self.source.components().as_path().display()),
+            flags: flags + &flag_text("ca-from", ca_from.as_deref().map(shell_quote)),
+        }
+    }
+
+    /// Reports the flags that a finished restore in `data` may not have had. This is not an error,
+    /// because a service repeats its command after an upgrade.
+    pub(super) fn warn_of_unrecorded_flags(&self, data: &Path) {
+        let (_, flags) = self.point.recorded();
+        let record = datadir::restore_record(data).ok().flatten();
+        if !flags.is_empty() && record.is_some_and(|record| record.flags.is_none()) {
+            eprint_line(format_args!(
+                "warning: ignoring{flags}, because an earlier release has already restored {data} \
+                 without recording its flags. If they were different, stop all nodes, move {data} \
+                 away, which discards all writes since the restore, and repeat the command",
+                data = data.display()
+            ));
+        }
     }
 }
 
-/// The source of the restore that was interrupted in `data`, and the flags for its point.
+/// The source of the restore that was interrupted in `data`, and its other flags.
 pub(super) fn interrupted(data: &Path) -> Option<(PathBuf, String)> {
     let record = datadir::restore_record(data).ok()?.filter(|record| !record.is_complete)?;
-    let record = record.arguments.strip_prefix("--restore ")?;
-    let end = record.rfind(" --at ").or_else(|| record.rfind(" --revision "));
-    let (source, point) = record.split_at(end.unwrap_or(record.len()));
-    Some((source.into(), point.to_owned()))
+    let arguments = record.arguments.strip_prefix("--restore ")?;
+    let end = arguments.rfind(" --at ").or_else(|| arguments.rfind(" --revision "));
+    let (source, point) = arguments.split_at(end.unwrap_or(arguments.len()));
+    Some((source.into(), point.to_owned() + &record.flags.unwrap_or_default()))
 }
 
 /// Bootstraps a single-node cluster from a backup unless the command has already done so. Returns
@@ -105,10 +124,12 @@ pub(super) async fn restore_node(
     request: &Request<'_>,
 ) -> Result<bool> {
     let (_, has_config) = flags.file();
-    let planned = NodeRestore::plan(flags, host, ca_from, request.arguments())?;
+    let planned = NodeRestore::plan(flags, host, ca_from, request.command(ca_from))?;
     let Some(restore) = planned else {
+        let settings = flags.load()?.settings;
+        request.warn_of_unrecorded_flags(&settings.data);
         if let Some(ca_from) = ca_from {
-            warn_of_other_ca(ca_from, &flags.load()?.settings);
+            warn_of_other_ca(ca_from, &settings);
         }
         return Ok(!has_config);
     };
@@ -116,9 +137,9 @@ pub(super) async fn restore_node(
     let reservation = Reservation::of_node(&restore.settings.data);
     let backup = request.open(&restore.limits, &reservation)?;
     restore.check_stopped(&backup).await.inspect_err(|error| reservation.on_error(error))?;
-    let members = std::slice::from_ref(own_member(&restore.settings)?);
-    eprint_line(snapshot::members_note(&backup, &restore.settings, members));
     if has_config {
+        let members = std::slice::from_ref(own_member(&restore.settings)?);
+        snapshot::members_note(&backup, &restore.settings, members).iter().for_each(eprint_line);
         warn_of_unsaved_flags(flags);
     }
     reported(std::slice::from_ref(&restore.settings), backup, |backup| {
@@ -138,8 +159,8 @@ fn warn_of_other_ca(ca_from: &Path, Settings { data, certs, .. }: &Settings) {
     if read(ca_from).is_some_and(|wanted| Some(wanted) != read(certs)) {
         eprint_line(format_args!(
             "warning: ignoring --ca-from, because {data} is already restored and has another CA: \
-             remove the flag. To discard all writes since the restore and repeat it with the CA \
-             in {}, stop all nodes, and move {data} and {} away",
+             start the node with plain `quicraft node`. To discard all writes since the restore \
+             and repeat it with the CA in {}, stop all nodes, and move {data} and {} away",
             ca_from.display(),
             certs.display(),
             data = data.display(),
@@ -172,14 +193,23 @@ pub(super) fn reported(
         let bytes = dirs.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
         format!("restoring: {} of {}", human_bytes(total.min(bytes)), human_bytes(total))
     };
-    let Restored { about, rebase, has_old_ca, dropped_cas } =
+    let Restored { about, rebase, has_old_ca, dropped_cas, missing_cas } =
         with_progress(status, || restore(backup)).map_err(init_failure)?;
     for id in dropped_cas {
         eprint_line(format_args!("Carried forward: the dropped CA {id} is removed from ca.crt"));
     }
     let restored = snapshot::restored_note(&about);
     eprint_line(format_args!("{restored} Revisions continue at {}.", rebase.revision));
-    eprint_line(ca_note(&about, rebase.keeps_ca, has_old_ca));
+    if rebase.keeps_ca && !missing_cas.is_empty() {
+        eprint_line(format_args!(
+            "warning: ca.crt lacks CA {}, which a rotation has added, so the client certificates \
+             from that CA are rejected. Restore with the CA files from after `quicraft ca use`, or \
+             give those clients new certificates",
+            Vec::from_iter(missing_cas).join(", ")
+        ));
+    } else {
+        eprint_line(ca_note(&about, rebase.keeps_ca, has_old_ca));
+    }
     snapshot::suspension_note(&about).iter().for_each(eprint_line);
     Ok(())
 }

@@ -38,7 +38,7 @@ pub fn init_etcd_from_backup(
     member.cluster = format!("etcd-{:08x}-{:08x}", (id >> 32) as u32, id as u32);
     // The record outlasts a failure, because the member's usual flags would bootstrap an empty
     // store.
-    datadir::start_restore(&dir.node_dir(), &format!("snapshot restore {}", file.display()))?;
+    datadir::start_restore(&dir.node_dir(), &backup.record(file))?;
     member.write(&dir.node_dir())?;
     let revision = into_member(settings, backup, gap)?;
     datadir::finish_restore(&dir.node_dir())?;

@@ -349,7 +349,7 @@ fn the_data_directory_of_a_stopped_node_is_restored() {
 }
 
 #[test]
-fn a_repeated_restore_reports_that_it_ignores_another_ca() {
+fn a_restore_that_is_repeated_with_another_ca_is_refused() {
     let machines = Machines::on_loopback();
     let node = machines.start(1, NEW);
     put(&machines.machine(1), "key");
@@ -360,6 +360,11 @@ fn a_repeated_restore_reports_that_it_ignores_another_ca() {
     let restore = "quicraft node --new --host 10.0.0.2 --name n2 --restore ../b.snap";
     drop(machines.start(2, restore));
     let with_ca = format!("{restore} --ca-from ../1/certs");
+    let (code, message) = refused(&machines, 2, &with_ca);
+    assert!(code == Some(4) && message.contains("other arguments"), "{code:?}: {message}");
+
+    // The record of an earlier release has no flags, and a service repeats its command.
+    fs::remove_file(dir.join("data/n2/restore-flags")).unwrap();
     let node = restart(&machines, 2, &with_ca);
     let warning = ok(&dir, "grep 'ignoring --ca-from' log");
     assert!(warning.contains("move data/n2 and certs away"), "{warning}");
@@ -369,6 +374,78 @@ fn a_repeated_restore_reports_that_it_ignores_another_ca() {
     let _node = restart(&machines, 2, &with_ca);
     let old_client = format!("--certs ../1/certs --endpoints {}.2:7001", machines.net);
     assert_eq!(ok(&dir, &format!("quicraft get key {old_client}")), "value");
+}
+
+#[test]
+fn a_later_cluster_needs_a_flag_that_a_repeated_restore_cannot_change() {
+    let machines = Machines::on_loopback();
+    let [admin, second, third, target] = [1, 2, 3, 9].map(|number| machines.machine(number));
+    let back_up = format!("quicraft backup enable {} && quicraft backup now", target.display());
+    let node = machines.start(1, NEW);
+    enroll(&machines, 4, "app --prefix a --prefix b");
+    ok(&admin, &back_up);
+    let original = ok(&target, "ls").trim().to_owned();
+    drop(node);
+    let restore = |number: usize| {
+        let source = format!("--restore ../9/{original} --ca-from ../1/certs");
+        format!("quicraft node --new --host 10.0.0.{number} --name n{number} {source}")
+    };
+
+    // A plain restore prints a few lines, without the terms of the harder cases.
+    let node = machines.start(2, &restore(2));
+    let log = fs::read_to_string(second.join("log")).unwrap();
+    for word in ["withdraw", "successor", "entry", "member list", "only member", "also has"] {
+        assert!(!log.contains(word), "{word}: {log}");
+    }
+    ok(&second, "quicraft client deny app --prefix b");
+    ok(&second, &back_up);
+    let later = ok(&target, &format!("ls | grep -vxF {original}")).trim().to_owned();
+    drop(node);
+
+    let [as_rehearsal, as_successor] =
+        ["rehearsal", "successor"].map(|it| format!("--{it} {later}"));
+    let (code, message) = refused(&machines, 3, &restore(3));
+    assert_eq!(code, Some(4), "{message}");
+    for part in ["gives \"app\" fewer permissions", &as_rehearsal, &as_successor] {
+        assert!(message.contains(part), "{part}: {message}");
+    }
+    let first = format!("{} {as_rehearsal}", restore(3));
+    drop(machines.start(3, &first));
+    let corrected = format!("{} {as_successor}", restore(3));
+    for other in [&corrected, &restore(3), &format!("{first} --allow-missing-withdrawals")] {
+        let (code, message) = refused(&machines, 3, other);
+        assert!(code == Some(4) && message.contains(&as_rehearsal), "{other}: {message}");
+    }
+    let node = restart(&machines, 3, &first);
+    put(&third, "key");
+    drop(node);
+
+    // The record of an earlier release has no flags, and a service repeats its command.
+    fs::remove_file(third.join("data/n3/restore-flags")).unwrap();
+    let _node = restart(&machines, 3, &corrected);
+    ok(&third, &format!("grep -F 'warning: ignoring {as_successor}' log"));
+    assert_eq!(ok(&third, "quicraft get key"), "value");
+}
+
+#[test]
+fn a_restore_with_the_ca_files_from_before_a_rotation_warns() {
+    let machines = Machines::on_loopback();
+    let node = machines.start(1, NEW);
+    let admin = machines.machine(1);
+    ok(&admin, "cp -r certs before && quicraft ca add");
+    let (is_ok, output) = run(&admin, "quicraft ca use --now");
+    assert!(is_ok && output.contains("Store ca.crt and the new ca.key"), "{output}");
+    ok(&admin, "quicraft cert renew && quicraft snapshot save ../b.snap --overwrite");
+    drop(node);
+
+    for (number, ca, note) in
+        [(2, "before", "warning: ca.crt lacks CA"), (3, "certs", "stay valid")]
+    {
+        let flags = format!("--host 10.0.0.{number} --restore ../b.snap --ca-from ../1/{ca}");
+        let node = machines.start(number, &format!("quicraft node --new {flags}"));
+        let log = fs::read_to_string(node.dir.join("log")).unwrap();
+        assert!(log.contains(note) && log.contains("stay valid") == (ca == "certs"), "{log}");
+    }
 }
 
 #[test]

@@ -53,16 +53,18 @@ fn a_cluster_is_restored_with_outdated_lists_after_each_kind_of_change() {
         assert_contains(&cluster.refused(number, &line), "restore only n1, n3, n4");
         cluster.ok(number, "test ! -e new");
     }
-    let outputs = restore_as_documented(&cluster.machines, &[1, 3, 4]);
+    let output = cluster.ok(1, &format!("{RESTORE} --data trial && rm -r trial"));
     for difference in [
         "n2 is listed, but is not a member",
         "n3 has ID 4 in the backup, not 3",
         "n3 has peer address 10.0.0.33:7101 in the backup",
         "n4 is a voter in the backup, but is not listed",
-        "The backup also has n5",
     ] {
-        assert_contains(&outputs[0], &cluster.localize(difference));
+        assert_contains(&output, &cluster.localize(difference));
     }
+    let outputs = restore_as_documented(&cluster.machines, &[1, 3, 4]);
+    assert_contains(&outputs[0], "The backup also has n5");
+    assert!(!outputs[0].contains("member list"), "{}", outputs[0]);
     cluster.start_all(&[1, 3, 4]);
     cluster.until_healthy(&[1, 3, 4]);
     cluster.start_all(&[1, 3, 4]);

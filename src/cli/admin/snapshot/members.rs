@@ -8,20 +8,18 @@ use crate::startup::Backup;
 use crate::text::shell_quote;
 
 /// Prints the differences from the configured members, if there are any, and the backup's list.
-pub(super) fn print_differences(backup: &Backup, settings: &Settings, uses_backup: bool) {
+pub(super) fn print_differences(backup: &Backup, settings: &Settings) {
     let saved = backup.members(settings);
     let differences = saved.differences(settings);
     if differences.is_empty() {
         return;
     }
-    let level = if uses_backup { "note" } else { "warning" };
-    eprint_line(format_args!("{level}: the member list differs from the backup's members:"));
+    eprint_line("warning: the member list differs from the backup's members:");
     for difference in differences {
         eprint_line(format_args!("  {difference}"));
     }
     let mode = settings.mode();
     let usage = match mode {
-        Mode::Native if uses_backup => "The backup's members take precedence",
         Mode::Native => {
             "To restore the backup's members, add --members-from-backup on every node, or put this \
              list in every node.toml"
@@ -45,23 +43,24 @@ fn list(members: &[Member], mode: Mode) -> String {
     format!("\n--initial-cluster {}\n", shell_quote(&entries.collect::<Vec<_>>().join(",")))
 }
 
-/// States which nodes a restore of these `members` needs, and which of the backup's it omits.
-pub(crate) fn members_note(backup: &Backup, settings: &Settings, members: &[Member]) -> String {
-    let mut note = match members {
-        [only] => format!("The new cluster starts with {} as its only member.", only.name),
-        _ => format!(
-            "The new cluster has the members {}: restore each with the same backup and members. \
-             If one no longer exists, see \
-             `quicraft manual restore.md#restore-onto-other-members`.",
-            members.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", ")
-        ),
-    };
+/// States which other nodes a restore of these `members` needs, and which of the backup's it omits.
+pub(crate) fn members_note(
+    backup: &Backup,
+    settings: &Settings,
+    members: &[Member],
+) -> Option<String> {
+    let mut notes = Vec::new();
+    if members.len() > 1 {
+        let names = members.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", ");
+        notes
+            .push(format!("Restore each of {names} in the same way before you start any of them."));
+    }
     let omitted = backup.members(settings).omitted_from(members).join(", ");
     if !omitted.is_empty() {
-        note += &format!(
-            " The backup also has {omitted}: do not restore such a node separately, but add it to \
-             the running cluster (see `quicraft manual restore.md#add-the-remaining-nodes`)."
-        );
+        notes.push(format!(
+            "The backup also has {omitted}: do not restore such a node, but add it to the running \
+             cluster (see `quicraft manual restore.md#add-the-remaining-nodes`)."
+        ));
     }
-    note
+    (!notes.is_empty()).then(|| notes.join(" "))
 }

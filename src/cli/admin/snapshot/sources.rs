@@ -1,6 +1,7 @@
 //! Opens the local sources of a restore: a backup file of any version, an etcd snapshot, or the
 //! data directory of a stopped node.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 use clap::Args;
 
+use crate::backup::CarryOptions;
 use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, source};
 use crate::config::REVISION;
 use crate::datadir;
@@ -37,11 +39,11 @@ pub(crate) struct PointFlags {
     /// entries revoked or withdrew returns
     #[arg(long)]
     pub(crate) allow_missing_withdrawals: bool,
-    /// A later cluster in the backup target that replaced the restored one, and whose withdrawals
-    /// of access apply; repeatable
+    /// Another cluster in the backup target that was in production later: access that it lacks is
+    /// removed from the restored cluster; repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) successor: Vec<String>,
-    /// A cluster in the backup target whose withdrawals of access do not apply; repeatable
+    /// Another cluster in the backup target that was only a test, and is ignored; repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) rehearsal: Vec<String>,
 }
@@ -55,6 +57,32 @@ fn checked_point(text: &str) -> Result<String, String> {
 }
 
 impl PointFlags {
+    /// The flags for the record of a restore, each after a space: those that select the recovery
+    /// point, and all others.
+    pub(crate) fn recorded(&self) -> (String, String) {
+        // The pattern is exhaustive, so that a new flag cannot be omitted.
+        let PointFlags {
+            at,
+            revision,
+            skip_hash_check,
+            allow_missing_withdrawals: _,
+            successor: _,
+            rehearsal: _,
+        } = self;
+        let point = flag_text("at", at) + &flag_text("revision", revision);
+        (point, switch_text("skip-hash-check", *skip_hash_check) + &self.carry_options().flags())
+    }
+
+    /// The decisions about withdrawals, for a restore of the backup's voters.
+    pub(super) fn carry_options(&self) -> CarryOptions {
+        CarryOptions {
+            allows_missing: self.allow_missing_withdrawals,
+            successors: self.successor.clone(),
+            rehearsals: self.rehearsal.clone(),
+            members: None,
+        }
+    }
+
     /// Fails for the flags about withdrawals, if the source is not a backup target.
     pub(crate) fn reject_withdrawal_flags(&self) -> Result {
         if self.allow_missing_withdrawals || self.successor.len() + self.rehearsal.len() > 0 {
@@ -71,6 +99,16 @@ impl PointFlags {
         let at = self.at.as_deref().map(HistoryPoint::parse).transpose();
         Ok(at.map_err(Failure::usage)?.or(self.revision.map(HistoryPoint::Revision)))
     }
+}
+
+/// Formats a flag once for each of its values, after a space.
+pub(crate) fn flag_text(name: &str, values: impl IntoIterator<Item = impl Display>) -> String {
+    values.into_iter().map(|value| format!(" --{name} {value}")).collect()
+}
+
+/// Formats a flag without a value after a space, if it is set.
+pub(super) fn switch_text(name: &str, is_set: bool) -> String {
+    if is_set { format!(" --{name}") } else { String::new() }
 }
 
 impl Backup {
@@ -117,7 +155,7 @@ impl Backup {
 
     fn of(state: State, about: Preview) -> Backup {
         let highest_revision = about.revision;
-        Backup { state, about, etcd: None, highest_revision }
+        Backup { state, about, etcd: None, highest_revision, flags: String::new() }
     }
 }
 
@@ -156,8 +194,7 @@ fn from_directory(path: &Path) -> Result<Backup> {
         )));
     }
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
-    let refused =
-        |error: &dyn std::fmt::Display| Failure::refused(format!("{}: {error}", path.display()));
+    let refused = |error: &dyn Display| Failure::refused(format!("{}: {error}", path.display()));
     let older = migration::load_directory(&disk, path).map_err(|error| refused(&error))?;
     if let Some(older) = older {
         return Ok(Backup::of_store(older.store, older.cluster));

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use super::PointFlags;
 use crate::backup::{
-    self, CarryOptions, Location, Progress, RecoveryOptions, RecoveryTarget, Target,
+    self, CarryOptions, Descendant, Location, Progress, RecoveryOptions, RecoveryTarget, Target,
 };
 use crate::cli::admin::client::print_withdrawal;
 use crate::cli::console::{
@@ -15,7 +15,7 @@ use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::server::{Member, Settings};
 use crate::startup::{Backup, Reservation};
-use crate::store::{self, Scratch, snapshot::Label};
+use crate::store::{self, Scratch, Withdrawal, snapshot::Label};
 use crate::unix_time::unix_ms;
 
 /// Loads the newest backup before the requested point and replays the archive on it, within the
@@ -68,13 +68,12 @@ pub(super) fn recover(
     let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
     let options =
         RecoveryOptions { store, scratch, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
-    let carry = CarryOptions {
-        allows_missing: flags.allow_missing_withdrawals,
-        successors: flags.successor.clone(),
-        rehearsals: flags.rehearsal.clone(),
-        members: members.map(|all| all.iter().map(|member| member.name.clone()).collect()),
-    };
+    let members = members.map(|all| all.iter().map(|member| member.name.clone()).collect());
+    let carry = CarryOptions { members, ..flags.carry_options() };
     let recover = || {
+        if wanted == RecoveryTarget::Latest {
+            target.check_descendants(&carry)?;
+        }
         let mut recovered = target.recover(wanted, &options)?;
         let withdrawals = target.carry_withdrawals(&mut recovered, &carry)?;
         Ok((recovered, withdrawals))
@@ -89,13 +88,52 @@ pub(super) fn recover(
     Ok(Backup { highest_revision: recovered.highest_revision, ..backup })
 }
 
+/// Prints the lists in an error, because an error message is a single line.
 fn failure(error: backup::Error) -> Failure {
-    // An error message is printed as a single line.
-    if let backup::Error::SeveralClusters { url, choices } = &error {
-        eprint_line(format_args!("the target contains these clusters:{choices}"));
-        return Failure::refused(format!(
-            "{url} contains backups of several clusters: specify one of the URLs above instead"
-        ));
+    match &error {
+        backup::Error::SeveralClusters { url, choices } => {
+            eprint_line(format_args!("the target contains these clusters:{choices}"));
+            return Failure::refused(format!(
+                "{url} contains backups of several clusters: specify one of the URLs above instead"
+            ));
+        }
+        backup::Error::Undeclared { descendants, missing } => {
+            descendants.iter().for_each(print_descendant);
+            for cause in missing {
+                eprint_line(format_args!("{cause}: also add {ALLOW_MISSING}"));
+            }
+        }
+        _ => {}
     }
     error.into()
 }
+
+/// Prints how a later cluster differs, and the two flags for it.
+fn print_descendant(Descendant { name, withdrawals, gap }: &Descendant) {
+    eprint_line(format_args!("{name} may have replaced the cluster that you are restoring. It"));
+    for withdrawal in withdrawals.iter().take(LISTED_MAX) {
+        let text = match withdrawal {
+            Withdrawal::Certificates(name) => format!("has revoked the certificates of {name:?}"),
+            Withdrawal::Authority(id) => format!("has dropped CA {id}"),
+            Withdrawal::Authentication => "has enabled etcd authentication".to_owned(),
+            Withdrawal::User(name) => format!("lacks the user {name:?}"),
+            Withdrawal::Password(name) => format!("has another password for {name:?}"),
+            Withdrawal::Ranges(name, _) => format!("gives {name:?} fewer permissions"),
+        };
+        eprint_line(format_args!("  - {text}"));
+    }
+    if withdrawals.len() > LISTED_MAX {
+        eprint_line(format_args!("  - has {} more such changes", withdrawals.len() - LISTED_MAX));
+    }
+    gap.iter().for_each(|gap| eprint_line(format_args!("  - {gap}")));
+
+    let also = if gap.is_some() { format!(" {ALLOW_MISSING}") } else { String::new() };
+    eprint_line(format_args!(
+        "  If it was in production, adopt these changes with --successor {name}{also}\n  \
+         If it was a test or a mistake, ignore them with --rehearsal {name}"
+    ));
+}
+
+const ALLOW_MISSING: &str = "--allow-missing-withdrawals";
+/// The number of differences that are listed for each cluster.
+const LISTED_MAX: usize = 10;

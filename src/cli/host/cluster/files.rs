@@ -78,9 +78,9 @@ fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
             Ok(Config::parse(&config_path(&args.data, &member.name), &text)?.settings)
         };
         let nodes = members.iter().map(settings).collect::<Result<Vec<_>>>()?;
-        let arguments = request.arguments();
+        let command = request.command(None);
         restore::reported(&nodes, backup, |backup| {
-            startup::restore_local_cluster(&args.data, &nodes, &arguments, backup, has_old_ca)
+            startup::restore_local_cluster(&args.data, &nodes, &command, backup, has_old_ca)
         })?;
     }
     let nodes = plan_nodes(args, &members)?;

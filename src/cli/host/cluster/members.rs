@@ -171,8 +171,12 @@ pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
     if let Some(n) = args.n.filter(|n| usize::from(*n) != members.len()) {
         return other(format!("with -n {}", members.len()), format!("-n {n}"), "-n");
     }
-    if args.restore.request()?.is_some_and(|it| !it.is_complete(&args.data)) {
-        return other("with its own data".to_owned(), "the backup's".to_owned(), "--restore");
+    if let Some(request) = args.restore.request()? {
+        if !request.is_complete(&args.data) {
+            let requested = "the backup's with these flags".to_owned();
+            return other("with its own data".to_owned(), requested, "--restore");
+        }
+        request.warn_of_unrecorded_flags(&args.data);
     }
     let Some(path) = &args.members_from else { return Ok(()) };
     let wanted = from_file(path)?;

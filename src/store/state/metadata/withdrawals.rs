@@ -30,6 +30,13 @@ pub enum Withdrawal {
     Ranges(String, Vec<Permission>),
 }
 
+impl Withdrawal {
+    /// Whether it is a change of the users or their roles.
+    pub(crate) fn is_of_user(&self) -> bool {
+        matches!(self, Withdrawal::User(_) | Withdrawal::Password(_) | Withdrawal::Ranges(..))
+    }
+}
+
 impl ClusterMetadata {
     /// The IDs of the dropped CAs. Below feature level 10, only the audit log records them.
     pub fn dropped_authorities(&self) -> BTreeSet<String> {
@@ -84,12 +91,12 @@ impl ClusterMetadata {
         }
     }
 
-    /// Whether this state has any permission, password or client certificate that `other` lacks.
-    pub(crate) fn allows_more_than(&self, other: &ClusterMetadata) -> bool {
+    /// Lists the permissions, passwords and certificates of this state that `other` lacks.
+    pub(crate) fn withdrawals_in(&self, other: &ClusterMetadata) -> Vec<Withdrawal> {
         let mut narrowed = self.clone();
         narrowed.carry_revocations(other);
         narrowed.carry_permissions(other);
-        !narrowed.withdrawals_since(self).is_empty()
+        narrowed.withdrawals_since(self)
     }
 
     /// Intersects the users and roles with the later ones.
