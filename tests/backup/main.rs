@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+mod families;
 mod fixture;
 mod formats;
 mod listings;
