@@ -84,6 +84,8 @@ struct State {
     connections: u64,
     /// The keys of the objects in cold storage.
     cold: Vec<String>,
+    /// The keys of the objects that are encrypted with another key.
+    encrypted: Vec<String>,
     stalled: usize,
     objects: BTreeMap<String, (Vec<u8>, SystemTime)>,
     /// The parts of unfinished multipart uploads, by upload ID and part number.
@@ -174,6 +176,10 @@ impl FakeS3 {
 
     pub fn move_to_cold_storage(&self, key: &str) {
         self.shared.lock().cold.push(key.to_owned());
+    }
+
+    pub fn encrypt_with_another_key(&self, key: &str) {
+        self.shared.lock().encrypted.push(key.to_owned());
     }
 
     pub fn connections(&self) -> u64 {
@@ -280,6 +286,9 @@ impl State {
                 error(400, "InvalidRequest")
             }
             ("GET", _) if self.cold.contains(&key) => error(403, "InvalidObjectState"),
+            ("GET", _) if self.encrypted.contains(&key) => {
+                error(400, "The object was stored using a form of Server Side Encryption")
+            }
             (_, Some(id)) => self.continue_upload(&key, &id, request),
             ("POST", None) => {
                 let id = format!("upload-{}", self.requests);

@@ -311,7 +311,11 @@ fn status_text(status: &BackupStatus) -> String {
     let mut rows = vec![("target", status.target.clone())];
     if status.suspended {
         let why = "the schedule belongs to the cluster that this one was restored from";
-        let next = format!("to resume, run `quicraft backup enable '{}'`", status.target);
+        let next = format!(
+            "if this cluster replaces it, run `quicraft backup enable '{}'`; if this cluster is a \
+             test, run `quicraft backup disable`",
+            status.target
+        );
         rows.push(("suspended", format!("{why}; {next}")));
     } else {
         let last = status.last_backup.zip(status.last_backup_age_ms).map(|(backup, age_ms)| {

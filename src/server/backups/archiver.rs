@@ -174,6 +174,13 @@ async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
     if is_current && range.last > applied.0 {
         return Err(diverged(job, Index(range.last), applied));
     }
+    if needs_check && let Some(index) = timed(job, foreign_entry(job, range.last)).await? {
+        tracing::warn!(
+            "the backup archive has another entry {index} than this cluster, because a copy of the \
+             cluster has written to the same target: stop that copy; taking a full backup"
+        );
+        range = empty;
+    }
     let advance = |range| job.update(|state| state.record_archive(range));
     advance(range);
     while range.last < applied.0 {
@@ -205,6 +212,14 @@ fn diverged(job: &Job, archived: Index, applied: Index) -> String {
          copy of the cluster writes to the same target, or the data directories are old copies",
         job.schedule.destination.target
     )
+}
+
+/// An entry at the end of the archive that differs from this node's, as far as its WAL can show.
+async fn foreign_entry(job: &Job, last: u64) -> Result<Option<Index>, String> {
+    let found = job.with_target(move |target, timeline| target.segment_with(timeline, Index(last)));
+    let Some(segment) = found.await? else { return Ok(None) };
+    let own = read(job, segment.first_index().0 - 1).await.and_then(|it| it.batches);
+    Ok(own.and_then(|own| segment.last_difference(&own)))
 }
 
 /// Reads the progress from the target, because no member knows it. `None` if there is none.

@@ -20,6 +20,7 @@ test_native_and_etcd! {
     an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes,
     backups_to_s3_survive_errors_and_credentials_appear_nowhere,
     an_idle_cluster_refills_an_emptied_bucket,
+    a_cluster_with_another_encryption_key_does_not_hide_the_others,
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
@@ -27,6 +28,7 @@ test_native_and_etcd! {
     disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
     disabling_reports_a_target_that_is_ahead_of_the_cluster,
+    a_cluster_that_passes_its_copy_in_the_archive_takes_a_full_backup,
     a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete,
     a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept,
 }
@@ -303,6 +305,28 @@ async fn an_idle_cluster_refills_an_emptied_bucket(mode: Bootstrap) {
     .await;
 }
 
+async fn a_cluster_with_another_encryption_key_does_not_hide_the_others(mode: Bootstrap) {
+    let (s3, cluster) = (FakeS3::start(), Cluster::builder().mode(mode).start().await);
+    cluster.client().await.put("key", "value").await.unwrap();
+    let url = s3.url("prod");
+    let backup = |args: &[&str]| {
+        let output = cluster.command().arg("backup").args(args).envs(s3.env()).output().unwrap();
+        (output.status.code(), printed(&output))
+    };
+    assert_eq!(backup(&["now", "--to", &url]).0, Some(0));
+    for key in s3.keys().iter().filter(|key| key.contains("/backups/")) {
+        let staging = format!("staging.{:016x}/backups/{}", 7, key.rsplit('/').next().unwrap());
+        s3.put(&staging, s3.get(key));
+        s3.encrypt_with_another_key(&staging);
+    }
+
+    let (code, text) = backup(&["list", &url]);
+    assert!(code == Some(0) && text.contains("restorable") && text.contains("omitting"), "{text}");
+    let (code, text) = backup(&["verify", &url]);
+    assert!(code == Some(4) && text.contains("verified 1 backup"), "{text}");
+    assert!(text.contains("cannot read staging."), "{text}");
+}
+
 fn with_suffix(target: &str, suffix: &str) -> Vec<PathBuf> {
     files(target).into_iter().filter(|path| path.extension() == Some(suffix.as_ref())).collect()
 }
@@ -445,9 +469,10 @@ async fn disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash(mo
     assert!(s3.keys().iter().any(has_last), "{:?}", s3.keys());
 }
 
-async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap) {
+/// A cluster whose archive has 50 writes of a copy of its node. Also returns the target.
+async fn behind_its_archive(mode: Bootstrap) -> (Cluster, String) {
     let mut cluster = Cluster::builder().mode(mode).start().await;
-    cluster.enable_backups(&[]).await;
+    let target = cluster.enable_backups(&[]).await;
     cluster.term(0).await;
     let [data, copy] = ["data/n1", "copy"].map(|name| cluster.path(name));
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
@@ -463,6 +488,24 @@ async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap
     fs::rename(&copy, &data).unwrap();
     cluster.spawn(0);
     cluster.client().await.put("key", "only in the cluster").await.unwrap();
+    (cluster, target)
+}
+
+async fn a_cluster_that_passes_its_copy_in_the_archive_takes_a_full_backup(mode: Bootstrap) {
+    let (cluster, target) = behind_its_archive(mode).await;
+    let before = cluster.until_backups("an error", |it| it["errors"][0].is_string()).await;
+    let client = cluster.client().await;
+    for _ in 0..100 {
+        client.put("key", "only in the cluster").await.unwrap();
+    }
+    cluster.until_backups("a new backup", |it| it["last_backup"] != before["last_backup"]).await;
+    cluster.until_archived().await;
+    let restored = restore_in(mode, &target, &[]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"only in the cluster");
+}
+
+async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap) {
+    let (cluster, _) = behind_its_archive(mode).await;
     let output = cluster.cli(&["backup", "disable"]);
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert!(printed(&output).contains("old copies"), "{output:?}");

@@ -98,7 +98,13 @@ pub(super) fn list(args: &TargetArgs) -> Result {
     let own = archived_by_cluster(args)?;
     let (mut lines, mut objects) = (Vec::new(), Vec::new());
     for timeline in &timelines {
-        let listing = target.backups(timeline)?;
+        let listing = match target.backups(timeline) {
+            Err(error) if timelines.len() > 1 && error.affects_one_object() => {
+                eprint_line(format_args!("warning: omitting {timeline}: {error}"));
+                continue;
+            }
+            listing => listing?,
+        };
         let ranges = target.archived_ranges(timeline, Index(0))?;
         let lacks_withdrawals = listing.lacks_withdrawals(&ranges);
         let times = target.restorable_times(&listing.backups, &ranges)?;
@@ -137,6 +143,9 @@ pub(super) fn list(args: &TargetArgs) -> Result {
             "restorable_times": times, "missing_withdrawals": lacks_withdrawals,
         }));
     }
+    if objects.is_empty() {
+        return Err(Failure::refused("no cluster in the target has readable backups"));
+    }
     Output::stdout(args.flags.output).line(|| lines.join("\n"), || json!({"timelines": objects}))
 }
 
@@ -171,11 +180,18 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let (target, timelines) = open_timelines(args, &bar)?;
     let (mut backups, mut segments, mut bytes, mut problems) = (0, 0, 0, Vec::new());
     let (mut closed_gaps, mut restorable, mut needs_backup) = (Vec::new(), Vec::new(), false);
-    let (mut incomplete, mut pending) = (Vec::new(), Vec::new());
+    let (mut incomplete, mut pending, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
     let own = archived_by_cluster(args)?;
     for timeline in &timelines {
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
-        let verified = target.verify(timeline, through, unix_ms(SystemTime::now()))?;
+        let verified = match target.verify(timeline, through, unix_ms(SystemTime::now())) {
+            Err(error) if timelines.len() > 1 && error.affects_one_object() => {
+                unreadable.push(timeline.to_string());
+                problems.push(error.to_string());
+                continue;
+            }
+            verified => verified?,
+        };
         needs_backup |= verified.needs_backup;
         incomplete.extend(verified.lacks_withdrawals.then(|| timeline.to_string()));
         closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
@@ -214,6 +230,10 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     match (problems.len(), backups) {
         (0, 0) => Err(Failure::refused("there is no backup to restore from")),
         (0, _) => Ok(()),
+        (count, _) if count == unreadable.len() => Err(Failure::refused(format!(
+            "cannot read {}: to verify only one cluster, append its name to the target's path",
+            unreadable.join(", ")
+        ))),
         (count, _) if !needs_backup => Err(Failure::refused(format!(
             "found {} in older objects; the latest state can be restored",
             counted(count as u64, "problem")

@@ -52,4 +52,7 @@ async fn a_forced_cluster_points_to_the_backups_that_have_its_lost_writes() {
     let backup = backup.unwrap_or_else(|| panic!("no backup at revision {revision}: {listing}"));
     let (kept, _) = report.split_once("after entry ").unwrap().1.split_once(',').unwrap();
     assert!(backup[2].parse::<u64>().unwrap() > kept.parse().unwrap(), "{report}\n{listing}");
+
+    let status = deployment.printed_by("quicraft backup status");
+    assert!(deployment.printed_by(&suggested(&status, "backup disable")).contains("are disabled"));
 }
