@@ -374,7 +374,9 @@ fn server_code(error: &server::Error) -> Exit {
             | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
         ) => Exit::USAGE,
         Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => Exit::REFUSED,
-        Server::Log(wal::Error::Disk(_)) | Server::Data(Data::Log(wal::Error::Disk(_))) => {
+        Server::Log(wal::Error::Disk(error)) | Server::Data(Data::Log(wal::Error::Disk(error)))
+            if !error.is_out_of_descriptors() =>
+        {
             Exit::DISK_FAILED
         }
         Server::Diverged { .. }
