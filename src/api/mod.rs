@@ -57,6 +57,12 @@ impl Frontends {
         })
     }
 
+    /// Loads the files that [`Frontends::bind`] needs.
+    pub(crate) fn check_files(settings: &Settings) -> io::Result<()> {
+        http::Site::new(settings, Arc::default()).map_err(io::Error::other)?;
+        etcd::check_files(settings)
+    }
+
     /// Starts serving clients. Native clients connect through `endpoint`.
     pub fn open(
         &self,

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::guard::DirGuard;
+
 /// The I/O counters of a [`CountedDisk`].
 #[derive(Debug, Default)]
 pub struct IoCounters {
@@ -38,14 +40,23 @@ impl IoCounters {
     }
 }
 
-/// The real disk, with I/O counters.
+/// The real disk of a running node. It has I/O counters, and rejects every operation on a path once
+/// the directory that the node has locked is displaced.
 #[derive(Clone, Debug, Default)]
-pub struct CountedDisk(Arc<IoCounters>);
+pub struct CountedDisk {
+    counters: Arc<IoCounters>,
+    guard: Arc<DirGuard>,
+}
 
 impl CountedDisk {
     /// The I/O counters, which clones of this disk share.
     pub fn counters(&self) -> &Arc<IoCounters> {
-        &self.0
+        &self.counters
+    }
+
+    /// The guard, which clones of this disk share.
+    pub fn guard(&self) -> &Arc<DirGuard> {
+        &self.guard
     }
 }
 

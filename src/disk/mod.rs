@@ -26,6 +26,7 @@
 mod aligned_buffer;
 mod counted;
 mod file_system;
+mod guard;
 mod handle;
 mod map;
 mod memory;
@@ -46,6 +47,7 @@ use std::sync::Arc;
 
 pub use aligned_buffer::AlignedBuffer;
 pub use counted::{CountedDisk, IoCounters};
+pub use guard::DirGuard;
 pub use memory::{MemDisk, SectorFate};
 pub use new_file::{NewFile, PacedWriter, parent, resolve_links, write_new};
 pub use os::OsDisk;
@@ -81,8 +83,11 @@ pub enum Error {
         path.display()
     )]
     Locked { path: PathBuf },
+    /// See [`DirGuard`].
+    #[error("{} was deleted, moved or replaced while it was locked", path.display())]
+    Displaced { path: PathBuf },
     /// Any other I/O error. If a write or fsync failed, the device can no longer be trusted.
-    #[error("cannot {op} {}: {source}", path.display())]
+    #[error("cannot {op} {}: {source}{}", path.display(), remedy(source))]
     Io {
         /// The failed operation, as a verb.
         op: &'static str,
@@ -105,7 +110,7 @@ pub enum SpaceLimit {
 impl fmt::Display for SpaceLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            SpaceLimit::Disk => "the disk is full: free some space",
+            SpaceLimit::Disk => "the disk is full: free some space (df -h) or inodes (df -i)",
             SpaceLimit::Quota => "the disk quota is exceeded: free some space, or raise the quota",
             SpaceLimit::FileSize => {
                 "the process's file size limit is exceeded: raise ulimit -f (LimitFSIZE=)"
@@ -146,6 +151,14 @@ impl Error {
             Some(code) => MEDIUM_ERRORS.contains(&code),
             None => source.kind() == io::ErrorKind::UnexpectedEof,
         }
+    }
+}
+
+fn remedy(source: &io::Error) -> &'static str {
+    match source.raw_os_error() {
+        Some(libc::EMFILE) => "; raise ulimit -n (LimitNOFILE=)",
+        Some(libc::ENFILE) => "; raise the sysctl fs.file-max",
+        _ => "",
     }
 }
 

@@ -14,6 +14,7 @@ use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 use super::aligned_buffer::{ZEROS_BYTES_MAX, aligned_zeros};
 use super::counted::{CountedDisk, IoCounters};
 use super::file_system::allows_direct_io;
+use super::guard::DirGuard;
 use super::handle::{Handle, LARGE_BYTES, UnlinkedFile, may_defer};
 use super::map::OsMap;
 use super::process::{self, Space};
@@ -27,6 +28,13 @@ pub struct OsDisk;
 /// The real file system, with or without I/O counters.
 pub(super) trait RealDisk: Debug + Send + Sync {
     fn counters(&self) -> Option<&Arc<IoCounters>>;
+
+    fn guard(&self) -> Option<&DirGuard>;
+
+    /// Precedes each operation on a path.
+    fn check(&self) -> Result<()> {
+        self.guard().map_or(Ok(()), DirGuard::check)
+    }
 
     /// Opens a large file before its removal, so that a background thread frees its blocks. `None`
     /// if disk space or descriptors are scarce, in which case they must be freed immediately.
@@ -43,16 +51,25 @@ impl RealDisk for OsDisk {
     fn counters(&self) -> Option<&Arc<IoCounters>> {
         None
     }
+
+    fn guard(&self) -> Option<&DirGuard> {
+        None
+    }
 }
 
 impl RealDisk for CountedDisk {
     fn counters(&self) -> Option<&Arc<IoCounters>> {
         Some(self.counters())
     }
+
+    fn guard(&self) -> Option<&DirGuard> {
+        Some(self.guard())
+    }
 }
 
 impl<M: RealDisk> Disk for M {
     fn create_dir(&self, path: &Path) -> Result<()> {
+        self.check()?;
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -61,28 +78,34 @@ impl<M: RealDisk> Disk for M {
     }
 
     fn list(&self, path: &Path) -> Result<Vec<String>> {
+        self.check()?;
         names(path, |entry| Ok(entry.file_type()?.is_file()))
     }
 
     fn list_dirs(&self, path: &Path) -> Result<Vec<String>> {
+        self.check()?;
         names(path, |entry| Ok(entry.file_type()?.is_dir()))
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
+        self.check()?;
         OsFile::open(path, "open", fs::OpenOptions::new().read(true).write(true), self.counters())
     }
 
     fn create(&self, path: &Path) -> Result<Arc<dyn File>> {
+        self.check()?;
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         OsFile::open(path, "create", &mut options, self.counters())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
+        self.check()?;
         fs::rename(from, to).map_err(|e| Error::from_io("rename", from, e))
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
+        self.check()?;
         let open = self.open_to_free(path);
         let removed = fs::remove_file(path).map_err(|e| Error::from_io("remove", path, e));
         drop(open);
@@ -90,10 +113,12 @@ impl<M: RealDisk> Disk for M {
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
+        self.check()?;
         fs::remove_dir_all(path).map_err(|e| Error::from_io("remove directory", path, e))
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
+        self.check()?;
         // Even ENOSPC is fatal here: unlike data, directory entries cannot be rewritten elsewhere.
         let failed = |source| {
             let op = "sync directory";
@@ -106,15 +131,19 @@ impl<M: RealDisk> Disk for M {
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>> {
+        self.check()?;
         let file =
             system_open(path, fs::OpenOptions::new().write(true).create(true).truncate(false))
                 .map_err(|e| Error::from_io("open", path, e))?;
-        match file.try_lock() {
-            // The kernel releases the lock with the descriptor, even if the process is killed.
-            Ok(()) => Ok(Box::new(FileLock(file))),
-            Err(fs::TryLockError::WouldBlock) => Err(Error::Locked { path: path.to_owned() }),
-            Err(fs::TryLockError::Error(e)) => Err(Error::from_io("lock", path, e)),
+        file.try_lock().map_err(|error| match error {
+            fs::TryLockError::WouldBlock => Error::Locked { path: path.to_owned() },
+            fs::TryLockError::Error(e) => Error::from_io("lock", path, e),
+        })?;
+        if let Some(guard) = self.guard() {
+            guard.on_lock(path, &file).map_err(|e| Error::from_io("lock", path, e))?;
         }
+        // The kernel releases the lock with the descriptor, even if the process is killed.
+        Ok(Box::new(FileLock(file)))
     }
 
     fn space(&self, path: &Path) -> Result<Space> {

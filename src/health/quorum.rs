@@ -98,7 +98,9 @@ impl<'a> Quorum<'a> {
     pub(super) fn are_writes_stalled(&self, facts: &ClusterState) -> bool {
         let is_full = |voter: &&MemberView| voter.status().is_some_and(|it| it.is_disk_full);
         let is_stuck = self.is_stuck && !self.voters.iter().any(is_full);
-        self.available(facts) >= self.size() && (is_stuck || !self.can_elect(facts))
+        let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
+        let is_displaced = self.voters.len() == 1 && leader.is_some_and(Report::is_displaced);
+        self.available(facts) >= self.size() && (is_stuck || is_displaced || !self.can_elect(facts))
     }
 
     /// Whether the leader and a quorum have disk space for more data.
@@ -126,6 +128,7 @@ impl<'a> Quorum<'a> {
                 || it.disks_limited_by.is_some()
                 || it.is_store_full == Some(true)
                 || it.is_corrupt
+                || it.is_displaced()
                 || it.has_space_alarm
         };
         match (self.accepts_writes(), leader.is_some_and(refuses)) {

@@ -81,7 +81,7 @@ fn full_disks(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let of = if count == 1 { "disk is" } else { "disks are" };
     let text = format!("{count} {of} full ({}): {effect}", names.join(", "));
     let location = on_machine(&names[0]);
-    Some(with_command(finding(Name::DiskFull, severity, names, text), "df -h", &location))
+    Some(with_command(finding(Name::DiskFull, severity, names, text), DISK_USAGE, &location))
 }
 
 /// The finding for a store that has reached the `store_max` of a member other than the leader.
@@ -144,7 +144,7 @@ fn disk(name: &str, report: &Report) -> Option<Finding> {
 }
 
 fn snapshots(name: &str, report: &Report) -> Option<Finding> {
-    let failure = report.snapshot_failure.as_ref()?;
+    let failure = report.snapshot_failure.as_ref().filter(|_| !report.is_displaced())?;
     let minutes = failure.for_ms / 60_000;
     let text = match minutes {
         0 => format!("{name}'s snapshots are failing: its WAL will grow until the disk is full"),
@@ -154,7 +154,7 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
         ),
     };
     let found = finding(Name::SnapshotFails, Severity::Warning, vec![name.to_owned()], text);
-    let found = with_command(found, "df -h", &on_machine(name));
+    let found = with_command(found, DISK_USAGE, &on_machine(name));
     Some(Finding {
         reasons: vec![format!("{name}: {}", text::sanitize_fragment(&failure.why))],
         ..found
@@ -174,6 +174,16 @@ fn unreadable_values(name: &str, report: &Report) -> Option<Finding> {
 fn unusable_files(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
     if report.file_errors.is_empty() {
         return None;
+    }
+    if report.is_displaced() {
+        let text = format!(
+            "{name}'s data directory was deleted, moved or replaced: writes are rejected. Save the \
+             data before you stop the node"
+        );
+        let page = "recover.md#the-data-directory-was-deleted-or-moved";
+        let found = finding(Name::FilesUnusable, Severity::Bad, vec![name.to_owned()], text);
+        let found = Finding { page: page.to_owned(), ..found };
+        return Some(with_command(found, format!("quicraft manual {page}"), "anywhere"));
     }
     let text = format!("{name} has unusable files, and may not survive a restart");
     let found = finding(Name::FilesUnusable, severity(quorum), vec![name.to_owned()], text);
@@ -328,3 +338,5 @@ const AUTHORITY: &str = "ca";
 const CLOCK_MS: u64 = 60_000;
 /// The time that a node may take to renew its certificate and load the new one.
 const RENEWAL_MS: u64 = 30_000;
+/// A file system that has run out of inodes reports the same error as a full one.
+const DISK_USAGE: &str = "df -h && df -i";

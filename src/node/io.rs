@@ -67,6 +67,8 @@ pub struct Input {
     pub snapshots_sent: Vec<(NodeId, SendResult)>,
     /// Whether the newest snapshot was found corrupt while it was being read.
     pub snapshot_is_corrupt: bool,
+    /// Whether the data directory was deleted, moved or replaced, so that no write is durable.
+    pub is_displaced: bool,
     /// The state of the snapshot directory after `checkpoints`, if it was measured.
     pub remainder: Option<Remainder>,
     /// A change to the part of the log that the backup archive still needs.

@@ -63,7 +63,9 @@ pub use io::{
 pub use layout::snapshots_dir;
 pub use maintenance::ReaderEviction;
 pub use members::MembersVersion;
-pub use open::create::{admission_of, check, init, init_learner, is_superseded};
+pub use open::create::{
+    admission_of, check, check_without_lock, init, init_learner, is_superseded,
+};
 pub(crate) use open::predecessors::Predecessors;
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
 pub use open::restore::{
@@ -121,6 +123,8 @@ pub struct Node {
     /// The store capacity reserved for `proposals`.
     growth: Growth,
     delayed: DelayedWrites,
+    /// See [`Input::is_displaced`].
+    is_displaced: bool,
     restrictions: Restrictions,
     reads: Reads,
     value_reads: ValueReads,
@@ -158,6 +162,7 @@ impl Node {
         self.log_time.set_now(input.clock_ms);
         self.lessor.set_now(input.clock_ms);
         self.commit_demand.advance(input);
+        self.is_displaced = input.is_displaced;
 
         // Idle ticks precede all other input, so they never shorten a timeout that it restarts.
         let idle_ticks = std::mem::take(&mut input.idle_ticks);
@@ -389,6 +394,11 @@ impl Node {
     /// The size of the commands that wait for storage maintenance.
     pub fn delayed_bytes(&self) -> usize {
         self.delayed.bytes
+    }
+
+    /// See [`Input::is_displaced`].
+    pub fn is_displaced(&self) -> bool {
+        self.is_displaced
     }
 
     pub fn reader(&self) -> Reader {

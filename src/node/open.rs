@@ -393,6 +393,7 @@ fn assemble(
         maintenance,
         compacted: Vec::new(),
         delayed: Default::default(),
+        is_displaced: false,
         waiters: Default::default(),
         comparison: StateComparison::default(),
         limits: ClusterLimits::default(),

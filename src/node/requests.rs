@@ -31,7 +31,7 @@ use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::size::PlainBytes;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
-use crate::proto::users::AlarmKind;
+use crate::proto::users::{AlarmKind, MetadataOp};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
 use crate::store::{DELETION_BYTES, Range};
 use crate::wal::{Batch, BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
@@ -175,6 +175,11 @@ impl Node {
                 if let Some(write) = self.admit_write(usage, write, Stage::New) {
                     writes.push(write);
                 }
+            }
+            RequestBody::Manage { .. } | RequestBody::ManageAnywhere { .. }
+                if self.is_displaced =>
+            {
+                responder.refuse(invalid(DISPLACED));
             }
             RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                 self.manage(responder, manage, output);
@@ -468,6 +473,13 @@ impl Node {
         };
         self.authorize_leases(client, op)?;
 
+        // To save the data, an operator must be able to log in, and the download is audited.
+        let is_for_saving =
+            matches!(op, Op::Users(MetadataOp::AddToken { .. } | MetadataOp::Audit(_)));
+        if self.is_displaced && !is_for_saving {
+            return Err(invalid(DISPLACED));
+        }
+
         // Another node may not have applied the end of the migration yet.
         if self.store.metadata().is_migrating()
             && op.conflicts_with_migration()
@@ -734,3 +746,5 @@ const STAMP_BYTES_ESTIMATE: usize = 32;
 const VISITS_MAX: u64 = 4;
 /// The number of keys that a transaction may always scan, however small the store is.
 const VISITS_MIN: u64 = 1 << 23;
+const DISPLACED: &str = "writes are rejected, because the node's data directory was deleted, moved \
+    or replaced: see `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`";

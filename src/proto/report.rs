@@ -115,6 +115,16 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
+impl Report {
+    /// The entry in `file_errors` of a sole voter that rejects all writes, because it has lost its
+    /// data directory. Nodes of other versions compare this text, so it must not change.
+    pub const DISPLACED: &str = "the data directory was deleted, moved or replaced";
+
+    pub fn is_displaced(&self) -> bool {
+        self.file_errors.iter().any(|error| error == Report::DISPLACED)
+    }
+}
+
 /// How a node's cluster was bootstrapped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -25,6 +25,15 @@ pub enum Error {
     /// The WAL failed at runtime, so the node can no longer acknowledge writes.
     #[error("WAL failure, shutting down: {0}")]
     Log(wal::Error),
+    /// The path of the data directory no longer leads to the directory that the node has locked.
+    #[error(
+        "the data directory {} was deleted, moved or replaced while the node was running; the node \
+         has changed nothing at that path since. If the directory was moved by mistake, move it \
+         back. If it was replaced on purpose, start the node again. Otherwise, see `quicraft \
+         manual recover.md#the-data-directory-was-deleted-or-moved`",
+        .0.display()
+    )]
+    Displaced(PathBuf),
     /// The certificate was not issued to this node.
     #[error("cannot run node {name} with the certificate of {certificate}")]
     WrongCertificate { certificate: String, name: String },

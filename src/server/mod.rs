@@ -56,7 +56,7 @@ pub use dispatch::AdminResponse;
 pub use error::Error;
 pub use health::overview::Overview;
 pub use lifecycle::RunOutcome;
-pub use lifecycle::check::check;
+pub use lifecycle::check::{check, overlap, probe_address};
 pub use lifecycle::replacement::{JoinFn, JoinFuture, JoinResponse};
 pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, WindowReservation};

@@ -27,6 +27,7 @@ impl Service {
             admission: Admission::blank(NodeId(1), DataId(1)),
             published: Published::default(),
             snapshot_dir: Dir::new(Arc::new(MemDisk::new()), "/nowhere".into()),
+            disk: Default::default(),
             hash_seed: 1,
             predecessors: None,
         };

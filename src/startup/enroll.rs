@@ -106,7 +106,7 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
     }
     enrollment.key = NewKey::load_or_generate(certs)?;
     enrollment.request.request.public_key.clone_from(&enrollment.key.public);
-    listeners::check_free(&given.settings)?;
+    listeners::check_free(&given.settings, &[])?;
     let has_fixed_data = exists || given.is_given("data");
     let plan = enrollment.check(has_fixed_data).await?;
     let model = plan.as_ref().map_or_else(listeners::of_new_cluster, |it| it.listeners.clone());

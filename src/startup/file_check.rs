@@ -1,25 +1,38 @@
 //! Reports the files that have changed so that the running node could not start again, or would be
 //! rejected by its peers. The node itself keeps using the content that it loaded earlier.
 //!
-//! The server reports on the node's own certificates, because it reloads and renews them.
+//! The same poll checks that the data directory is still the one that the node has locked. The
+//! server reports on the node's own certificates, because it reloads and renews them.
 
 use std::env;
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use super::error::Error;
+use super::native::{check_plan, check_planned};
+use super::plan::Intent;
 use crate::config::Config;
+use crate::disk::DirGuard;
 use crate::pki::{self, Stamp};
 use crate::proto::address::{host_of, url_address};
-use crate::server::{EtcdMemberSettings, Overview, Settings, load_credentials, own_member};
+use crate::proto::report::Report;
+use crate::server::{EtcdMemberSettings, Overview, Settings, own_member};
 use crate::task;
 use crate::{api, datadir};
+
+/// A check that returns the further files on which its result depends.
+type Check = Box<dyn Fn() -> Result<Vec<PathBuf>, String> + Send>;
 
 /// Files that are checked together.
 struct FileGroup {
     paths: Vec<PathBuf>,
-    check: Box<dyn Fn() -> Result<(), String> + Send>,
+    /// The files that `paths` referred to when they were last usable.
+    referenced: Vec<PathBuf>,
+    check: Check,
     /// The state of the files at the last poll.
     seen: Stamp,
     /// The state in which the files were last usable.
@@ -39,20 +52,28 @@ impl FileGroup {
         if paths.is_empty() || !paths.iter().all(|path| path.is_file()) || check().is_err() {
             return None;
         }
-        let check = Box::new(move || check().map_err(|error| error.to_string()));
-        Some(FileGroup { paths, check, usable: seen.clone(), seen, error: None })
+        let check = move || check().map(|()| Vec::new()).map_err(|error| error.to_string());
+        Some(FileGroup::unchecked(paths, seen, Box::new(check)))
+    }
+
+    fn unchecked(paths: Vec<PathBuf>, seen: Stamp, check: Check) -> FileGroup {
+        FileGroup { paths, referenced: Vec::new(), check, usable: seen.clone(), seen, error: None }
     }
 
     /// Checks changed files once they have stayed the same for two polls, because a rotation
     /// replaces them one at a time.
     fn poll(&mut self) {
-        let found = Stamp::of_files(&self.paths);
+        let found = Stamp::of_files(self.paths.iter().chain(&self.referenced));
         if found != self.seen {
             self.seen = found;
         } else if found != self.usable || self.error.is_some() {
-            self.error = (self.check)().err();
-            if self.error.is_none() {
-                self.usable = found;
+            match (self.check)() {
+                Ok(referenced) => {
+                    self.referenced = referenced;
+                    self.usable = found;
+                    self.error = None;
+                }
+                Err(error) => self.error = Some(error),
             }
         }
     }
@@ -60,30 +81,49 @@ impl FileGroup {
 
 /// Polls the files until the process exits.
 pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
+    let data = settings.data.clone();
     // The files may be on a network file system that hangs.
     let Ok(mut groups) = task::spawn_blocking(move || file_groups(&settings)).await else { return };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        // The node is loading or replacing its data.
+        let Some(guard) = overview.service().map(|it| Arc::clone(it.disk.guard())) else {
+            continue;
+        };
+        let data = data.clone();
         let polled = task::spawn_blocking(move || {
-            groups.iter_mut().for_each(FileGroup::poll);
-            groups
+            let errors = poll(&mut groups, &guard, &data);
+            (groups, errors)
         });
-        let Ok(polled) = polled.await else { return };
+        let Ok((polled, errors)) = polled.await else { return };
         groups = polled;
-
-        let mut errors: Vec<String> = groups.iter().filter_map(|it| it.error.clone()).collect();
-        errors.dedup();
         if let Some(service) = overview.service() {
             *service.monitoring.file_errors.lock() = errors;
         }
     }
 }
 
+/// Returns the current errors.
+fn poll(groups: &mut [FileGroup], guard: &DirGuard, data: &Path) -> Vec<String> {
+    if guard.check().is_err() {
+        return vec![Report::DISPLACED.to_owned()];
+    }
+    groups.iter_mut().for_each(FileGroup::poll);
+    let mut errors: Vec<String> = groups.iter().filter_map(|it| it.error.clone()).collect();
+    errors.dedup();
+
+    let is_denied = |dir: &PathBuf| access(dir, Access::WRITE_OK) == Err(Errno::ACCESS);
+    let dirs = [data.to_owned(), datadir::wal_dir(data), datadir::snapshots_dir(data)];
+    errors.extend(dirs.into_iter().find(is_denied).map(|dir| {
+        format!("cannot write to {}: correct its owner or its permissions", dir.display())
+    }));
+    errors
+}
+
 fn file_groups(settings: &Settings) -> Vec<FileGroup> {
     let mut groups = Vec::new();
     if let Some(path) = settings.file.clone() {
-        let running = settings.clone();
-        let complete = FileGroup::new([&path], move || check_configuration(&running));
+        let complete = configuration_group(&path, settings);
         // A file that only the node's flags complete cannot be checked as a whole.
         let check_values = || FileGroup::new([path.clone()], move || Config::check_file(&path));
         groups.extend(complete.or_else(check_values));
@@ -92,10 +132,8 @@ fn file_groups(settings: &Settings) -> Vec<FileGroup> {
         groups.extend(FileGroup::new([path.clone()], move || pki::Token::load(&path).map(drop)));
     }
 
-    let jwt = settings.etcd.jwt.iter().flat_map(|it| [&it.public_key, &it.private_key]);
-    let paths = settings.etcd.external.paths().chain(jwt.filter_map(Option::as_deref));
     let own = settings.clone();
-    groups.extend(FileGroup::new(paths, move || api::etcd::check_files(&own)));
+    groups.extend(FileGroup::new(etcd_files(settings), move || api::etcd::check_files(&own)));
 
     if let Some(EtcdMemberSettings { peer_files: Some(files), .. }) = &settings.etcd_member {
         let urls = own_member(settings).into_iter().flat_map(|it| it.peer_address.split(','));
@@ -110,25 +148,65 @@ fn file_groups(settings: &Settings) -> Vec<FileGroup> {
     groups
 }
 
-/// Loads the configuration file, and checks the paths and addresses that have changed.
-fn check_configuration(running: &Settings) -> Result<(), String> {
-    let loaded = Config::load(running.file.as_deref(), |name| env::var_os(name), &[], None);
-    let next = loaded.map_err(|error| error.to_string())?.settings;
-    let file = running.file.as_deref().unwrap_or(Path::new("")).display();
+/// The certificates and keys of the etcd port.
+fn etcd_files(settings: &Settings) -> impl Iterator<Item = &Path> {
+    let jwt = settings.etcd.jwt.iter().flat_map(|it| [&it.public_key, &it.private_key]);
+    settings.etcd.external.paths().chain(jwt.filter_map(Option::as_deref))
+}
 
-    let wal = datadir::wal_dir(&datadir::node_dir(&next.data));
-    if next.data != running.data && !wal.exists() {
-        return Err(format!("{file}: {} holds no data", next.data.display()));
+/// Runs the checks of a start on each new version of the configuration file. Returns `None` if the
+/// current version does not pass them without the node's flags.
+fn configuration_group(path: &Path, running: &Settings) -> Option<FileGroup> {
+    let paths = vec![path.to_owned()];
+    let seen = Stamp::of_files(&paths);
+    let (path, running) = (path.to_owned(), running.clone());
+    if !path.is_file() {
+        return None;
     }
-    if next.name != running.name || next.certs != running.certs {
-        load_credentials(&next).map_err(|error| format!("{file}: {error}"))?;
+    let initial = load(&path).ok()?;
+    // The node is opening its directory now, and an inspection could take its lock.
+    let planned = if initial.data == running.data {
+        Some(Ok(String::new()))
+    } else {
+        check_plan(&initial, &Intent::Restart)
+    };
+    check_start(&initial, planned, &[&running, &initial]).ok()?;
+
+    let check = move || {
+        let next = load(&path)?;
+        // A port that the file had from the start is the node's own, or is overridden by a flag.
+        let checked =
+            check_start(&next, check_plan(&next, &Intent::Restart), &[&running, &initial]);
+        checked.map_err(|error| format!("{}: {error}", path.display()))?;
+        // The files that the node uses are checked separately.
+        let in_use = files_of(&running);
+        Ok(files_of(&next).into_iter().filter(|path| !in_use.contains(path)).collect())
+    };
+    Some(FileGroup::unchecked(paths, seen, Box::new(check)))
+}
+
+fn load(path: &Path) -> Result<Settings, String> {
+    let loaded = Config::load(Some(path), |name| env::var_os(name), &[], None);
+    loaded.map(|config| config.settings).map_err(|error| error.to_string())
+}
+
+/// The first error of [`check_planned`].
+fn check_start(
+    settings: &Settings,
+    planned: Option<Result<String, Error>>,
+    running: &[&Settings],
+) -> Result<(), Error> {
+    // Reading a pipe would block the poll.
+    if let Some(pipe) = files_of(settings).iter().find(|path| path.exists() && !path.is_file()) {
+        return Err(Error::Invalid(format!("{} is not a regular file", pipe.display())));
     }
-    for listen in [Some(next.peer_listen), next.client_listen].into_iter().flatten() {
-        // The running node may occupy the port.
-        let bound = UdpSocket::bind((listen.ip(), 0));
-        bound.map_err(|error| format!("{file}: cannot listen on {listen}: {error}"))?;
-    }
-    Ok(())
+    check_planned(settings, planned, running).into_iter().try_for_each(|result| result.map(drop))
+}
+
+fn files_of(settings: &Settings) -> Vec<PathBuf> {
+    let own = ["crt", "key"].map(|it| settings.certs.join(format!("{}.{it}", settings.name)));
+    let others = etcd_files(settings).chain(settings.http.metrics_token.as_deref());
+    others.map(Path::to_owned).chain(own).collect()
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use super::error::{Error, Result};
 use crate::config::Config;
 use crate::enrollment::Listeners;
 use crate::proto::address::explain_bind;
-use crate::server::{EtcdUrl, Settings};
+use crate::server::{EtcdUrl, Settings, overlap, probe_address};
 
 /// The listeners of a node that has no other node to adopt them from.
 pub(super) fn of_new_cluster() -> Listeners {
@@ -108,8 +108,28 @@ fn is_in_use(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-/// Checks that the etcd and HTTP ports in the settings can be bound.
-pub(super) fn check_free(Settings { etcd, http, .. }: &Settings) -> Result {
+/// Checks that the etcd and HTTP ports in the settings can be bound, once the process with the
+/// `running` settings has exited.
+pub(super) fn check_free(settings: &Settings, running: &[&Settings]) -> Result {
+    let occupied = running.iter().flat_map(|it| tcp_addresses(it).unwrap_or_default());
+    let occupied: Vec<_> = occupied.map(|(_, address)| address).collect();
+    let addresses = tcp_addresses(settings)?;
+    for &(key, address) in &addresses {
+        let invalid = |why| Error::Invalid(format!("cannot open {key} {address}: {why}"));
+        let conflicts = |it: &&(&str, SocketAddr)| it.0 != key && overlap(it.1, address);
+        if let Some((other, _)) = addresses.iter().find(conflicts) {
+            return Err(invalid(format!("{other} has the same port")));
+        }
+        let bound = TcpListener::bind(probe_address(address, &occupied));
+        bound.map_err(|error| invalid(explain_bind(&error)))?;
+    }
+    Ok(())
+}
+
+/// The TCP listen addresses, each with the name of its setting.
+fn tcp_addresses(
+    Settings { etcd, http, .. }: &Settings,
+) -> Result<Vec<(&'static str, SocketAddr)>> {
     let mut addresses = Vec::from_iter(http.listen.map(|address| ("http_listen", address)));
     for (key, urls) in
         [("etcd_listen", &etcd.listen), ("etcd_metrics_listen", &etcd.metrics_listen)]
@@ -119,12 +139,7 @@ pub(super) fn check_free(Settings { etcd, http, .. }: &Settings) -> Result {
                 .push((key, url.resolve().map_err(|error| Error::Invalid(error.to_string()))?));
         }
     }
-    for (key, address) in addresses {
-        TcpListener::bind(address).map_err(|error| {
-            Error::Invalid(format!("cannot open {key} {address}: {}", explain_bind(&error)))
-        })?;
-    }
-    Ok(())
+    Ok(addresses)
 }
 
 /// The distance from the peer port to the HTTP port, as in `quicraft cluster`.

@@ -3,10 +3,11 @@
 use super::bootstrap::bootstrap_or_join;
 use super::directory::{decide, preview};
 use super::error::{Error, Result};
-use super::join;
 use super::plan::{Action, Intent};
-use crate::datadir;
+use super::{join, listeners};
+use crate::disk::{self, ReadDisk};
 use crate::server::{self, Overview, Phase, Settings};
+use crate::{api, datadir};
 
 /// Makes the data directory hold a member that may run. `via` is the client address of a node in
 /// the cluster to join. A bootstrap, restore or forced recovery that the command asks for
@@ -58,6 +59,11 @@ fn first_cause(settings: &Settings, error: Error) -> Error {
 
 /// Checks each precondition of a start without changing anything, and returns one result for each.
 pub fn check(settings: &Settings, intent: &Intent) -> Vec<Result<String>> {
+    check_planned(settings, check_plan(settings, intent), &[])
+}
+
+/// The result for a data directory that the start would not simply open.
+pub(super) fn check_plan(settings: &Settings, intent: &Intent) -> Option<Result<String>> {
     let action = preview(&settings.data, intent);
     let opens = matches!(action, Ok(Action::Open));
     let planned = action.map(|action| {
@@ -73,5 +79,25 @@ pub fn check(settings: &Settings, intent: &Intent) -> Vec<Result<String>> {
         };
         format!("data directory {} ({state})", settings.data.display())
     });
-    server::check(settings, (!opens).then_some(planned))
+    (!opens).then_some(planned)
+}
+
+/// The remaining checks of [`check`]. The arguments are those of [`server::check`].
+pub(super) fn check_planned(
+    settings: &Settings,
+    planned: Option<Result<String>>,
+    running: &[&Settings],
+) -> Vec<Result<String>> {
+    let mut results = server::check(settings, planned, running);
+    if results.iter().all(Result::is_ok) {
+        let loaded = api::Frontends::check_files(settings);
+        results.extend(loaded.err().map(|error| Err(Error::Invalid(error.to_string()))));
+    }
+    let is_locked = || {
+        let locked = datadir::lock_wal(&ReadDisk::default(), &settings.data);
+        matches!(locked, Err(disk::Error::Locked { .. }))
+    };
+    let running = if running.is_empty() && is_locked() { &[settings] } else { running };
+    results.extend(listeners::check_free(settings, running).err().map(Err));
+    results
 }

@@ -293,7 +293,7 @@ impl From<disk::Error> for Error {
         match error {
             disk::Error::NoSpace { op, path, full } => Error::NoSpace { op, path, full },
             disk::Error::Locked { path } => Error::Locked { path },
-            error @ disk::Error::Io { .. } => Error::Disk(error),
+            error @ (disk::Error::Displaced { .. } | disk::Error::Io { .. }) => Error::Disk(error),
         }
     }
 }

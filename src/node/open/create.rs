@@ -11,7 +11,7 @@ use crate::datadir;
 use crate::node::recorded;
 use crate::node::{Admission, Error};
 use crate::proto;
-use crate::raft::{Bootstrap, EntryKind, HardState, Index, Membership, PeerState, Term};
+use crate::raft::{Bootstrap, DataId, EntryKind, HardState, Index, Membership, PeerState, Term};
 use crate::wal::{self, BatchBuilder};
 
 /// Creates the data directory of an initial member. Its first entry is the bootstrap membership.
@@ -63,6 +63,20 @@ pub(super) fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, 
 /// [`Error::Empty`], [`wal::Error::Locked`] while a node is using the directory,
 /// [`wal::Error::Foreign`], [`Error::LevelTooHigh`], and I/O errors.
 pub fn check(options: &OpenOptions) -> Result<(), Error> {
+    let data = check_identity(options)?;
+    datadir::lock_wal(&*options.disk, &options.dir)?;
+    check_content(options, data)
+}
+
+/// Like [`check`], for a directory that may be in use.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_without_lock(options: &OpenOptions) -> Result<(), Error> {
+    check_content(options, check_identity(options)?)
+}
+
+fn check_identity(options: &OpenOptions) -> Result<DataId, Error> {
     if !datadir::has_wal(&*options.disk, &options.dir)? {
         return Err(Error::Empty(options.dir.clone()));
     }
@@ -70,8 +84,11 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
     let found = wal::identity(&*options.disk, &log)?;
     check_format(options, found.data)?;
     wal::Identity { data: found.data, ..options.identity }.check(&log, found)?;
-    datadir::lock_wal(&*options.disk, &options.dir)?;
-    check_not_outdated(options, found.data)?;
+    Ok(found.data)
+}
+
+fn check_content(options: &OpenOptions, data: DataId) -> Result<(), Error> {
+    check_not_outdated(options, data)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     // Ignore corruption, which can be repaired later.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());

@@ -1,19 +1,23 @@
 //! Checks whether a node could start, without starting it.
 
+use std::net::SocketAddr;
+
 use crate::server::settings::setup::{load_credentials, needs_renewal, open_options};
 use crate::server::{Error, Settings};
 use crate::tls::External;
 use crate::{node, quic, wal};
 
 /// Checks each startup precondition without changing anything, and returns one result for each.
-/// `planned` is the result for a data directory that the start would not simply open.
+/// `planned` is the result for a data directory that the start would not simply open. `running` has
+/// the settings of a process that would restart, whose lock and ports are no obstacle.
 pub fn check<E: From<Error>>(
     settings: &Settings,
     planned: Option<Result<String, E>>,
+    running: &[&Settings],
 ) -> Vec<Result<String, E>> {
     if needs_renewal(settings) {
         let found = Ok("the certificate is not valid now, and is renewed at startup".to_owned());
-        return [found].into_iter().chain(planned).chain(ports(settings)).collect();
+        return [found].into_iter().chain(planned).chain(ports(settings, running)).collect();
     }
     let credentials = match load_credentials(settings) {
         Ok(credentials) => credentials,
@@ -22,7 +26,7 @@ pub fn check<E: From<Error>>(
             return [Err(error.into())]
                 .into_iter()
                 .chain(planned.filter(Result::is_err))
-                .chain(ports(settings))
+                .chain(ports(settings, running))
                 .collect();
         }
     };
@@ -33,8 +37,9 @@ pub fn check<E: From<Error>>(
         results.push(loaded.map(|_| "TLS files of the etcd port".to_owned()));
     }
     let data = settings.data.display();
+    let check_data = if running.is_empty() { node::check } else { node::check_without_lock };
     let checked = open_options(settings, &credentials)
-        .and_then(|options| Ok(node::check(&options)?))
+        .and_then(|options| Ok(check_data(&options)?))
         .map(|()| format!("data directory {data}"));
     if let Err(Error::Data(node::Error::Log(wal::Error::Locked { .. }))) = checked {
         results.push(Ok(format!(
@@ -43,12 +48,33 @@ pub fn check<E: From<Error>>(
         return results;
     }
     results.push(planned.unwrap_or_else(|| Ok(checked?)));
-    results.extend(ports(settings));
+    results.extend(ports(settings, running));
     results
 }
 
-fn ports<E: From<Error>>(settings: &Settings) -> impl Iterator<Item = Result<String, E>> {
-    settings.quic_addresses().map(|addr| {
-        Ok(quic::bind(addr, true).map(|_| format!("port {addr}")).map_err(Error::from)?)
-    })
+fn ports<E: From<Error>>(settings: &Settings, running: &[&Settings]) -> Vec<Result<String, E>> {
+    let occupied: Vec<_> = running.iter().flat_map(|it| it.quic_addresses()).collect();
+    let check = |addr| {
+        // Only a start reports a small buffer.
+        let bound = quic::bind(probe_address(addr, &occupied), running.is_empty());
+        let with_port = |error| match error {
+            quic::Error::Bind { source, .. } => quic::Error::Bind { addr, source },
+            error => error,
+        };
+        Ok(bound.map(|_| format!("port {addr}")).map_err(with_port).map_err(Error::from)?)
+    };
+    settings.quic_addresses().map(check).collect()
+}
+
+/// The address to bind in order to test `wanted`: any port of its IP address, if the node itself
+/// has `occupied` the port.
+pub fn probe_address(wanted: SocketAddr, occupied: &[SocketAddr]) -> SocketAddr {
+    let is_occupied = occupied.iter().any(|own| overlap(*own, wanted));
+    SocketAddr::new(wanted.ip(), if is_occupied { 0 } else { wanted.port() })
+}
+
+/// Whether two listen addresses cannot both be bound.
+pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() != 0 && one.port() == other.port() && (has_wildcard || one.ip() == other.ip())
 }

@@ -159,7 +159,9 @@ impl Driver {
             if work >= BUSY_BATCH { BUSY_TURNS } else { self.busy_turns.saturating_sub(1) };
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
         let reports = self.threads.take_reports();
-        if let Some(error) = reports.failure {
+        if self.service.disk.guard().is_displaced() {
+            self.on_displaced(input)?;
+        } else if let Some(error) = reports.failure {
             return Err(Error::Log(error).into());
         }
         match self.service.membership.take_shutdown_reason() {
@@ -183,6 +185,26 @@ impl Driver {
         if input.checkpoints.iter().any(Option::is_some) {
             self.service.metrics.checkpoints.succeeded_s.set(input.now_ms / 1000);
         }
+        Ok(())
+    }
+
+    /// Stops a node whose data directory is gone, because its votes and acknowledgments are no
+    /// longer durable. A sole voter may hold the only copy of the data, so it continues to serve
+    /// reads, even after its WAL has failed.
+    fn on_displaced(&self, input: &mut Input) -> Result<(), Error> {
+        let core = self.node.core();
+        if !core.membership().voters.iter().eq([&core.id()]) {
+            return Err(Error::Displaced(self.service.node_dir.clone()));
+        }
+        if !self.node.is_displaced() {
+            tracing::error!(
+                "the data directory {} was deleted, moved or replaced, so writes are rejected. \
+                 This process may hold the only copy of the data: before you stop it, see \
+                 `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`",
+                self.service.node_dir.display()
+            );
+        }
+        input.is_displaced = true;
         Ok(())
     }
 

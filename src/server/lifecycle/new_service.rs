@@ -7,6 +7,7 @@ use quinn::Endpoint;
 use tokio::sync::watch;
 
 use crate::compression::Compressor;
+use crate::disk::CountedDisk;
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::{Admission, Predecessors};
@@ -33,6 +34,7 @@ pub(crate) struct InitialState {
     pub(crate) admission: Admission,
     pub(crate) published: Published,
     pub(crate) snapshot_dir: snapshot::Dir,
+    pub(crate) disk: CountedDisk,
     pub(crate) hash_seed: u64,
     pub(crate) predecessors: Option<Predecessors>,
 }
@@ -90,6 +92,7 @@ impl Service {
             membership,
             mode: settings.mode(),
             node_dir: settings.data.clone(),
+            disk: state.disk,
             configured_members: settings.members.clone(),
             keyring,
             access_rules,

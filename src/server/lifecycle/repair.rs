@@ -214,7 +214,7 @@ pub(super) async fn wait_for_space(
 
 /// Replaces this member with a new one in the same data directory.
 fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOutcome, Error> {
-    new.write(&OsDisk, &settings.data)?;
+    new.write(&service.disk, &settings.data)?;
     replacement::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
     Ok(RunOutcome::Restart)

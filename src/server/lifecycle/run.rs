@@ -14,10 +14,10 @@ use super::new_service::InitialState;
 use super::notices::Notices;
 use super::repair::{self, wait_for_space};
 use super::replacement;
-use crate::disk::OsDisk;
+use crate::disk::CountedDisk;
 use crate::node::run::{Notifier, Threads};
-use crate::node::{Admission, Node, Opened, Opening, Predecessors, Promise};
-use crate::pki::Stamp;
+use crate::node::{Admission, Node, OpenOptions, Opened, Opening, Predecessors, Promise};
+use crate::pki::{Credentials, Stamp};
 use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::backups;
@@ -59,10 +59,7 @@ pub async fn run(
 ) -> Result<RunOutcome, Error> {
     let (mut keyring, mut seen) = certificates::load(settings)?;
     let credentials = keyring.current();
-    replacement::finish_replacing(settings, &credentials)?;
-    move_wal(settings)?;
-    let mut options = open_options(settings, &credentials)?;
-    options.disk = Arc::new(overview.activity().read());
+    let (options, disk) = prepare_directory(settings, &credentials, overview)?;
     let (cluster, data) = (options.identity.cluster, node::data_id(&options)?);
     let (own, has_others, store_options) = (options.raft.id, options.has_peers, options.store);
     let predecessors = Predecessors::of(&options);
@@ -74,11 +71,13 @@ pub async fn run(
     let opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
             ports.close().await;
-            return Ok(wait_for_space(&error, settings, overview.activity(), shutdown).await);
+            let outcome = wait_for_space(&error, settings, overview.activity(), shutdown).await;
+            return check_directory(&disk, settings).map(|()| outcome);
         }
-        opened => opened?,
+        opened => check_directory(&disk, settings).and(opened.map_err(Error::from))?,
     };
-    let (state, promise_ms) = initial_state(&opening, snapshot_dir, store_options, predecessors);
+    let (state, promise_ms) =
+        initial_state(&opening, snapshot_dir, disk, store_options, predecessors);
     let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
     let receiver = matches!(opening, Opening::Ready(_))
         .then(|| Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit));
@@ -112,7 +111,7 @@ pub async fn run(
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(audit::close_after(&service, shutdown)).await;
-            maybe_mark_outdated(&ended, settings, &service.membership.admission.borrow());
+            maybe_mark_outdated(&ended, settings, &service);
             after_run(ended, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
@@ -123,7 +122,27 @@ pub async fn run(
     let result = result.or_else(|stop| maybe_discard(stop, &service.snapshots.dir));
     drop(background);
     close(&service, ports, overview).await;
+    // This is the cause of any other error, and a restart would use someone else's files.
+    check_directory(&service.disk, settings)?;
     result.or_else(|stop| maybe_restart(stop, settings))
+}
+
+/// Completes the changes that precede a start. Returns the options for opening the data directory,
+/// and their disk.
+fn prepare_directory(
+    settings: &Settings,
+    credentials: &Credentials,
+    overview: &Overview,
+) -> Result<(OpenOptions, CountedDisk), Error> {
+    replacement::finish_replacing(settings, credentials)?;
+    move_wal(settings)?;
+    let options = open_options(settings, credentials)?;
+    let disk = overview.activity().read();
+    Ok((OpenOptions { disk: Arc::new(disk.clone()), ..options }, disk))
+}
+
+fn check_directory(disk: &CountedDisk, settings: &Settings) -> Result<(), Error> {
+    disk.guard().check().map_err(|_| Error::Displaced(settings.data.clone()))
 }
 
 fn watch_certificates(
@@ -189,6 +208,7 @@ fn accept_peers(
 fn initial_state(
     opening: &Opening,
     dir: snapshot::Dir,
+    disk: CountedDisk,
     store: store::Options,
     predecessors: Option<Predecessors>,
 ) -> (InitialState, u64) {
@@ -201,7 +221,7 @@ fn initial_state(
         Opening::Repair(repair) => (repair.admission(), 0, dir),
     };
     let (published, hash_seed) = (Published::of(opening), store.hash_seed);
-    (InitialState { admission, published, snapshot_dir, hash_seed, predecessors }, promise_ms)
+    (InitialState { admission, published, snapshot_dir, disk, hash_seed, predecessors }, promise_ms)
 }
 
 /// Spawns the background tasks, which are aborted when the returned set is dropped.
@@ -252,8 +272,9 @@ fn maybe_discard(stop: Stop, dir: &snapshot::Dir) -> Result<RunOutcome, Stop> {
 
 /// Prevents further use of a data directory that another node has proved to be outdated. That
 /// node may be unreachable at the next start.
-fn maybe_mark_outdated(ended: &Result<(), Stop>, settings: &Settings, admission: &Admission) {
+fn maybe_mark_outdated(ended: &Result<(), Stop>, settings: &Settings, service: &Service) {
     let Err(Stop::Failure(error)) = ended else { return };
+    let admission = Arc::clone(&service.membership.admission.borrow());
     let endpoint = match error {
         Error::LostEntries { .. } => "",
         Error::Superseded { .. } | Error::Removed { .. } if admission.starts_empty() => "",
@@ -262,8 +283,8 @@ fn maybe_mark_outdated(ended: &Result<(), Stop>, settings: &Settings, admission:
         Error::Outgrown { at, .. } => at,
         _ => return,
     };
-    if let Err(error) = datadir::mark_outdated(&OsDisk, &settings.data, admission.data(), endpoint)
-    {
+    let marked = datadir::mark_outdated(&service.disk, &settings.data, admission.data(), endpoint);
+    if let Err(error) = marked {
         tracing::warn!("cannot mark the data directory as outdated: {error}");
     }
 }

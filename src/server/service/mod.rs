@@ -117,6 +117,8 @@ pub struct Service {
     pub(crate) former_data: Option<Arc<FormerData>>,
     pub(crate) mode: Mode,
     pub(crate) node_dir: std::path::PathBuf,
+    /// The disk through which this node changes `node_dir`.
+    pub(crate) disk: crate::disk::CountedDisk,
     /// The URLs that this node advertises to etcd clients.
     pub(crate) etcd_urls: Vec<String>,
     pub(crate) id_sources: etcd_ids::IdSources,

@@ -1,6 +1,7 @@
 //! `status --check` fails while a node has a file with which it would not survive a restart.
 
 use std::fs;
+use std::net::TcpListener;
 
 use harness::web::free_address;
 use harness::{Bootstrap, Cluster, test_each_mode};
@@ -33,6 +34,48 @@ async fn each_unusable_file_is_reported_until_it_is_corrected(mode: Bootstrap) {
     for (file, change) in changes {
         check_reported(&cluster, file, &format!("{change} {file}")).await;
     }
+}
+
+// Modes: native only, because etcd's flags have no configuration file.
+#[tokio::test]
+async fn each_setting_that_would_stop_a_restart_is_reported() {
+    let cluster = Cluster::builder().start().await;
+    let other_program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (free, used) = (free_address(), other_program.local_addr().unwrap());
+    // No machine has this address, which is reserved for documentation.
+    let foreign = "192.0.2.1:2379";
+    let changes = [
+        format!("etcd_listen = '{free}'\netcd_cert = 'missing.crt'\netcd_key = 'missing.key'"),
+        format!("etcd_listen = '{free}'\netcd_ca = 'missing.crt'"),
+        format!("http_listen = '{free}'\nmetrics_token = 'missing'"),
+        format!("etcd_listen = '{foreign}'"),
+        format!("http_listen = '{foreign}'\nhttp_tls = true"),
+        format!("http_listen = '{used}'"),
+    ];
+    for change in changes {
+        fs::write(cluster.path("changed"), with_settings(&cluster, &change)).unwrap();
+        check_reported(&cluster, "n1.toml", "cp changed n1.toml").await;
+    }
+}
+
+// Modes: native only, because etcd's flags have no configuration file.
+#[tokio::test]
+async fn a_file_that_only_the_changed_configuration_uses_is_checked_too() {
+    let cluster = Cluster::builder().start().await;
+    cluster.until_status(&["--check"], |it| it.code == Some(0)).await;
+    let change = format!("http_listen = '{}'\nmetrics_token = 'scraper'", free_address());
+    fs::write(cluster.path("n1.toml"), with_settings(&cluster, &change)).unwrap();
+    cluster.until_status(&["--check"], |it| it.code == Some(4)).await;
+    succeeds(&cluster, "umask 077; echo 0123456789abcdef > scraper");
+    check_reported(&cluster, "scraper", "rm scraper").await;
+}
+
+/// The node's configuration, in which the lines of `change` replace those with the same keys.
+fn with_settings(cluster: &Cluster, change: &str) -> String {
+    let key = |line: &str| line.split(' ').next().unwrap().to_owned();
+    let text = fs::read_to_string(cluster.path("n1.toml")).unwrap();
+    let kept = text.lines().filter(|line| change.lines().all(|new| key(new) != key(line)));
+    change.lines().chain(kept).map(|line| format!("{line}\n")).collect()
 }
 
 // Modes: etcd's flags only, because native peers have certificates from the cluster's CA.

@@ -3,6 +3,7 @@
 mod compression;
 mod corruption;
 mod disk_images;
+mod displaced;
 mod divergence;
 mod feature_levels;
 mod slow_disks;
