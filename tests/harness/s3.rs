@@ -287,7 +287,9 @@ impl State {
             }
             ("GET", _) if self.cold.contains(&key) => error(403, "InvalidObjectState"),
             ("GET", _) if self.encrypted.contains(&key) => {
-                error(400, "The object was stored using a form of Server Side Encryption")
+                let body = "<Error><Code>InvalidRequest</Code><Message>The object was stored using \
+                            a form of Server Side Encryption.</Message></Error>";
+                Response(400, String::new(), body.into())
             }
             (_, Some(id)) => self.continue_upload(&key, &id, request),
             ("POST", None) => {

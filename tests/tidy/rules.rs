@@ -370,6 +370,7 @@ pub(crate) const DATA_FILES: &[&str] = &[
     "outdated",
     "restoring",
     "restored",
+    "restore-flags",
     "formed",
     "forced",
     "forced.new",

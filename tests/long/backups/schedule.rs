@@ -315,7 +315,8 @@ async fn a_cluster_with_another_encryption_key_does_not_hide_the_others(mode: Bo
     };
     assert_eq!(backup(&["now", "--to", &url]).0, Some(0));
     for key in s3.keys().iter().filter(|key| key.contains("/backups/")) {
-        let staging = format!("staging.{:016x}/backups/{}", 7, key.rsplit('/').next().unwrap());
+        let staging =
+            format!("prod/staging.{:016x}/backups/{}", 7, key.rsplit('/').next().unwrap());
         s3.put(&staging, s3.get(key));
         s3.encrypt_with_another_key(&staging);
     }

@@ -136,7 +136,7 @@ async fn an_outdated_initial_cluster_is_reported_with_the_list_to_use() {
     let output = restore(&initial_cluster([&a]));
     assert!(output.contains("b is a voter in the backup, but is not listed"), "{output}");
     let output = restore(output.lines().find(|it| it.starts_with("--initial-cluster")).unwrap());
-    assert!(output.contains("members a, b") && !output.contains("differs"), "{output}");
+    assert!(output.contains("each of a, b") && !output.contains("differs"), "{output}");
 }
 
 async fn connect(member: &DropIn) -> Client {
