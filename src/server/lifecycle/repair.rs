@@ -212,10 +212,10 @@ pub(super) async fn wait_for_space(
     RunOutcome::RetryRepair
 }
 
-/// Replaces this member with a new one in the same data directory.
+/// Replaces this member with a new one in the same data directory. The next run moves the old data
+/// aside, because the WAL must stay in place for as long as this run guards it.
 fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOutcome, Error> {
     new.write(&service.disk, &settings.data)?;
-    replacement::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
     Ok(RunOutcome::Restart)
 }
