@@ -37,6 +37,8 @@ mod reader;
 mod resolve;
 #[cfg(feature = "server")]
 mod runtime;
+#[cfg(feature = "server")]
+mod send_buffer;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;

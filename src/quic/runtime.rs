@@ -10,7 +10,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -18,7 +18,10 @@ use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Sleep, sleep, sleep_until};
+
+use super::send_buffer::SendBuffer;
+use crate::lock::Mutex;
 
 /// The runtime of a QUIC endpoint.
 #[derive(Debug)]
@@ -66,8 +69,9 @@ impl AsyncTimer for Timer {
 struct Socket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Whether a send has found the send buffer full, and no connection has waited for it yet.
-    is_full: AtomicBool,
+    send_buffer: Mutex<SendBuffer>,
+    /// When a send found the send buffer full, unless a connection has waited for it since.
+    full_at: Mutex<Option<Instant>>,
     /// The datagrams per send. `state` would give up segmentation offload after any `EINVAL`, which
     /// a missing route also causes.
     segments_max: AtomicUsize,
@@ -77,8 +81,9 @@ impl Socket {
     fn new(socket: UdpSocket) -> io::Result<Socket> {
         let state = UdpSocketState::new((&socket).into())?;
         let segments_max = AtomicUsize::new(state.max_gso_segments());
+        let send_buffer = Mutex::new(SendBuffer::new(&socket));
         let socket = register(socket, Interest::READABLE)?;
-        Ok(Socket { socket, state, is_full: AtomicBool::new(false), segments_max })
+        Ok(Socket { socket, state, send_buffer, full_at: Mutex::default(), segments_max })
     }
 
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -102,13 +107,13 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(WritePoller { socket: self, registered: None })
+        Box::pin(WritePoller { socket: self, wait: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Err(error) = self.send(transmit) else { return Ok(()) };
         if error.kind() == io::ErrorKind::WouldBlock {
-            self.is_full.store(true, Ordering::Relaxed);
+            *self.full_at.lock() = Some(Instant::now());
             return Err(error);
         }
         if let Some(libc::EMSGSIZE | libc::EINVAL | libc::EIO) = error.raw_os_error()
@@ -163,26 +168,41 @@ impl AsyncUdpSocket for Socket {
 #[derive(Debug)]
 struct WritePoller {
     socket: Arc<Socket>,
-    /// A duplicate of the socket that is registered for writing, while the connection waits.
-    registered: Option<AsyncFd<UdpSocket>>,
+    wait: Option<Wait>,
+}
+
+#[derive(Debug)]
+struct Wait {
+    full_at: Instant,
+    /// A duplicate of the socket that is registered for writing.
+    registered: AsyncFd<UdpSocket>,
+    stall: Pin<Box<Sleep>>,
 }
 
 impl UdpPoller for WritePoller {
-    fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.registered.is_none() && self.socket.is_full.swap(false, Ordering::Relaxed) {
-            let duplicate = self.socket.socket.get_ref().try_clone();
-            let registered = duplicate.and_then(|it| register(it, Interest::WRITABLE));
+    fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let WritePoller { socket, wait } = self.get_mut();
+        let udp = socket.socket.get_ref();
+        if wait.is_none() {
+            let Some(full_at) = socket.full_at.lock().take() else { return Poll::Ready(Ok(())) };
+            let registered = udp.try_clone().and_then(|it| register(it, Interest::WRITABLE));
             let Ok(registered) = registered else {
                 // Out of file descriptors: try the send again after the other tasks have run.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             };
-            self.registered = Some(registered);
+            let stall = Box::pin(sleep(SendBuffer::STALL_TIMEOUT));
+            *wait = Some(Wait { full_at, registered, stall });
         }
-        if let Some(registered) = &self.registered {
-            ready!(registered.poll_write_ready(context))?.retain_ready();
-            self.registered = None;
+
+        let Wait { full_at, registered, stall } = wait.as_mut().expect("it was set above");
+        if registered.poll_write_ready(context)?.is_ready() {
+            socket.send_buffer.lock().on_drained(udp, full_at.elapsed());
+        } else {
+            ready!(Future::poll(stall.as_mut(), context));
+            socket.send_buffer.lock().on_stalled(udp);
         }
+        *wait = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -249,7 +269,7 @@ mod tests {
         let mut poller = Arc::clone(&socket).create_io_poller();
         let mut context = Context::from_waker(std::task::Waker::noop());
         assert!(poller.as_mut().poll_writable(&mut context).is_ready());
-        socket.is_full.store(true, Ordering::Relaxed);
+        *socket.full_at.lock() = Some(Instant::now());
         assert!(poller.as_mut().poll_writable(&mut context).is_pending());
         poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         assert!(poller.as_mut().poll_writable(&mut context).is_ready());

@@ -23,7 +23,8 @@ const MTU_BYTES_MIN: u16 = 1200;
 /// above 6550 bytes would exceed the size limit of a call, losing all ten.
 pub(super) const MTU_BYTES_MAX: u16 = 6500;
 /// The kernel buffer size of an endpoint's socket. With the default of 212 kB, Cubic loses packets.
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+/// For sending, this is the limit up to which `send_buffer` grows.
+pub(super) const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// The receive window of a client stream, which bounds the data buffered for a slowly read scan.
 const CLIENT_STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The receive window of a peer stream, sized for high-latency paths. `congestion` limits the bytes

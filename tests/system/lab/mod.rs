@@ -75,15 +75,14 @@ impl Lab {
         machines: MachineSet,
         survivors: MachineSet,
         is_unpowered: bool,
-    ) -> io::Result<()> {
+    ) {
         for survivor in survivors.iter().filter(|_| !machines.is_empty()) {
             if is_unpowered {
-                self[survivor].lose_neighbors(machines)?;
+                self[survivor].lose_neighbors(machines);
             } else {
                 self[survivor].regain_neighbors();
             }
         }
-        Ok(())
     }
 
     /// Overwrites the file without changing its length, so that a reader never finds it empty.

@@ -16,13 +16,11 @@ use crate::plan::machine_set::MachineSet;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 impl Machine {
-    /// Also leaves the running server with small UDP send buffers.
-    pub(super) fn lose_neighbors(&self, neighbors: MachineSet) -> io::Result<()> {
+    pub(super) fn lose_neighbors(&self, neighbors: MachineSet) {
         self.ip("link add nowhere type veth peer name silent");
         self.ip("link set silent up");
         self.ip("link set nowhere up");
         neighbors.iter().for_each(|id| self.ip(&format!("route add {} dev nowhere", id.ip())));
-        self.shrink_send_buffers()
     }
 
     pub(super) fn regain_neighbors(&self) {
@@ -33,7 +31,8 @@ impl Machine {
         run(self.command("ip").args(words.split(' ')));
     }
 
-    fn shrink_send_buffers(&self) -> io::Result<()> {
+    /// Undoes the growth of the UDP send buffers of the running server.
+    pub(crate) fn shrink_send_buffers(&self) -> io::Result<()> {
         let pid = self.pid().expect("the server is running");
         let process = pidfd_open(Pid::from_raw(pid as i32).unwrap(), PidfdFlags::empty())?;
         let mut shrunk = 0;
@@ -44,7 +43,8 @@ impl Machine {
                 continue;
             };
             if sockopt::socket_type(&copy) == Ok(SocketType::DGRAM) {
-                let bytes = sockopt::socket_send_buffer_size(&copy)?.min(SEND_BUFFER_BYTES);
+                // Linux doubles the requested size.
+                let bytes = (sockopt::socket_send_buffer_size(&copy)? / 2).min(SEND_BUFFER_BYTES);
                 sockopt::set_socket_send_buffer_size(&copy, bytes)?;
                 shrunk += 1;
             }

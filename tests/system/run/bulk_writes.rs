@@ -31,9 +31,9 @@ impl Run {
         if !stopped.is_empty() {
             sleep(NEIGHBOR_LIFETIME).await;
         }
-        self.deployment.lab.set_unpowered(stopped, serving, true)?;
+        self.deployment.lab.set_unpowered(stopped, serving, true);
         let result = self.serve_small_clients(via, serving).await;
-        self.deployment.lab.set_unpowered(stopped, serving, false)?;
+        self.deployment.lab.set_unpowered(stopped, serving, false);
         result
     }
 
@@ -66,6 +66,7 @@ impl Run {
         let connection = self.clients.admin.connect(id).await?.with_long_timeout();
         let lease = OwnLease::grant(&connection).await?;
         while Instant::now() < end {
+            self.deployment.lab[id].shrink_send_buffers()?;
             self.clients.probe(&connection).await?;
             self.clients.read(&connection, HOT).await?;
             lease.renew(&connection).await?;

@@ -95,6 +95,17 @@ fn connections_take_turns_at_a_full_send_buffer() {
 }
 
 #[test]
+fn followers_get_equal_shares_of_the_uplink_while_the_send_buffer_is_small() {
+    simulate(async {
+        let cluster = busy_cluster(3, LinkConfig::new(40, ms(50)), Firewall::Open).await;
+        cluster.change(LEADER, |host| host.send_buffer_bytes = 65_536);
+        let period = run_for(ms(10_000)).await;
+        let ratio = cluster.bulk_rate(1, &period) / cluster.bulk_rate(2, &period);
+        assert!((0.95..1.05).contains(&ratio), "{ratio:.2}");
+    });
+}
+
+#[test]
 fn an_abandoned_handshake_over_tcp_does_not_block_a_full_send_buffer() {
     simulate(async {
         let cluster = busy_cluster(3, LinkConfig::new(24, ms(100)), Firewall::Open).await;
