@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::fetch_snapshot;
 use crate::datadir;
-use crate::disk::OsDisk;
 use crate::proto::peer::FetchSnapshot;
 use crate::server::Service;
 use crate::server::service::former_data::FormerData;
@@ -28,7 +27,8 @@ pub(crate) async fn run(service: Arc<Service>) {
             "removing {}: this node needs the disk space, and the leader has all of the data",
             dir.display()
         );
-        if let Ok(Err(error)) = spawn_blocking(move || datadir::remove_lost(&OsDisk, &dir)).await {
+        let disk = service.disk.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || datadir::remove_lost(&disk, &dir)).await {
             tracing::warn!("{error}");
         }
     }

@@ -76,7 +76,8 @@ pub(crate) fn accept(service: &Service, admission: &Admission, offer: OriginOffe
 /// knows it after every crash. Blocking is harmless, because the node has no cluster to serve yet.
 fn record_formation(service: &Service) {
     let now_us = unix_time(SystemTime::now()).as_micros() as u64;
-    if let Err(error) = datadir::mark_formed(&service.node_dir, now_us) {
+    let owned = service.disk.guard().check();
+    if let Err(error) = owned.and_then(|()| datadir::mark_formed(&service.node_dir, now_us)) {
         tracing::warn!("restored members that start late will need a running quorum: {error}");
     }
 }
