@@ -24,9 +24,8 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::{sleep, timeout};
 
 use super::backpressure::WithBackpressure;
-use super::fallback::wire::canonical;
 use super::fallback::{self, FallbackSocket, UdpPort};
-use super::network::{ANY_SOURCE, Network, OsNetwork};
+use super::network::{ANY_SOURCE, Network, OsNetwork, canonical};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
 use super::runtime::EndpointRuntime;

@@ -39,6 +39,7 @@ mod resolve;
 mod runtime;
 #[cfg(feature = "server")]
 mod send_buffer;
+mod stream_socket;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
@@ -79,8 +80,8 @@ pub use self::{
     race::race,
     reader::{FrameReader, Progress},
     resolve::{can_send, dial_anywhere, resolve},
+    stream_socket::socket_over,
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
-    tunnel::socket_over,
     upgraded::Upgraded,
     validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},

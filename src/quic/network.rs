@@ -8,9 +8,8 @@ use std::task::{Context, Poll};
 
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-use super::fallback::wire::{self, canonical};
 use crate::task::Boxed;
 
 pub(crate) trait Network: Send + Sync {
@@ -70,13 +69,67 @@ impl Network for OsNetwork {
     }
 
     fn connect(&self, local: SocketAddr, addr: SocketAddr) -> Boxed<'_, io::Result<BoxedStream>> {
-        Box::pin(async move { Ok(Box::new(OsStream(wire::connect(local, addr).await?)) as _) })
+        Box::pin(async move { Ok(Box::new(OsStream(connect(local, addr).await?)) as _) })
     }
 
     #[cfg(feature = "server")]
     fn listen(&self, local: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(wire::listen(local)?))
+        Ok(Box::new(listen(local)?))
     }
+}
+
+/// The unsent bytes of a TCP connection at or above which the kernel accepts no further write.
+#[cfg(target_os = "linux")]
+pub(crate) const UNSENT_BYTES_MAX: u32 = 16 << 10;
+
+/// Connects from the IP address of `local`, which a peer may compare with the certificate.
+pub(crate) async fn connect(local: SocketAddr, addr: SocketAddr) -> io::Result<TcpStream> {
+    let (mut local, addr) = (canonical(local), canonical(addr));
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Otherwise the ephemeral port could not become a listener's port during TIME_WAIT.
+    socket.set_reuseaddr(true)?;
+    if !local.ip().is_unspecified() {
+        local.set_port(0);
+        socket.bind(local)?;
+    }
+    let stream = socket.connect(addr).await?;
+    // A socket that dials a closed local port from that same port connects to itself.
+    if stream.local_addr()? == addr {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    configure(&stream)?;
+    Ok(stream)
+}
+
+/// Binds a listener. One on `[::]` also accepts IPv4, like the UDP socket.
+#[cfg(feature = "server")]
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    const BACKLOG: u32 = 512;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if addr.is_ipv6() {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        // Both are optimizations, which some sandboxes do not support. Heartbeats should not wait
+        // behind data in the kernel, nor for TCP's backoff after a partition.
+        let socket = socket2::SockRef::from(stream);
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        let _ = socket.set_tcp_user_timeout(Some(std::time::Duration::from_secs(2)));
+    }
+    stream.set_nodelay(true)
+}
+
+/// Converts an IPv4-mapped address to IPv4.
+pub(crate) fn canonical(mut addr: SocketAddr) -> SocketAddr {
+    addr.set_ip(addr.ip().to_canonical());
+    addr
 }
 
 /// Creates a UDP socket with a route to `addr`, without sending anything.
@@ -134,7 +187,7 @@ impl Stream for OsStream {
 
     #[cfg(feature = "server")]
     fn configure(&self) -> io::Result<IpAddr> {
-        wire::configure(&self.0)?;
+        configure(&self.0)?;
         Ok(self.0.local_addr()?.ip())
     }
 

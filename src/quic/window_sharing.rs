@@ -2,8 +2,8 @@
 //!
 //! When the window opens, quinn wakes the blocked writers in the reverse order of their last
 //! attempt, and the first one takes all of it. The two writers at the ends of that order would
-//! alternate, and the others would wait for as long as those two have data. A woken writer therefore
-//! lets the others go first half of the time, which shuffles the order.
+//! alternate, and the others would wait for as long as those two have data. A woken writer
+//! therefore lets the others go first half of the time, which shuffles the order.
 
 use std::future::poll_fn;
 use std::pin::pin;

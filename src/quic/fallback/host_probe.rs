@@ -61,7 +61,7 @@ impl Routes {
                 Err(error) if error.kind() == WouldBlock => departed = 0,
                 Err(error) => return error,
             }
-            // The kernel does not hold the probes, and a firewall may pass only the endpoint's port.
+            // The probes are not held, and a firewall may pass only the endpoint's port.
             if departed == PROBES_BEFORE_OWN_PORT {
                 self.send_from_endpoint(addr, &probe);
                 departed -= PROBES_HELD_MAX + 1;

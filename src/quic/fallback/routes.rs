@@ -22,7 +22,7 @@ use super::stalls::{Stalls, Traffic};
 use super::wire::{self, Probe};
 use crate::lock::Mutex;
 use crate::quic::Error;
-use crate::quic::network::{ANY_SOURCE, BoxedStream, Network};
+use crate::quic::network::{ANY_SOURCE, BoxedStream, Network, canonical};
 use crate::quic::race::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::random;
@@ -206,7 +206,7 @@ impl Routes {
                     }
                     (_, Some((error, _))) => return Err(error),
                     (_, None) if route.is_closed(&*self.network, started.elapsed()).await => {
-                        return Err(Error::NothingListening { addr: wire::canonical(addr) });
+                        return Err(Error::NothingListening { addr: canonical(addr) });
                     }
                     (_, None) => sleep(RETRY_DELAY).await,
                 },
@@ -461,7 +461,7 @@ impl Route {
     /// sends about one such error per second to each machine, but it refuses every TCP connection.
     /// A refusal alone is not proof, because a firewall or a port mapping may pass only UDP.
     async fn is_closed(&self, network: &dyn Network, rtt: Duration) -> bool {
-        let addr = wire::canonical(self.addr);
+        let addr = canonical(self.addr);
         if !self.is_tcp_refused.load(Ordering::Relaxed) || addr.ip().is_loopback() {
             return false;
         }

@@ -25,6 +25,7 @@ use crate::pki::Credentials;
 use crate::proto::closing::Closing;
 use crate::proto::inspect::{CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::quic::fallback::wire;
+use crate::quic::network;
 use crate::quic::{self, PortKind};
 use crate::random;
 use crate::server::limits::ports::Ports;
@@ -206,7 +207,7 @@ impl DialBack {
         }
         let message = &[&wire::GREETING[..], &nonce.to_le_bytes()].concat();
         let over_tcp = quic::race(&found, |&addr| async move {
-            wire::connect(local, addr).await?.write_all(message).await
+            network::connect(local, addr).await?.write_all(message).await
         });
         if let Ok(Ok(())) = timeout(NONCE_TIMEOUT, over_tcp).await { Ok(()) } else { result }
     }

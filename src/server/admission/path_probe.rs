@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::quic;
 use crate::quic::fallback::wire;
+use crate::quic::network;
 use crate::random;
 use crate::server::Error;
 
@@ -46,7 +47,7 @@ impl PathProbe {
         let socket = quic::bind(local, false)?;
         let socket = socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket));
         let socket = socket.map_err(|source| quic::Error::Bind { addr: local, source })?;
-        let listener = (local.port() != 0).then(|| wire::listen(local).ok()).flatten();
+        let listener = (local.port() != 0).then(|| network::listen(local).ok()).flatten();
         Ok(PathProbe { socket, listener, local, nonce: random::number() })
     }
 
@@ -115,7 +116,7 @@ impl PathProbe {
         let over_tcp = async {
             sleep(TCP_DELAY).await;
             let greet =
-                async |addr| wire::greet(&mut wire::connect(self.local, addr).await?, 0).await;
+                async |addr| wire::greet(&mut network::connect(self.local, addr).await?, 0).await;
             quic::race(&usable, |&addr| greet(addr)).await
         };
         tokio::select! {

@@ -24,7 +24,7 @@ use crate::proto::handshake::{VERSIONS, Versions};
 use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
-use crate::quic::fallback::wire::canonical;
+use crate::quic::network::canonical;
 use crate::quic::{self, EtcdPeers, FrameReader, Purpose};
 use crate::raft::{Contact, Message, NodeId, PeerMessage, PeerState};
 use crate::server::admission::{RemotePeer, check_contact};

@@ -15,7 +15,7 @@ use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::EtcdPeers;
-use crate::quic::fallback::wire::canonical;
+use crate::quic::network::canonical;
 use crate::raft::{Contact, NodeId};
 use crate::server::admin::members::submit_change;
 use crate::server::admission::RemotePeer;

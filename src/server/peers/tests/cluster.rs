@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the members are connected, and the followers respond on the leader's connections.
+    /// Waits until the members are connected, and the followers have their reverse links.
     pub(super) async fn connect(&self) {
         self.wait_until("every member has dialed the others", Cluster::has_dialed_links).await;
         sleep(Duration::from_secs(2)).await;

@@ -18,8 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Packet, Payload, State, Switch, host_of};
-use crate::quic::fallback::wire::UNSENT_BYTES_MAX;
-use crate::quic::network::{BoxedStream, Listener, Stream};
+use crate::quic::network::{BoxedStream, Listener, Stream, UNSENT_BYTES_MAX};
 use crate::task::Boxed;
 
 #[derive(Default)]
