@@ -120,6 +120,7 @@ impl Report {
     /// data directory. Nodes of other versions compare this text, so it must not change.
     pub const DISPLACED: &str = "the data directory was deleted, moved or replaced";
 
+    /// Whether the node reports that its data directory was deleted, moved or replaced.
     pub fn is_displaced(&self) -> bool {
         self.file_errors.iter().any(|error| error == Report::DISPLACED)
     }
