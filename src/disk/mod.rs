@@ -174,6 +174,11 @@ pub trait Disk: Debug + Send + Sync {
     fn list(&self, path: &Path) -> Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> Result<Arc<dyn File>>;
+    /// Like [`Disk::open`], but also in a displaced directory. The caller must only read the file,
+    /// and verify what it reads.
+    fn open_unguarded(&self, path: &Path) -> Result<Arc<dyn File>> {
+        self.open(path)
+    }
     /// Creates and opens an empty file (mode 0600). An existing file is truncated.
     fn create(&self, path: &Path) -> Result<Arc<dyn File>>;
     /// The sorted names of the subdirectories of a directory, excluding non-UTF-8 names.

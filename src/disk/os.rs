@@ -89,6 +89,10 @@ impl<M: RealDisk> Disk for M {
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
         self.check()?;
+        self.open_unguarded(path)
+    }
+
+    fn open_unguarded(&self, path: &Path) -> Result<Arc<dyn File>> {
         OsFile::open(path, "open", fs::OpenOptions::new().read(true).write(true), self.counters())
     }
 

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - All files that are opened through one [`Disk`] handle use at most [`VALUE_DESCRIPTORS_MAX`]
-//!   descriptors. Each file is assigned to a slot, and closes the slot's file before it is opened.
-//!   Only a file that is being reopened briefly has two descriptors.
+//!   descriptors. Each file is assigned to a slot, and closes the slot's file once it is open.
+//!   Only a slot whose file is being replaced briefly has two descriptors.
 //! - Like an open file, a [`PooledFile`] stays readable after [`remove`], which gives it a
 //!   temporary name. Its disk space is freed when it is dropped, or by the start after a crash.
 
@@ -139,11 +139,13 @@ impl PooledFile {
     /// Durably overwrites the file, and creates it if another program has deleted it.
     pub(crate) fn overwrite(&self, contents: &[u8]) -> Result<()> {
         let write = |file: &dyn File| file.write_at(0, contents).and_then(|()| file.sync());
+        let path = self.name.lock().path.clone();
+        // The pool's own descriptor may belong to a directory that has replaced the node's.
+        if let Err(error @ Error::Displaced { .. }) = self.pool.disk.open(&path) {
+            return Err(error);
+        }
         match self.with(write) {
-            Err(error) if error.is_not_found() => {
-                let path = self.name.lock().path.clone();
-                write(&*self.pool.disk.create(&path)?)
-            }
+            Err(error) if error.is_not_found() => write(&*self.pool.disk.create(&path)?),
             written => written,
         }
     }
@@ -157,11 +159,11 @@ impl PooledFile {
     }
 
     fn reopen(&self, slot: &mut Slot) -> Result<()> {
-        // If another program has deleted this file, its descriptor is the last way to read it.
-        slot.take_if(|(id, _)| *id != self.id);
+        // If another program has deleted the slot's file, its descriptor is the last way to read
+        // it, so a failure must leave it open.
         let name = self.name.lock();
         let file = loop {
-            match self.pool.disk.open(&name.path) {
+            match self.pool.disk.open_unguarded(&name.path) {
                 Err(error)
                     if error.is_out_of_descriptors()
                         && (self.pool.close_idle() || slot.take().is_some()) => {}
@@ -199,7 +201,7 @@ pub const VALUE_DESCRIPTORS_MAX: usize = if cfg!(test) { 4 } else { 32 };
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::MemDisk;
+    use crate::disk::{CountedDisk, MemDisk, OsDisk};
 
     #[test]
     fn a_deleted_file_stays_readable_after_an_attempt_to_reopen_it() {
@@ -211,5 +213,35 @@ mod tests {
         disk.remove(&path).unwrap();
         assert!(PooledFile::open(&disk, &path).is_err_and(|error| error.is_not_found()));
         assert_eq!(file.with(|file| file.bytes()).unwrap(), 5);
+    }
+
+    /// More files than descriptors, in a directory that is locked.
+    fn locked_files(dir: &Path) -> Vec<Arc<PooledFile>> {
+        let disk: Arc<dyn Disk> = Arc::new(CountedDisk::default());
+        disk.lock(&dir.join("LOCK")).unwrap();
+        let create = |number: usize| {
+            let path = dir.join(number.to_string());
+            disk.create(&path).unwrap();
+            PooledFile::open(&disk, &path).unwrap()
+        };
+        (0..2 * VALUE_DESCRIPTORS_MAX).map(create).collect()
+    }
+
+    #[test]
+    fn files_stay_readable_but_not_writable_after_the_lock_file_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = locked_files(dir.path());
+        OsDisk.remove(&dir.path().join("LOCK")).unwrap();
+        assert!(files.iter().all(|file| file.with(|file| file.bytes()).is_ok()));
+        assert!(matches!(files[0].overwrite(b"x"), Err(Error::Displaced { .. })));
+    }
+
+    #[test]
+    fn a_failed_read_closes_no_other_file_of_a_deleted_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = locked_files(dir.path());
+        dir.close().unwrap();
+        let readable = files.iter().filter(|file| file.with(|file| file.bytes()).is_ok());
+        assert_eq!(readable.count(), VALUE_DESCRIPTORS_MAX);
     }
 }
