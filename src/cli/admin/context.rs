@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::cli::console::certs::remaining_default;
 use crate::cli::console::contexts::{Context, Contexts, OWN_CERTS, cluster_of, parse_name};
 use crate::cli::console::{
     Column, EtcdFlags, Failure, Format, Output, Result, eprint_line, table, terminal_text,
@@ -37,7 +38,7 @@ enum ContextCommand {
         /// Name of the context
         name: String,
     },
-    /// Leave commands without a default cluster
+    /// Clear the default context
     Unset,
     /// Name an existing certificate directory, or the etcd port of a cluster
     ///
@@ -146,17 +147,22 @@ impl AddArgs {
                 "the context {name} already exists: first run `quicraft context remove {name}`"
             )));
         }
-        let context = self.context()?;
+        let mut context = self.context()?;
+        // The link to the first login is removed when a context is selected.
+        if context.has_directory(&contexts.link()) {
+            context.certs = contexts.link().canonicalize().ok();
+        }
         contexts.save(name, &context)?;
 
         let first_login = cluster_of(&contexts.link());
         if first_login.is_some() && first_login != context.cluster() && contexts.link().is_symlink()
         {
             contexts.remove_link()?;
-            eprint_line(
-                "There are several clusters now, and no default: pass --context NAME, or run \
-                 `quicraft context use NAME`.",
-            );
+            eprint_line(format_args!(
+                "There are several clusters now, and {}: pass --context NAME, or run `quicraft \
+                 context use NAME`.",
+                remaining_default()
+            ));
         }
         Ok(())
     }

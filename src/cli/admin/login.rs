@@ -9,9 +9,9 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 
 use super::cert::Dir;
-use crate::cli::console::certs::{LOCAL_CERTS, has_packaged_node};
+use crate::cli::console::certs::{LOCAL_CERTS, has_packaged_node, remaining_default};
 use crate::cli::console::contexts::{Context, Contexts, OWN_CERTS, cluster_of, parse_name};
-use crate::cli::console::{Failure, Result, eprint_line, print_line, runtime};
+use crate::cli::console::{Failure, Result, eprint_line, parent, print_line, runtime};
 use crate::client::directory::{client_file, client_name};
 use crate::enrollment::{self, EnrollResponse, Request};
 use crate::pki::{self, CA_CERT_FILE, JoinKind, JoinToken, NewKey};
@@ -37,20 +37,28 @@ pub(crate) struct LoginArgs {
 impl LoginArgs {
     /// The context in which to save the login. A flag overrides the variable of the other flag.
     fn context(&self, matches: &ArgMatches) -> Result<Option<String>> {
-        let source = matches.value_source("context");
-        let is_set = |name: &&String| !name.is_empty() || source == Some(ValueSource::CommandLine);
+        let Some(source) = source_of(matches, "context", parent::CONTEXT) else { return Ok(None) };
+        let dir_source = source_of(matches, "dir", parent::CERTS);
+        let is_set = |name: &&String| !name.is_empty() || source == ValueSource::CommandLine;
         let Some(name) = self.context.as_ref().filter(is_set) else { return Ok(None) };
-        if source == matches.value_source("dir") {
+        if Some(source) == dir_source {
             return Err(Failure::usage(
                 "a login is saved either in a context (--context, QUICRAFT_CONTEXT) or in a \
                  directory (--certs, QUICRAFT_CERTS): specify only one",
             ));
         }
-        if source < matches.value_source("dir") {
+        if Some(source) < dir_source {
             return Ok(None);
         }
         parse_name(name).map(Some).map_err(Failure::usage)
     }
+}
+
+/// The source of a value, unless it is a variable that `lock` or a similar command has set. Such a
+/// variable refers to an existing login, which a new login must not replace.
+fn source_of(matches: &ArgMatches, id: &str, variable: &str) -> Option<ValueSource> {
+    let is_inherited = |source| source == ValueSource::EnvVariable && parent::has_set(variable);
+    matches.value_source(id).filter(|source| !is_inherited(*source))
 }
 
 /// Enrolls with the token, and saves the certificate and the cluster's endpoints.
@@ -59,6 +67,7 @@ pub(crate) fn run(args: &LoginArgs, matches: &ArgMatches) -> Result {
     let context = args.context(matches)?;
     let dir = match &context {
         Some(name) => directory_of_context(name)?,
+        None if source_of(matches, "dir", parent::CERTS).is_none() => LOCAL_CERTS.into(),
         None => args.dir.dir.clone(),
     };
     let earlier = Contexts::find().map(|contexts| known_clusters(&contexts)).unwrap_or_default();
@@ -126,7 +135,7 @@ async fn enroll(address: &str, token: &JoinToken, dir: &Path) -> Result<String> 
     Ok(files.name)
 }
 
-/// The clusters of the first login and of the contexts. That of an etcd port is `None`.
+/// The clusters of the first login and of the contexts. A context for an etcd port has `None`.
 fn known_clusters(contexts: &Contexts) -> Vec<Option<String>> {
     let all = contexts.readable().into_iter().map(|(_, context)| context);
     let all = all.chain([Context::of_directory(contexts.link())]);
@@ -159,9 +168,10 @@ impl Login {
                 return Err(Failure::usage(format!("{} is not a link", link.display())));
             }
             eprint_line(format_args!(
-                "There are several clusters now ({}), and no default. To use this one, pass \
+                "There are several clusters now ({}), and {}. To use this one, pass \
                  --context {name}, or run `quicraft context use {name}`.",
-                contexts.names().join(", ")
+                contexts.names().join(", "),
+                remaining_default()
             ));
         } else if earlier.iter().all(is_same) && self.may_become_default(&contexts, earlier)? {
             let link = contexts.link();
@@ -176,8 +186,8 @@ impl Login {
         Ok(())
     }
 
-    /// A login replaces only a lost one, or that of the same client. A directory other than the
-    /// default is probably meant for an application, and not for this user.
+    /// An existing default is replaced only if its files are missing or belong to the same client.
+    /// A directory other than `./certs` is probably meant for an application, not for this user.
     fn may_become_default(&self, contexts: &Contexts, earlier: &[Option<String>]) -> Result<bool> {
         if has_packaged_node() || contexts.selected()?.is_some() {
             return Ok(false);

@@ -168,7 +168,7 @@ fn overview(
     let statuses = || facts.members.iter().filter_map(|node| Some((node, node.status()?)));
     let name = statuses().next().map_or("unknown", |(_, status)| &status.cluster);
     let context = context.map(|name| format!(" (context {name})")).unwrap_or_default();
-    // A deposed leader keeps its role until it hears of the next term.
+    // A deposed leader keeps its role until it receives a message with a higher term.
     let term = statuses().map(|(_, status)| status.term).max();
     let leader = statuses().find(|(_, it)| it.role == RoleName::Leader && Some(it.term) == term);
     let leader = match leader {

@@ -100,6 +100,11 @@ pub(crate) fn has_packaged_node() -> bool {
     PACKAGED_CERTS.iter().any(|dir| has_ca(Path::new(dir)))
 }
 
+/// Says which cluster a command reaches without a selected context or a first login.
+pub(crate) fn remaining_default() -> &'static str {
+    if has_packaged_node() { "the default is the node on this machine" } else { "no default" }
+}
+
 fn is_node_directory() -> bool {
     NODE_FILES.iter().any(|file| Path::new(file).exists())
         || NODE_VARIABLES.iter().any(|name| env::var_os(name).is_some())

@@ -10,6 +10,7 @@
 //! The link is a default that the user has not chosen, so it is removed as soon as there is a
 //! second cluster. It is not a copy, so that a renewal has only one certificate to replace.
 
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -53,6 +54,25 @@ impl Context {
 
     pub(crate) fn uses_etcd_port(&self) -> bool {
         self.certs.is_none()
+    }
+
+    /// The settings as flags, with their values.
+    pub(super) fn to_arguments(&self) -> Vec<(&'static str, Option<OsString>)> {
+        let endpoints = Some(self.endpoints.join(",")).filter(|list| !list.is_empty());
+        let values = [
+            ("--endpoints", endpoints.map(OsString::from)),
+            ("--certs", self.certs.clone().map(OsString::from)),
+            ("--name", self.client.clone().map(OsString::from)),
+            ("--cacert", self.cacert.clone().map(OsString::from)),
+            ("--cert", self.cert.clone().map(OsString::from)),
+            ("--key", self.key.clone().map(OsString::from)),
+            ("--user", self.user.clone().map(OsString::from)),
+        ];
+        let mut arguments = Vec::from_iter(values.into_iter().filter(|(_, value)| value.is_some()));
+        if self.insecure_skip_tls_verify {
+            arguments.push(("--insecure-skip-tls-verify", None));
+        }
+        arguments
     }
 
     /// The name of the cluster, if the certificate directory shows it.

@@ -139,9 +139,11 @@ impl EtcdFlags {
     }
 }
 
-/// Whether the environment has endpoints or credentials for `etcdctl`.
+/// Whether the environment has endpoints or credentials for `etcdctl`. A password alone refers to
+/// no cluster, because it is also how the user of a context gets its password.
 pub(crate) fn is_etcdctl_configured() -> bool {
-    variable("ENDPOINTS").is_some() || EtcdFlags::default().with_variables().are_set()
+    let variables = EtcdFlags { password: None, ..EtcdFlags::default().with_variables() };
+    variable("ENDPOINTS").is_some() || variables.are_set()
 }
 
 /// The value of `ETCDCTL_<name>`, unless it is empty.
@@ -149,12 +151,11 @@ pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty())
 }
 
-/// The password that the environment has for the user of a context.
+/// The password that the environment has for the user of a context, and not for another user.
 fn password_variable(user: &str) -> Option<String> {
-    let combined = variable("USER").unwrap_or_default();
-    match combined.split_once(':') {
-        Some((name, password)) if name == user => Some(password.to_owned()),
+    match variable("USER") {
         _ if user.contains(':') => None,
+        Some(other) if other != user => Some(other.strip_prefix(user)?.strip_prefix(':')?.into()),
         _ => variable("PASSWORD"),
     }
 }

@@ -21,7 +21,7 @@ use rustls::pki_types::pem::PemObject;
 use self::given::GivenFlags;
 pub(crate) use super::certs::default_certs;
 use super::certs::{self, LOCAL_CERTS};
-use super::contexts::Context;
+use super::contexts::{Context, Contexts};
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::failure::{Failure, Result};
@@ -42,6 +42,8 @@ pub(crate) struct ClientFlags {
     pub(crate) context: Option<String>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) certs: PathBuf,
+    /// Whether a flag, a variable, a context or a parent has supplied `certs`.
+    has_named_certs: bool,
     /// Whether `certs` is a default, and so may be unrelated to `endpoints`.
     has_default_certs: bool,
     /// The name of the certificate, unless it is the default.
@@ -200,6 +202,33 @@ impl ClientFlags {
             }
         };
         Parent::new(self.context.clone(), context, self.has_default_certs).export()
+    }
+
+    /// The flags, with their values, that give another command the connection of `client`. They
+    /// include the values of variables, which may have been set for this command only, but neither
+    /// a password nor `ETCDCTL_USER`, which may contain one.
+    pub(crate) fn to_arguments(&self, client: &Client) -> Vec<(&'static str, Option<OsString>)> {
+        let named = self.context.as_ref().and_then(|name| Contexts::find()?.load(name).ok());
+        let mut own = Context::default();
+        if self.uses_etcd_port() || (client.uses_etcd_port() && named.is_none()) {
+            own = self.etcd.with_variables().to_context(self.etcd_endpoints());
+            own.user = self.etcd.to_context(Vec::new()).user;
+        }
+        if !self.uses_etcd_port() {
+            own.endpoints = self.explicit_endpoints().map(str::to_owned).collect();
+            own.client.clone_from(&self.name);
+            if self.has_named_certs && named.is_none() {
+                own.certs = Some(self.certs.clone());
+            }
+        }
+
+        let mut arguments = own.to_arguments();
+        if let Some(named) = named {
+            let implied = named.to_arguments();
+            arguments.retain(|argument| !implied.contains(argument));
+            arguments.insert(0, ("--context", self.context.clone().map(OsString::from)));
+        }
+        arguments
     }
 
     /// Describes the cluster for a person, as in `cluster orders-1f0c5e05 (context staging)`.
@@ -365,6 +394,7 @@ mod tests {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
             context: None,
+            has_named_certs: true,
             has_default_certs: false,
             name: Some("alice".into()),
             timeout: Duration::from_secs(1),

@@ -16,7 +16,7 @@ pub(super) mod manual;
 mod node_flags;
 mod output;
 pub(super) mod overview;
-mod parent;
+pub(crate) mod parent;
 pub(super) mod permissions;
 mod progress;
 pub(super) mod shell_words;

@@ -9,17 +9,20 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::contexts::Context;
 
 pub(crate) const VARIABLE: &str = "QUICRAFT_PARENT";
-pub(super) const CONTEXT: &str = "QUICRAFT_CONTEXT";
-pub(super) const CERTS: &str = "QUICRAFT_CERTS";
+pub(crate) const CONTEXT: &str = "QUICRAFT_CONTEXT";
+pub(crate) const CERTS: &str = "QUICRAFT_CERTS";
 pub(super) const ENDPOINTS: &str = "QUICRAFT_ENDPOINTS";
 pub(super) const CLIENT: &str = "QUICRAFT_CLIENT";
-const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
+pub(super) const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
+const ETCDCTL_USER: &str = "ETCDCTL_USER";
+const ETCDCTL_FILES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 /// The connection of the command that has started this process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -29,7 +32,7 @@ pub(super) struct Parent {
     pub(super) context: Context,
     /// Whether its certificates are a default, and so may be unrelated to its endpoints.
     pub(super) has_default_certs: bool,
-    /// The variables that select a cluster, as the parent has left them.
+    /// The variables that select a cluster or an identity, as the parent has left them.
     variables: BTreeMap<String, Exported>,
 }
 
@@ -49,9 +52,15 @@ impl Parent {
         serde_json::from_str(&value_of(VARIABLE)?).ok()
     }
 
-    /// Whether a variable has been set, unset or changed since the parent has started its command.
+    /// Whether a variable has got a new value since the parent has started its command. A variable
+    /// that has been unset selects nothing, so the parent's setting still applies.
     pub(super) fn is_changed(&self, variable: &str) -> bool {
-        self.variables.get(variable).map(|it| &it.value) != value_of(variable).as_ref()
+        self.new_value(variable).is_some()
+    }
+
+    fn new_value(&self, variable: &str) -> Option<String> {
+        let exported = self.variables.get(variable).map(|it| &it.value);
+        value_of(variable).filter(|value| Some(value) != exported)
     }
 
     /// Whether the variable has a value only because the parent has set it.
@@ -59,9 +68,17 @@ impl Parent {
         !self.is_changed(variable) && self.variables.get(variable).is_some_and(|it| !it.is_users)
     }
 
-    /// Whether the command has selected another cluster with a variable.
-    pub(super) fn is_overridden(&self) -> bool {
-        [CONTEXT, CERTS, ETCDCTL_ENDPOINTS].iter().any(|variable| self.is_changed(variable))
+    /// The parent's settings, with the etcd credentials that its command has changed.
+    pub(super) fn child_context(&self) -> Context {
+        let mut context = self.context.clone();
+        if context.uses_etcd_port() {
+            let [cacert, cert, key] = ETCDCTL_FILES.map(|it| self.new_value(it).map(PathBuf::from));
+            context.cacert = cacert.or(context.cacert);
+            context.cert = cert.or(context.cert);
+            context.key = key.or(context.key);
+            context.user = self.new_value(ETCDCTL_USER).or(context.user);
+        }
+        context
     }
 
     /// The variables of a child process. `None` unsets a variable.
@@ -76,11 +93,12 @@ impl Parent {
             (CERTS, certs),
             (CLIENT, client),
             (ENDPOINTS, Some(endpoints.join(",")).filter(|list| !list.is_empty())),
-            (ETCDCTL_ENDPOINTS, value_of(ETCDCTL_ENDPOINTS)),
         ];
+        let of_etcdctl = [ETCDCTL_ENDPOINTS, ETCDCTL_USER].into_iter().chain(ETCDCTL_FILES);
+        let unchanged = of_etcdctl.map(|variable| (variable, value_of(variable)));
 
         let grandparent = Parent::read().unwrap_or_default();
-        for (variable, value) in values.clone() {
+        for (variable, value) in values.clone().into_iter().chain(unchanged) {
             let is_users = value == value_of(variable) && !grandparent.has_set(variable);
             self.variables
                 .extend(value.map(|value| (variable.into(), Exported { value, is_users })));
@@ -91,6 +109,16 @@ impl Parent {
     }
 }
 
+/// Whether a variable has a value only because `lock` or a similar command has set it.
+pub(crate) fn has_set(variable: &str) -> bool {
+    Parent::read().is_some_and(|parent| parent.has_set(variable))
+}
+
+/// The value of a variable without any password, unless it is empty.
 fn value_of(variable: &str) -> Option<String> {
-    env::var(variable).ok().filter(|value| !value.is_empty())
+    let value = env::var(variable).ok().filter(|value| !value.is_empty())?;
+    match value.split_once(':') {
+        Some((name, _)) if variable == ETCDCTL_USER => Some(name.to_owned()),
+        _ => Some(value),
+    }
 }

@@ -3,6 +3,7 @@
 //! Modes: both in each test, because a user can have logins and etcd ports at the same time.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 
 use harness::{Bootstrap, Cluster, documents, etcd_flags, test_size};
@@ -212,6 +213,130 @@ async fn a_child_can_name_another_cluster_and_gets_no_password() {
             station.succeed("", &format!("ETCDCTL_PASSWORD=s3cret {child}")).ends_with("legacy")
         );
     }
+}
+
+#[tokio::test]
+async fn an_administrative_change_reaches_only_the_cluster_of_the_wrapper() {
+    let station = Workstation::start().await;
+    let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let peer = peer.local_addr().unwrap();
+    let add_member = format!("member add extra --learner --peer {peer} --client {peer}");
+    let mut revision = 0;
+    for (.., client) in &station.clusters {
+        revision = client.put("k", "v").await.unwrap();
+    }
+    let compact = format!("compact {revision}");
+    station.succeed("", "mkdir archive");
+    // Each change, and a command that shows its effect.
+    let changes = [
+        (&*compact, "get cluster --rev 1"),
+        ("backup enable $HOME/archive", "backup status"),
+        ("ca add", "ca status"),
+        (&add_member, "member list"),
+    ];
+    for ((change, query), wrapper) in changes.into_iter().zip(wrappers("--context staging")) {
+        fs::write(station.home.path().join("job"), format!("quicraft {change}")).unwrap();
+        let show = |flags| station.run("production", &format!("quicraft {query} {flags}"));
+        let [staging, production] = ["--context staging", ""].map(show);
+        let text = station.succeed("production", &wrapper);
+        assert_ne!(show("--context staging"), staging, "{change}: {text}");
+        assert_eq!(show(""), production, "{change}: {text}");
+    }
+
+    // Only staging has this member, which cannot become the leader because it is a learner.
+    let transfer = "quicraft transfer extra";
+    let line = format!("quicraft lock a -q --context staging -- {transfer}");
+    let in_staging = station.run("", &format!("{transfer} --context staging"));
+    assert_eq!(station.run("production", &line), in_staging);
+    assert_ne!(station.run("production", transfer), in_staging);
+}
+
+#[tokio::test]
+async fn a_variable_that_selects_no_cluster_leaves_a_child_in_the_cluster_of_its_parent() {
+    let station = Workstation::start().await;
+    let variables = etcd_flags::variables(&station.clusters[2].1.path("")).into_iter();
+    let export = String::from_iter(variables.map(|(name, it)| format!("export {name}={it}; ")));
+    for (before, change) in [
+        ("", &*export),
+        (&*export, "unset ETCDCTL_ENDPOINTS;"),
+        ("", "unset QUICRAFT_CONTEXT;"),
+        ("", "unset QUICRAFT_CERTS QUICRAFT_ENDPOINTS;"),
+        ("", "export QUICRAFT_CONTEXT=;"),
+    ] {
+        for parent in ["staging", "legacy"] {
+            let job = format!("sh -c '{change} quicraft get cluster 2> /dev/null'");
+            let line = format!("{before} quicraft lock a -q --context {parent} -- {job} 2> log");
+            assert_eq!(station.succeed("production", &line), parent, "{line}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_password_selects_no_cluster_and_applies_only_to_its_user() {
+    let station = Workstation::start().await;
+    let add = format!("quicraft context add app {} --user app", station.etcd_flags());
+    station.succeed("", &format!("{add}; quicraft context use app"));
+    // If the selection were ignored, the missing key would fail this before it dials a default URL.
+    let line = "ETCDCTL_PASSWORD=a quicraft get cluster --key missing";
+    assert!(station.run("", line).1.contains("missing"));
+    assert!(station.succeed("", "ETCDCTL_PASSWORD=a quicraft get cluster").ends_with("legacy"));
+
+    let line = "ETCDCTL_USER=root ETCDCTL_PASSWORD=a quicraft get cluster --context app";
+    assert!(station.run("", line).1.contains("add the user's password"));
+}
+
+#[tokio::test]
+async fn a_child_can_change_its_etcd_credentials() {
+    let station = Workstation::start().await;
+    let lock = format!("ETCDCTL_USER=locker:s3cret quicraft lock b -q {} --", station.etcd_flags());
+    let run = |job: &str| station.run("", &format!("{lock} {job}")).1;
+    let undo =
+        run("env ETCDCTL_USER=app:b sh -c 'quicraft put a 1; quicraft del --prefix a --yes'");
+    assert!(undo.ends_with(" --user app\n"), "{undo}");
+    for variable in ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"] {
+        let text = run(&format!("env {variable}=missing quicraft get cluster"));
+        assert!(text.contains("missing"), "{variable}: {text}");
+    }
+    let parent = run("printenv QUICRAFT_PARENT");
+    assert!(parent.contains("locker") && !parent.contains("s3cret"), "{parent}");
+}
+
+#[tokio::test]
+async fn the_command_that_undoes_a_delete_reaches_the_cluster_of_the_delete() {
+    let station = Workstation::start().await;
+    let etcd_flags = station.etcd_flags();
+    for (parent, child, index) in [
+        (&*etcd_flags, "--certs production/certs", 0),
+        ("--certs production/certs", "", 0),
+        ("--context staging", "", 1),
+        (&*etcd_flags, "", 2),
+    ] {
+        let client = &station.clusters[index].2;
+        client.put("a", "v").await.unwrap();
+        let line = format!("quicraft lock b -q {parent} -- quicraft del --prefix a --yes {child}");
+        let text = station.succeed("", &line);
+        station.succeed("", text.split_once("to undo: ").unwrap().1.lines().next().unwrap());
+        assert!(client.get("a").await.unwrap().is_some(), "{line}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_login_in_a_job_does_not_replace_the_login_of_its_parent() {
+    let station = Workstation::start().await;
+    for (dir, parent) in [("a", "--context staging"), ("b", "--certs ../production/certs")] {
+        station.succeed("", &format!("mkdir {dir}"));
+        station.succeed(dir, &format!("quicraft lock a {parent} -- {}", station.login(0)));
+        assert_eq!(station.succeed(dir, "quicraft get cluster"), "production");
+    }
+}
+
+#[tokio::test]
+async fn a_context_for_the_first_login_outlives_its_link() {
+    let station = Workstation::start().await;
+    station.succeed("production", &format!("rm -r ../.config; {}", station.login(0)));
+    station.succeed("", "quicraft context add p --certs .config/quicraft/certs");
+    station.succeed("", "quicraft context use p");
+    assert_eq!(station.succeed("", "quicraft get cluster"), "production");
 }
 
 #[tokio::test]

@@ -3,7 +3,8 @@
 //! The first of these selects the cluster:
 //!
 //! 1. `--context` or `--certs`.
-//! 2. The command that has started this process (`parent`), unless its variables were changed.
+//! 2. The command that has started this process (`parent`), unless a changed variable selects
+//!    another cluster.
 //! 3. `QUICRAFT_CONTEXT` or `QUICRAFT_CERTS`.
 //! 4. The default (`certs`), which may be the selected context.
 //!
@@ -24,7 +25,8 @@ use crate::cli::console::etcd_flags::EtcdFlags;
 use crate::cli::console::explicit::{Explicit, ExplicitParser};
 use crate::cli::console::failure::{Failure, Result};
 use crate::cli::console::output::Format;
-use crate::cli::console::parent::{CERTS, CLIENT, CONTEXT, ENDPOINTS, Parent};
+use crate::cli::console::parent::{CERTS, CLIENT, CONTEXT, ENDPOINTS, ETCDCTL_ENDPOINTS, Parent};
+use crate::cli::console::stderr::eprint_line;
 use crate::client::directory::client_name;
 use crate::config::TIMEOUT;
 
@@ -68,6 +70,8 @@ pub(super) struct GivenFlags {
 struct Sources<'m> {
     matches: &'m ArgMatches,
     parent: Option<Parent>,
+    /// Whether a new `ETCDCTL_ENDPOINTS` replaces the parent.
+    has_new_etcd_endpoints: bool,
 }
 
 impl Sources<'_> {
@@ -82,7 +86,9 @@ impl Sources<'_> {
         let has_endpoints = self.is_flag("endpoints") || parent.is_changed(ENDPOINTS);
         let selects_cluster = self.is_flag("context")
             || self.is_flag("certs")
-            || parent.is_overridden()
+            || parent.is_changed(CONTEXT)
+            || parent.is_changed(CERTS)
+            || self.has_new_etcd_endpoints
             || (has_endpoints && parent.context.uses_etcd_port());
         if selects_cluster { None } else { Some(parent) }
     }
@@ -103,23 +109,51 @@ impl Sources<'_> {
 }
 
 impl GivenFlags {
-    /// Selects the cluster. `matches` shows which values come from variables.
-    pub(super) fn resolve(self, matches: &ArgMatches) -> Result<ClientFlags> {
-        let sources = Sources { matches, parent: Parent::read() };
+    /// The settings without those of a context or a parent.
+    fn own_flags(&self, sources: &Sources<'_>) -> ClientFlags {
         let has_certs = sources.applies("certs", CERTS);
         let has_endpoints = sources.applies("endpoints", ENDPOINTS);
-        let mut flags = ClientFlags {
+        let certs = if has_certs { &self.certs } else { certs::without_context() };
+        ClientFlags {
             context: None,
-            endpoints: if has_endpoints { self.endpoints } else { Vec::new() },
-            certs: if has_certs { self.certs } else { certs::without_context().to_owned() },
-            name: if sources.applies("client_name", CLIENT) { self.name.0 } else { None },
-            has_default_certs: false,
+            endpoints: if has_endpoints { self.endpoints.clone() } else { Vec::new() },
+            certs: certs.to_owned(),
+            has_named_certs: has_certs,
+            has_default_certs: certs::is_login(certs),
+            name: if sources.applies("client_name", CLIENT) { self.name.0.clone() } else { None },
             timeout: self.timeout,
             output: self.output,
-            etcd: self.etcd,
+            etcd: self.etcd.clone(),
             is_brief: false,
-        };
-        flags.has_default_certs = certs::is_login(&flags.certs);
+        }
+    }
+
+    /// A new `ETCDCTL_ENDPOINTS` replaces the parent only if the command then connects to these
+    /// endpoints. Otherwise `./certs`, for example, would select a third cluster.
+    fn sources<'m>(&self, matches: &'m ArgMatches) -> Sources<'m> {
+        let parent = Parent::read();
+        let is_new = parent.as_ref().is_some_and(|parent| parent.is_changed(ETCDCTL_ENDPOINTS));
+        let mut sources = Sources { matches, parent, has_new_etcd_endpoints: is_new };
+        if !is_new {
+            return sources;
+        }
+
+        let own = self.own_flags(&sources);
+        sources.has_new_etcd_endpoints = own.uses_etcd_port()
+            && own.explicit_endpoints().next().is_none()
+            && !sources.applies("context", CONTEXT);
+        // The native port has its own warning.
+        if sources.inherited().is_some_and(|parent| parent.context.uses_etcd_port()) {
+            eprint_line("warning: ignoring ETCDCTL_ENDPOINTS: to use it, specify --endpoints URL");
+        }
+        sources
+    }
+
+    /// Selects the cluster. `matches` shows which values come from variables.
+    pub(super) fn resolve(self, matches: &ArgMatches) -> Result<ClientFlags> {
+        let sources = self.sources(matches);
+        let mut flags = self.own_flags(&sources);
+        let has_certs = flags.has_named_certs;
         let has_endpoints = flags.explicit_endpoints().next().is_some();
 
         let is_named = |name: &String| {
@@ -132,7 +166,7 @@ impl GivenFlags {
             flags.apply(Contexts::require()?.load(&name)?)?;
             flags.context = Some(name);
         } else if let Some(parent) = sources.inherited() {
-            flags.apply(parent.context.clone())?;
+            flags.apply(parent.child_context())?;
             flags.has_default_certs = parent.has_default_certs || has_endpoints;
             flags.context = if has_endpoints { None } else { parent.name.clone() };
         } else if !has_certs && let Some((name, context)) = certs::selected_context()? {
@@ -174,6 +208,7 @@ impl ClientFlags {
             Some(certs) => self.certs.clone_from(certs),
             None => self.etcd = self.etcd.with_context(&context),
         }
+        self.has_named_certs = context.certs.is_some();
         self.has_default_certs = false;
         self.name = self.name.take().or(context.client);
         if !has_endpoints {
