@@ -158,8 +158,7 @@ enum ClientCommand {
 
 /// Parses the command line, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
-    if let Some(code) = console::command::watchdog::main().or_else(console::command::witness::main)
-    {
+    if let Some(code) = console::command::watchdog::main() {
         return code;
     }
     if let Some(code) = etcd::main() {

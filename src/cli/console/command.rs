@@ -18,11 +18,13 @@ mod forwarder;
 mod processes;
 mod terminal;
 pub(crate) mod watchdog;
-pub(crate) mod witness;
+mod witness;
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::future::pending;
 use std::io;
+use std::iter::empty;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -46,8 +48,10 @@ use super::stderr::eprint_line;
 pub(crate) struct ChildCommand {
     child: Child,
     pid: Pid,
-    /// For a job, which includes all descendants of this process: the descendants that are not its.
-    helpers: Option<Vec<Pid>>,
+    /// Whether the command includes all descendants of this process except `unrelated`.
+    is_job: bool,
+    /// The helpers of this process, the children that preceded the command, and their descendants.
+    unrelated: RefCell<Vec<Process>>,
     watchdog: Option<Watchdog>,
     terminal: Option<Terminal>,
 }
@@ -64,12 +68,11 @@ impl ChildCommand {
     }
 
     /// Starts a command that must outlive neither this process nor a lock that is held `until`. All
-    /// descendants of this process, including daemonized ones, are treated as part of the command,
-    /// so the process must not run any other command.
+    /// new descendants of this process, including daemonized ones, are treated as part of the
+    /// command, so the process must not start any other command.
     pub(crate) fn start_job(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
-        forwarder: &Forwarder,
         until: Option<Instant>,
     ) -> Result<ChildCommand> {
         // Become a subreaper, so that daemonized descendants stay in our process tree.
@@ -82,9 +85,13 @@ impl ChildCommand {
             ));
         });
         let watchdog = watchdog.ok();
-        let helpers = [Some(getpid()), watchdog.as_ref().map(|it| it.pid), forwarder.witness()];
-        let helpers = Some(helpers.into_iter().flatten().collect());
-        Ok(ChildCommand { helpers, watchdog, ..ChildCommand::spawn(&mut command)? })
+        // A shell that runs this process with `exec` passes its children on.
+        let mut earlier = processes::find_tree(&[getpid()]);
+        earlier.retain(|process| process.pid != getpid());
+
+        let job = ChildCommand { is_job: true, watchdog, ..ChildCommand::spawn(&mut command)? };
+        earlier.iter().for_each(|process| job.exclude(process.pid));
+        Ok(job)
     }
 
     fn spawn(command: &mut Command) -> Result<ChildCommand> {
@@ -94,7 +101,14 @@ impl ChildCommand {
             Failure::usage(format!("cannot start {}: {error}", command.get_program().display()))
         })?;
         let pid = Pid::from_child(&child);
-        Ok(ChildCommand { child, pid, helpers: None, watchdog: None, terminal })
+        Ok(ChildCommand {
+            child,
+            pid,
+            is_job: false,
+            unrelated: RefCell::default(),
+            watchdog: None,
+            terminal,
+        })
     }
 
     /// Notifies the watchdog process that the lock is guaranteed to be held until `until`.
@@ -117,7 +131,7 @@ impl ChildCommand {
             };
             // SIGCHLD never arrives if this process has inherited a mask that blocks it.
             let has_child_exited = timeout(EXIT_CHECK_INTERVAL, next_exit).await.is_ok();
-            if has_child_exited && self.helpers.is_some() && !self.has_exited() {
+            if has_child_exited && self.is_job && !self.has_exited() {
                 processes::reap_others(self.pid);
             }
         }
@@ -184,25 +198,32 @@ impl ChildCommand {
         Ok(u8::try_from(code).unwrap_or(u8::MAX))
     }
 
+    /// The command and its descendants. Without `/proc`, only the command.
     fn processes(&self) -> Vec<Pid> {
-        let mut all = processes::tree(&self.roots());
-        all.retain(|pid| !self.is_helper(*pid));
-        all
+        if Process::find(getpid()).is_none() {
+            return vec![self.pid];
+        }
+        self.find_processes(empty()).iter().map(|process| process.pid).collect()
     }
 
     /// The command, the `known` processes, and their descendants. Empty without `/proc`.
     fn find_processes(&self, known: impl Iterator<Item = Pid>) -> Vec<Process> {
-        let mut all = processes::find_tree(&Vec::from_iter(known.chain(self.roots())));
-        all.retain(|process| !self.is_helper(process.pid));
+        let mut roots = Vec::from_iter(known.chain([self.pid]));
+        if self.is_job {
+            roots.push(getpid());
+        }
+        let mut all = processes::find_tree(&roots);
+        all.retain(|process| process.pid != getpid());
+        processes::remove_trees(&mut all, &mut self.unrelated.borrow_mut());
         all
     }
 
-    fn roots(&self) -> Vec<Pid> {
-        if self.helpers.is_some() { vec![getpid(), self.pid] } else { vec![self.pid] }
-    }
-
-    fn is_helper(&self, pid: Pid) -> bool {
-        self.helpers.as_ref().is_some_and(|helpers| helpers.contains(&pid))
+    /// Records that a descendant of this process does not belong to the command.
+    fn exclude(&self, pid: Pid) {
+        self.unrelated.borrow_mut().extend(Process::find(pid));
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.exclude(pid);
+        }
     }
 
     /// Lets the watchdog process stop an orphan of the command if this process is killed.

@@ -121,7 +121,7 @@ pub(crate) fn block_stop_signals(is_blocked: bool) {
 
 /// Starts `command` with the termination signals, SIGUSR1 and SIGUSR2 blocked.
 pub(super) fn block_in_child(command: &mut Command) {
-    let set = forwarded_set();
+    let set = set_of(TERMINATION_SIGNALS.into_iter().chain(USER_SIGNALS));
     let before_exec = move || {
         change_mask(libc::SIG_BLOCK, &set);
         Ok(())
@@ -130,26 +130,14 @@ pub(super) fn block_in_child(command: &mut Command) {
     unsafe { command.pre_exec(before_exec) };
 }
 
-/// Clears the signals that [`block_in_child`] has left pending, and returns their mask.
-pub(super) fn take_pending() -> u64 {
-    let set = forwarded_set();
-    // SAFETY: a `timespec` consists of integers, for which zero is valid.
-    let no_wait: libc::timespec = unsafe { std::mem::zeroed() };
-    let mut mask = 0;
-    // SAFETY: the set and the timeout are initialized, and the output pointer may be null.
-    while let number @ 1.. = unsafe { libc::sigtimedwait(&set, ptr::null_mut(), &no_wait) } {
-        mask |= 1 << (number - 1);
-    }
-    mask
+/// The mask of the signals that were sent to a process, and that it has blocked.
+pub(super) fn pending_in(pid: Pid) -> u64 {
+    read_mask(&format!("/proc/{pid}/status"), "ShdPnd:")
 }
 
 /// The bit of a signal in a mask, as in `/proc`.
 pub(super) fn mask_of(signal: Number) -> u64 {
     1 << (signal.as_raw() - 1)
-}
-
-fn forwarded_set() -> libc::sigset_t {
-    set_of(TERMINATION_SIGNALS.into_iter().chain(USER_SIGNALS))
 }
 
 fn set_of(signals: impl IntoIterator<Item = Number>) -> libc::sigset_t {
@@ -178,10 +166,14 @@ pub(super) fn is_ignored_by(pid: Pid, signal: Number) -> bool {
 }
 
 fn is_ignored_in(status_file: &str, signal: Number) -> bool {
+    read_mask(status_file, "SigIgn:") & mask_of(signal) != 0
+}
+
+/// Reads a signal mask from a status file in `/proc`. The mask is empty if it cannot be read.
+fn read_mask(status_file: &str, field: &str) -> u64 {
     let status = fs::read_to_string(status_file).unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & mask_of(signal) != 0)
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
 }
 
 /// Signals that arrive within this interval are treated as a single shutdown request.

@@ -208,7 +208,7 @@ impl Campaign<'_> {
             return Err(Error::Lost.into());
         }
         let until = Some(lock.safe_until());
-        let running = ChildCommand::start_job(&self.args.command, &variables, &forwarder, until)?;
+        let running = ChildCommand::start_job(&self.args.command, &variables, until)?;
 
         let ended = tokio::select! {
             biased;

@@ -93,7 +93,7 @@ async fn run_job(
         return Ok(0);
     }
     let mut forwarder = Forwarder::new(signals.with_user_signals()?);
-    let running = ChildCommand::start_job(command, &flags.child_variables(), &forwarder, None)?;
+    let running = ChildCommand::start_job(command, &flags.child_variables(), None)?;
     forwarder.wait(&running).await;
     Ok(running.exit_code()?)
 }

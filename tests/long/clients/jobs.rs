@@ -17,6 +17,9 @@ test_native_and_etcd! {
     a_forking_server_reloads_and_drains_its_workers,
     the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper,
     a_normal_exit_leaves_background_processes_running,
+    a_signal_to_each_process_of_the_binary_is_forwarded,
+    a_worker_that_survived_an_interrupt_is_terminated_with_its_job,
+    children_that_preceded_the_command_are_not_part_of_the_job,
     a_wait_has_a_limit_and_can_be_quiet,
     a_key_is_registered_again_while_its_command_keeps_running,
 }
@@ -51,12 +54,16 @@ const SERVER: &str = r#"
 
 /// Starts `quicraft` in a new process group, without the files of an earlier job.
 fn start(cluster: &Cluster, line: &str) -> ChildGuard {
+    start_script(cluster, &format!("exec quicraft {line}"))
+}
+
+fn start_script(cluster: &Cluster, script: &str) -> ChildGuard {
     for file in ["finish", "main", "worker", "server", "socket"] {
         let _ = fs::remove_file(cluster.path(file));
     }
     fs::write(cluster.path("worker.pl"), WORKER).unwrap();
     fs::write(cluster.path("server.pl"), SERVER).unwrap();
-    let mut command = shell(&cluster.path(""), &format!("exec quicraft {line}"));
+    let mut command = shell(&cluster.path(""), script);
     ChildGuard(command.process_group(0).spawn().unwrap())
 }
 
@@ -215,6 +222,66 @@ async fn a_normal_exit_leaves_background_processes_running(mode: Bootstrap) {
     notes(&cluster, "worker", 0).await;
     finish(&cluster, &mut holder).await;
     assert_eq!(notes(&cluster, "worker", 1).await.1, ["done"]);
+}
+
+/// The children of a process, including those that it has not reaped.
+fn children(parent: Pid) -> Vec<Pid> {
+    let child = |entry: fs::DirEntry| {
+        let status = fs::read_to_string(entry.path().join("status")).ok()?;
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        status.contains(&format!("\nPPid:\t{parent}\n")).then_some(pid)
+    };
+    fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
+}
+
+/// `start-stop-daemon --exec` selects processes in this way.
+async fn a_signal_to_each_process_of_the_binary_is_forwarded(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    cluster.client().await.put("k", "v").await.unwrap();
+    let binary = |pid: Pid| fs::read_link(format!("/proc/{pid}/exe")).ok();
+    for wrapper in ["lock job", "register s v", "watch k --present"] {
+        let mut running = start(&cluster, &format!("{wrapper} -- perl worker.pl main"));
+        notes(&cluster, "main", 0).await;
+        let pid = Pid::from_child(&running.0);
+        let before = children(pid);
+        for helper in before.iter().filter(|child| binary(**child) == binary(pid)) {
+            kill_process(*helper, Signal::TERM).unwrap();
+        }
+        kill_process(pid, Signal::TERM).unwrap();
+        assert_eq!(notes(&cluster, "main", 1).await.1, ["TERM"], "{wrapper}");
+        assert!(children(pid).len() <= before.len(), "{wrapper} has not reaped a helper");
+        assert_eq!(finish(&cluster, &mut running).await, Some(0), "{wrapper}");
+    }
+}
+
+async fn a_worker_that_survived_an_interrupt_is_terminated_with_its_job(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let job = r#"trap "sleep 3; exit 130" INT; perl worker.pl worker & wait"#;
+    let mut holder = start(&cluster, &format!("lock job -- sh -c '{job}'"));
+    notes(&cluster, "worker", 0).await;
+    kill_process_group(Pid::from_child(&holder.0), Signal::INT).unwrap();
+    assert_eq!(notes(&cluster, "worker", 2).await.1, ["INT", "TERM"]);
+    assert_eq!(finish(&cluster, &mut holder).await, Some(130));
+}
+
+async fn children_that_preceded_the_command_are_not_part_of_the_job(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let script = "sh -c 'perl worker.pl worker; :' &
+        exec quicraft lock job --ttl 4s -- sh -c 'echo $$ > main; exec sleep 600'";
+    // After SIGSTOP, the watchdog kills the job.
+    for signal in [Signal::TERM, Signal::STOP] {
+        let mut holder = start_script(&cluster, script);
+        let (sidecar, _) = notes(&cluster, "worker", 0).await;
+        let (command, _) = notes(&cluster, "main", 0).await;
+        kill_process(Pid::from_child(&holder.0), signal).unwrap();
+        exited(command).await;
+        kill_process(Pid::from_child(&holder.0), Signal::CONT).unwrap();
+        until("the wrapper exits", async || holder.0.try_wait().unwrap()).await;
+
+        finish(&cluster, &mut holder).await;
+        exited(sidecar).await;
+        assert_eq!(notes(&cluster, "worker", 0).await.1, ["done"], "{signal:?}");
+    }
 }
 
 async fn a_wait_has_a_limit_and_can_be_quiet(mode: Bootstrap) {

@@ -20,6 +20,9 @@ use crate::cli::console::stderr::eprint_line;
 
 /// How long a signal is held back. A supervisor may signal this process first, and then its group.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// If the command exits this soon after Ctrl-C, its orphans are taken to be stopping too. Otherwise
+/// the job has survived Ctrl-C.
+const INTERRUPT_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the orphans of a job may take to exit before they are reported.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
@@ -43,15 +46,13 @@ struct Job<'c> {
     roots: Vec<Process>,
     /// The processes that have been asked to terminate.
     terminated: Vec<Process>,
+    /// When SIGINT was last sent to the process group, and the processes that have received it.
+    interrupted: Option<(Instant, Vec<Process>)>,
 }
 
 impl Forwarder {
     pub(crate) fn new(signals: Signals) -> Forwarder {
         Forwarder { signals, witness: Witness::start().ok(), group_signals: 0 }
-    }
-
-    pub(super) fn witness(&self) -> Option<Pid> {
-        self.witness.as_ref().map(|witness| witness.pid)
     }
 
     /// Whether a termination signal has arrived.
@@ -61,8 +62,13 @@ impl Forwarder {
 
     /// Forwards signals until the job of `command` has ended.
     pub(crate) async fn wait(&mut self, command: &ChildCommand) {
-        let mut job =
-            Job { command, processes: Vec::new(), roots: Vec::new(), terminated: Vec::new() };
+        let mut job = Job {
+            command,
+            processes: Vec::new(),
+            roots: Vec::new(),
+            terminated: Vec::new(),
+            interrupted: None,
+        };
         loop {
             tokio::select! {
                 biased;
@@ -70,6 +76,7 @@ impl Forwarder {
                 () = command.exited() => break,
             }
         }
+        job.interrupted.take_if(|(at, _)| at.elapsed() > INTERRUPT_TIME);
         if Forwarder::is_stopping() || command.was_killed() {
             // The signal that has ended the command may not have been received yet.
             self.forward(Vec::new(), &mut job).await;
@@ -113,12 +120,14 @@ impl Forwarder {
             () = sleep(SETTLE_TIME) => {}
         }
 
-        if let Some(witness) = &mut self.witness {
-            match witness.take_signals().await {
-                Some(mask) => self.group_signals |= mask,
-                None => self.witness = None,
-            }
+        // The next witness starts first, so that no signal misses both.
+        let next = Witness::start().ok();
+        if let Some(next) = &next {
+            job.command.exclude(next.pid());
         }
+        let witness = std::mem::replace(&mut self.witness, next);
+        self.group_signals |= witness.map_or(0, Witness::into_signals);
+
         for signal in received {
             let has_reached_group = self.group_signals & signals::mask_of(signal) != 0;
             self.group_signals &= !signals::mask_of(signal);
@@ -136,7 +145,7 @@ impl Job<'_> {
         let known = self.processes.iter().filter(|process| process.is_running());
         self.processes = self.command.find_processes(known.map(|process| process.pid));
         self.terminated.retain(Process::is_running);
-        if self.command.helpers.is_some() {
+        if self.command.is_job {
             processes::reap_others(self.command.pid);
         }
 
@@ -179,18 +188,23 @@ impl Job<'_> {
     /// left the group.
     fn on_group_signal(&mut self, signal: Signal) {
         let own = getpgrp();
-        if [Signal::TERM, Signal::INT].contains(&signal) {
-            // The background jobs of a shell script ignore SIGINT.
-            let members = self.processes.iter().filter(|process| process.group == Some(own));
-            self.terminated.extend(members.filter(|it| !signals::is_ignored_by(it.pid, signal)));
+        let members = self.processes.iter().filter(|process| process.group == Some(own));
+        // The background jobs of a shell script ignore SIGINT.
+        let receivers = members.filter(|it| !signals::is_ignored_by(it.pid, signal)).copied();
+        if signal == Signal::TERM {
+            self.terminated.extend(receivers);
+        } else if signal == Signal::INT {
+            self.interrupted = Some((Instant::now(), receivers.collect()));
         }
+
         let mut targets = self.targets();
         targets.retain(|pid| getpgid(Some(*pid)) != Ok(own));
         self.send_to(&targets, signal);
     }
 
     fn terminate(&mut self, orphan: &Process) {
-        if !self.terminated.iter().any(|process| process.is_same_as(orphan)) {
+        let interrupted = self.interrupted.iter().flat_map(|(_, processes)| processes);
+        if !self.terminated.iter().chain(interrupted).any(|process| process.is_same_as(orphan)) {
             // A process of another user cannot be signaled, but is still waited for.
             let _ = kill_process(orphan.pid, Signal::TERM);
             self.terminated.push(*orphan);

@@ -45,6 +45,21 @@ pub(super) fn find_tree(roots: &[Pid]) -> Vec<Process> {
     found
 }
 
+/// Removes `excluded` and their descendants from a result of [`find_tree`]. The removed processes
+/// replace `excluded`, so that they are still recognized after their parents have exited.
+pub(super) fn remove_trees(tree: &mut Vec<Process>, excluded: &mut Vec<Process>) {
+    let mut removed: Vec<Process> = Vec::new();
+    tree.retain(|process| {
+        let is_excluded = excluded.iter().any(|it| it.is_same_as(process))
+            || removed.iter().any(|it| Some(it.pid) == process.parent);
+        if is_excluded {
+            removed.push(*process);
+        }
+        !is_excluded
+    });
+    *excluded = removed;
+}
+
 /// The PIDs of [`find_tree`]. If `/proc` is unavailable, returns `roots`.
 pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
     if Process::find(getpid()).is_none() {

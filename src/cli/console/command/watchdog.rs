@@ -7,7 +7,8 @@
 //!
 //! 1. the lock's deadline, in milliseconds on the monotonic clock;
 //! 2. the command's PID, which that process writes before its `exec`;
-//! 3. a new deadline after each renewal, or [`ORPHAN`] plus the PID of an orphan of the command;
+//! 3. a new deadline after each renewal, [`ORPHAN`] plus the PID of an orphan of the command, or
+//!    [`UNRELATED`] plus the PID of a process that does not belong to the command;
 //! 4. [`DONE`], once the command has exited or failed to start.
 //!
 //! End of input without [`DONE`] means that `quicraft lock` has died.
@@ -33,7 +34,6 @@ use super::terminal;
 
 /// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
 pub(super) struct Watchdog {
-    pub(super) pid: Pid,
     pipe: ChildStdin,
 }
 
@@ -47,7 +47,7 @@ impl Watchdog {
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut process = terminal::start(watchdog.process_group(0))?;
         let pipe = process.stdin.take().expect("the watchdog was spawned with a piped stdin");
-        let watchdog = Watchdog { pid: Pid::from_child(&process), pipe };
+        let watchdog = Watchdog { pipe };
         // Non-blocking, so that a stopped watchdog cannot block this process.
         ioctl_fionbio(&watchdog.pipe, true)?;
         match until {
@@ -75,6 +75,11 @@ impl Watchdog {
         self.send(ORPHAN | u64::from(pid.as_raw_pid().unsigned_abs()));
     }
 
+    /// Sends the watchdog a descendant of this process that it must not kill.
+    pub(super) fn exclude(&self, pid: Pid) {
+        self.send(UNRELATED | u64::from(pid.as_raw_pid().unsigned_abs()));
+    }
+
     fn send(&self, number: u64) {
         // Ignore a failed write to the watchdog: this process also enforces the lock's deadline.
         let _ = write(&self.pipe, &number.to_le_bytes());
@@ -100,7 +105,8 @@ fn supervise(lock: Pid) {
     let Some(until_ms) = receive() else { return };
     let Some(command) = receive().and_then(to_pid) else { return };
     let mut orphans = Vec::new();
-    let until_ms = match wait_for_deadline(until_ms, &mut orphans) {
+    let mut unrelated = Vec::new();
+    let until_ms = match wait_for_deadline(until_ms, &mut orphans, &mut unrelated) {
         None => return,
         Some(NO_DEADLINE) => now_ms() + TIMEOUT_MS,
         Some(until_ms) => until_ms,
@@ -111,7 +117,9 @@ fn supervise(lock: Pid) {
     let find = |mut roots: Vec<Pid>| {
         roots.extend(getppid().filter(|&parent| parent == lock));
         let mut found = tree(&roots);
-        found.retain(|&pid| pid != lock && pid != getpid());
+        let running = unrelated.iter().filter(|process| process.is_running());
+        let spared = tree(&Vec::from_iter(running.map(|process| process.pid)));
+        found.retain(|pid| *pid != lock && *pid != getpid() && !spared.contains(pid));
         found
     };
     let orphans = orphans.iter().filter(|orphan| orphan.is_running()).map(|orphan| orphan.pid);
@@ -131,7 +139,11 @@ fn supervise(lock: Pid) {
 
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
 /// Returns `None` if the command exits first.
-fn wait_for_deadline(mut until_ms: u64, orphans: &mut Vec<Process>) -> Option<u64> {
+fn wait_for_deadline(
+    mut until_ms: u64,
+    orphans: &mut Vec<Process>,
+    unrelated: &mut Vec<Process>,
+) -> Option<u64> {
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
         let left = Timespec::try_from(left).expect("a poll timeout of at most one day must fit");
@@ -142,6 +154,10 @@ fn wait_for_deadline(mut until_ms: u64, orphans: &mut Vec<Process>) -> Option<u6
                 Some(orphan) if orphan & ORPHAN != 0 => {
                     orphans.retain(Process::is_running);
                     orphans.extend(to_pid(orphan & !ORPHAN).and_then(Process::find));
+                }
+                Some(other) if other & UNRELATED != 0 => {
+                    unrelated.retain(Process::is_running);
+                    unrelated.extend(to_pid(other & !UNRELATED).and_then(Process::find));
                 }
                 Some(renewed) => until_ms = renewed,
             },
@@ -175,6 +191,7 @@ const TIMEOUT_MS: u64 = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Value that `quicraft lock` sends the watchdog instead of a deadline once the command has exited.
 const DONE: u64 = 0;
-/// The bit that distinguishes a PID from a deadline.
+/// The bits that distinguish a PID from a deadline.
 const ORPHAN: u64 = 1 << 63;
-const NO_DEADLINE: u64 = ORPHAN - 1;
+const UNRELATED: u64 = 1 << 62;
+const NO_DEADLINE: u64 = UNRELATED - 1;

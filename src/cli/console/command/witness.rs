@@ -1,71 +1,54 @@
 //! A process that shows whether a signal was sent to the whole process group.
 //!
 //! The receiver of a signal cannot distinguish `kill PID` from `kill -- -GROUP`. The witness is a
-//! member of the group that nobody addresses by itself, so a signal that is pending there has also
-//! reached the user's command. The same holds if a service manager signals all its processes.
+//! member of the group that is never signaled individually, so a signal that is pending there has
+//! also reached the user's command. The same holds if a service manager signals all its processes.
 //!
-//! The witness blocks its signals. For each byte on its standard input, which is a socket, it
-//! clears the pending signals and responds with their little-endian 64-bit mask.
+//! The witness is a `cat` that blocks its signals and waits for the end of its input. It is not
+//! this binary, because tools such as `start-stop-daemon` signal every process of an executable.
 
-use std::io::{self, stdin};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream as StdUnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Stdio};
-use std::time::Duration;
+use std::io;
+use std::process::{Child, Command, Stdio};
 
-use rustix::io::{read, write};
 use rustix::process::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
-use tokio::time::timeout;
 
 use super::terminal;
 use crate::cli::console::signals;
 
-/// The internal first argument that starts the binary as a witness.
-const NAME: &str = "signal-witness";
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Handle to a witness process. Dropping it makes the witness exit.
-pub(super) struct Witness {
-    pub(super) pid: Pid,
-    socket: UnixStream,
-}
+/// Handle to a witness process. Dropping it kills and reaps the witness.
+pub(super) struct Witness(Child);
 
 impl Witness {
     pub(super) fn start() -> io::Result<Witness> {
-        let (socket, input) = StdUnixStream::pair()?;
-        socket.set_nonblocking(true)?;
-        let socket = UnixStream::from_std(socket)?;
-
-        // The command line omits the name of the binary, so that `pkill -f` does not match it.
-        let mut witness = Command::new("/proc/self/exe");
-        witness.arg0("exe").arg(NAME);
-        witness.stdin(OwnedFd::from(input)).stdout(Stdio::null()).stderr(Stdio::null());
-        signals::block_in_child(&mut witness);
-        let pid = Pid::from_child(&terminal::start(&mut witness)?);
-        Ok(Witness { pid, socket })
+        let start = |program| {
+            let mut witness = Command::new(program);
+            witness.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+            signals::block_in_child(&mut witness);
+            terminal::start(&mut witness)
+        };
+        start("/bin/cat").or_else(|_| start("cat")).map(Witness)
     }
 
-    /// The mask of the signals that have reached the witness since the last call. Returns `None` if
-    /// the witness does not respond, after which it must not be used.
-    pub(super) async fn take_signals(&mut self) -> Option<u64> {
-        let exchange = async {
-            self.socket.write_u8(0).await?;
-            self.socket.read_u64_le().await
-        };
-        timeout(RESPONSE_TIMEOUT, exchange).await.ok()?.ok()
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+
+    /// The mask of the signals that have reached the witness. They stay pending, so further signals
+    /// need a new witness.
+    pub(super) fn into_signals(mut self) -> u64 {
+        if self.is_running() { signals::pending_in(self.pid()) } else { 0 }
+    }
+
+    fn is_running(&mut self) -> bool {
+        matches!(self.0.try_wait(), Ok(None))
     }
 }
 
-/// Runs the witness if this process was started as one. Returns `None` otherwise.
-pub(crate) fn main() -> Option<ExitCode> {
-    std::env::args_os().nth(1).filter(|word| word == NAME)?;
-    while read(stdin(), &mut [0]) == Ok(1) {
-        if write(stdin(), &signals::take_pending().to_le_bytes()).is_err() {
-            break;
+impl Drop for Witness {
+    fn drop(&mut self) {
+        // A witness that has exited may have been reaped as an orphan, and its PID reused.
+        if self.is_running() && self.0.kill().is_ok() {
+            let _ = self.0.wait();
         }
     }
-    Some(ExitCode::SUCCESS)
 }
