@@ -36,6 +36,7 @@ async fn configuration_is_reloaded_once_per_transaction(mode: Bootstrap) {
     assert!(run(&dir, &change).0);
     let _watch = start(&cluster, &recipe("Configuration", "watch"));
     run_until(&dir, "cat reloads", |text| text == "s3cret app\n");
+    assert_eq!(fs::metadata(cluster.path("db.conf")).unwrap().permissions().mode() & 0o077, 0);
 
     assert!(run(&dir, &change.replace("app", "web").replace("s3cret", "new")).0);
     run_until(&dir, "cat reloads", |text| text.contains("web"));

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::{pending, ready};
-use std::io::{self, Seek, Write};
+use std::io::{self, BufWriter, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
@@ -98,23 +98,19 @@ pub(crate) async fn run(
     let mut forwarder = Forwarder::new(signals);
     let cluster = flags.child_variables();
     let piped = Output { terminal: false, ..*output };
-    // Whether the next changes are the current values or the net effect of a gap.
-    let mut is_net_effect = args.present && changes.revision() == 0;
+    let mut has_current_values = args.present;
     while !Forwarder::is_stopping() {
         let next = async {
-            if !args.per_revision {
-                return changes.next().await.map(Run::of_change);
+            if args.per_revision {
+                return Run::of_batch(&mut changes, has_current_values, args.prev, &piped).await;
             }
-            let batch = changes.next_batch().await?;
-            let own = batch.last().map_or(0, |change| change.revision);
-            let revision = if is_net_effect { changes.revision() } else { own };
-            Ok(Run::of_batch(&batch, revision, args.prev, &piped))
+            Ok(warn_if_compacted(changes.next().await)?.map(Run::of_change))
         };
         let run = tokio::select! {
-            run = next => warn_if_compacted(run)?,
+            run = next => run?,
             () = forwarder.signals.next() => break,
         };
-        is_net_effect = run.is_none();
+        has_current_values = false;
         if let Some(mut run) = run {
             run.variables.extend(cluster.iter().cloned());
             run.execute(&args.command, &mut forwarder).await;
@@ -242,28 +238,74 @@ pub(super) fn kind(change: &Change) -> &'static str {
 /// One run of the user's command.
 struct Run {
     revision: Revision,
-    input: Bytes,
+    input: Input,
     /// `None` unsets a variable.
     variables: Vec<(&'static str, Option<OsString>)>,
+}
+
+/// The standard input of a run.
+enum Input {
+    Value(Bytes),
+    /// The lines of a batch, which may be too large to hold a second time.
+    Lines(File),
+}
+
+impl Input {
+    fn open(&self) -> io::Result<File> {
+        let mut file = match self {
+            Input::Value(bytes) => {
+                let mut file = create_memfd()?;
+                file.write_all(bytes)?;
+                file
+            }
+            Input::Lines(file) => file.try_clone()?,
+        };
+        file.rewind()?;
+        Ok(file)
+    }
 }
 
 impl Run {
     fn of_change(change: Change) -> Run {
         let variables = variables(&change).to_vec();
-        let input = change.now.map(|row| row.value).unwrap_or_default();
+        let input = Input::Value(change.now.map(|row| row.value).unwrap_or_default());
         Run { revision: change.revision, input, variables }
     }
 
-    fn of_batch(changes: &[Change], revision: Revision, prev: bool, output: &Output) -> Run {
-        let mut input = Vec::new();
-        for change in changes {
-            write_change(&mut input, change, prev, output);
+    /// Waits for the next batch. Returns `None` if it is empty, unless it has the current values.
+    async fn of_batch(
+        changes: &mut WatchStream,
+        has_current_values: bool,
+        prev: bool,
+        output: &Output,
+    ) -> Result<Option<Run>> {
+        let mut lines = BufWriter::new(create_memfd()?);
+        let mut line = Vec::new();
+        let mut last_revision = None;
+        let mut is_net_effect = has_current_values;
+        loop {
+            match warn_if_compacted(changes.next_in_batch().await)? {
+                None => is_net_effect = true,
+                Some(None) => break,
+                Some(Some(change)) => {
+                    line.clear();
+                    write_change(&mut line, &change, prev, output);
+                    lines.write_all(&line)?;
+                    last_revision = Some(change.revision);
+                }
+            }
         }
+        let revision = match last_revision {
+            None if !has_current_values => return Ok(None),
+            Some(revision) if !is_net_effect => revision,
+            _ => changes.revision(),
+        };
+
         // An outer watch may have set the variables of a single change.
-        let of_change = changes.iter().take(1).flat_map(variables);
-        let mut variables = Vec::from_iter(of_change.map(|(name, _)| (name, None)));
+        let mut variables = Vec::from(VARIABLES.map(|name| (name, None)));
         variables.push((REVISION_VARIABLE, Some(revision.to_string().into())));
-        Run { revision, input: input.into(), variables }
+        let input = Input::Lines(lines.into_inner().map_err(io::Error::from)?);
+        Ok(Some(Run { revision, input, variables }))
     }
 
     /// Runs the command. If it fails, prints a warning.
@@ -286,7 +328,9 @@ impl Run {
         let mut pause = BACKOFF_MIN;
         let mut reported = String::new();
         loop {
-            let started = memfd_with(&self.input)
+            let started = self
+                .input
+                .open()
                 .map_err(Failure::from)
                 .and_then(|input| ChildCommand::start(command, &self.variables, input.into()));
             let reason = match started {
@@ -307,18 +351,14 @@ impl Run {
     }
 }
 
-/// Returns an in-memory file that contains `bytes`, positioned at its start.
-fn memfd_with(bytes: &[u8]) -> io::Result<File> {
+fn create_memfd() -> io::Result<File> {
     let make = |flags| memfd_create("quicraft-watch", MemfdFlags::CLOEXEC | flags);
     // Some kernels require `MFD_NOEXEC_SEAL`; older ones reject it as unknown.
     let created = match make(MemfdFlags::NOEXEC_SEAL) {
         Err(Errno::INVAL) => make(MemfdFlags::empty()),
         created => created,
     };
-    let mut file = File::from(created?);
-    file.write_all(bytes)?;
-    file.rewind()?;
-    Ok(file)
+    Ok(created?.into())
 }
 
 /// Returns the environment variables for the user's command. `None` unsets a variable.
@@ -328,16 +368,25 @@ fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
         fits.then(|| OsString::from_vec(bytes.to_vec()))
     };
     let value = |row: &Option<crate::client::Row>| row.as_ref().and_then(|row| text(&row.value));
+    let [kind_name, revision, key, key_base64, now, before] = VARIABLES;
     [
-        ("WATCH_KIND", Some(kind(change).into())),
-        (REVISION_VARIABLE, Some(change.revision.to_string().into())),
-        ("WATCH_KEY", text(&change.key)),
-        ("WATCH_KEY_B64", text(STANDARD.encode(&change.key).as_bytes())),
-        ("WATCH_VALUE", value(&change.now)),
-        ("WATCH_PREVIOUS", value(&change.before)),
+        (kind_name, Some(kind(change).into())),
+        (revision, Some(change.revision.to_string().into())),
+        (key, text(&change.key)),
+        (key_base64, text(STANDARD.encode(&change.key).as_bytes())),
+        (now, value(&change.now)),
+        (before, value(&change.before)),
     ]
 }
 
+const VARIABLES: [&str; 6] = [
+    "WATCH_KIND",
+    REVISION_VARIABLE,
+    "WATCH_KEY",
+    "WATCH_KEY_B64",
+    "WATCH_VALUE",
+    "WATCH_PREVIOUS",
+];
 const REVISION_VARIABLE: &str = "WATCH_REVISION";
 /// How long the remaining output may take after a signal, because its pipe may be full.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

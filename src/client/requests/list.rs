@@ -1,6 +1,6 @@
 //! Lists a tree of keys down to a depth, with one entry for each folder of deeper keys.
 //!
-//! Nodes know nothing of folders. The client scans a page of keys, and starts the next page after
+//! Nodes store only flat keys. The client scans a page of keys, and starts the next page after
 //! the folder in which that page has ended. Pages grow while most of their keys become entries, and
 //! shrink otherwise, so the cost follows the number of entries. Values are read afterwards, for
 //! each run of keys between two folders, because the values inside a folder may be large.

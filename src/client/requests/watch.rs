@@ -228,11 +228,19 @@ impl WatchStream {
         poll_fn(|context| self.poll_taking(context, Backlog::take_revision)).await
     }
 
-    /// Waits for all changes that lead to the next state in which the watched keys have been: a
-    /// revision of any size, the current values, or the net effect of a gap.
+    /// Waits for the next change of a batch, or returns `None` at its end. A batch is a revision of
+    /// any size, the current values, or the net effect of a gap. It may be empty, and it continues
+    /// after [`Error::Compacted`].
     #[cfg(feature = "server")]
-    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
-        poll_fn(|context| self.poll_taking(context, Backlog::take_batch)).await
+    pub(crate) async fn next_in_batch(&mut self) -> Result<Option<Change>, Error> {
+        while !std::mem::take(&mut self.state.backlog.has_completed) {
+            self.state.backlog.take_gap()?;
+            if let Some(change) = self.state.backlog.take_change() {
+                return Ok(Some(change));
+            }
+            poll_fn(|context| self.poll_step(context)).await?;
+        }
+        Ok(None)
     }
 
     /// Waits until changes are available or a progress notification has advanced

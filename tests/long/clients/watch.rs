@@ -27,6 +27,7 @@ test_native_and_etcd! {
     a_slow_watcher_sees_deletions_from_compacted_revisions,
     a_change_waits_until_its_command_can_be_started,
     a_command_runs_once_per_revision_and_once_for_the_current_values,
+    a_command_runs_once_for_an_empty_range,
     a_signal_ends_a_watch_whose_output_is_blocked,
 }
 
@@ -396,6 +397,23 @@ async fn a_command_runs_once_per_revision_and_once_for_the_current_values(mode: 
     let txn = client.txn().then(key("db/password").delete()).then(key("db/user").put("b\nob"));
     let both = txn.commit().await.unwrap().revision;
     expect(format!("run {both} .\n{both}\tdel\tdb/password\n{both}\tput\tdb/user\tb\\nob"));
+}
+
+async fn a_command_runs_once_for_an_empty_range(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let current = client.put("other", "").await.unwrap();
+    let mut command = cluster.command();
+    command.args("watch --prefix db/ --present --per-revision -- sh -c".split(' '));
+    command.arg("echo $WATCH_REVISION $(wc -l)").stdout(Stdio::piped());
+    let mut watch = ChildGuard(command.spawn().unwrap());
+    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next(), Some(format!("{current} 0")));
+
+    client.put("other", "").await.unwrap();
+    let first = client.put("db/user", "ann").await.unwrap();
+    client.put("other", "").await.unwrap();
+    assert_eq!(lines.next(), Some(format!("{first} 1")));
 }
 
 async fn a_signal_ends_a_watch_whose_output_is_blocked(mode: Bootstrap) {

@@ -13,6 +13,8 @@ pub(super) struct Backlog {
     /// The first item is never [`Item::Complete`].
     items: VecDeque<Item>,
     revision: Revision,
+    /// Whether a complete revision has been reached since this was last reset.
+    pub(super) has_completed: bool,
 }
 
 #[derive(Debug)]
@@ -87,16 +89,10 @@ impl Backlog {
         (0..count).map(|_| self.take_change()).collect()
     }
 
-    /// Takes the changes up to the next complete revision.
-    #[cfg(any(test, feature = "server"))]
-    pub(super) fn take_batch(&mut self) -> Option<Vec<Change>> {
-        let count = self.items.iter().position(|item| !matches!(item, Item::Change(_)))?;
-        (0..count).map(|_| self.take_change()).collect()
-    }
-
     fn advance(&mut self) {
         while let Some(&Item::Complete(revision)) = self.items.front() {
             self.revision = revision;
+            self.has_completed = true;
             self.items.pop_front();
         }
     }

@@ -58,8 +58,7 @@ fn all_settings() -> Vec<Settings> {
 
 /// A way to take changes from a watch.
 type Take = fn(&mut Backlog) -> Option<Vec<Change>>;
-const TAKES: [Take; 3] =
-    [|backlog| Some(vec![backlog.take_change()?]), Backlog::take_revision, Backlog::take_batch];
+const TAKES: [Take; 2] = [|backlog| Some(vec![backlog.take_change()?]), Backlog::take_revision];
 
 /// The caller of a watch, which maintains a copy of the keys.
 struct Caller<'s> {
