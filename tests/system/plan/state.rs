@@ -234,7 +234,10 @@ impl State {
     /// Nothing but the load may cause an election, or make a request fail.
     fn allows_bulk_writes(&self, id: MachineId) -> bool {
         let mut imposed = Condition::ALL.iter().filter(|&&it| !self.under(it).is_empty());
+        // TCP takes 200 ms to retransmit, and `quicraft node` has an election timeout of 300 ms.
+        let has_tcp_losses = !self.under(NarrowLink).is_empty() && !self.under(NoUdp).is_empty();
         imposed.all(|it| [NarrowLink, NoUdp, Delay].contains(it))
+            && (self.has_etcd_flags() || !has_tcp_losses)
             && self.serving().contains(id)
             && self.corrupt.is_empty()
             && self.fills == 0
