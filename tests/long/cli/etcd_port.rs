@@ -309,7 +309,8 @@ async fn a_restore_finds_the_withdrawals_of_a_restored_cluster_although_its_name
     member.call("auth/user/delete", json!({"name": "eve"})).await;
     let refusal = restore(&mut member, &original).await.unwrap_err();
 
-    let successor = refusal.split_once("--successor ").unwrap().1.split(' ').next().unwrap();
+    let successor =
+        refusal.split_once("--successor ").unwrap().1.split_whitespace().next().unwrap();
     restore(&mut member, &format!("{original} --successor {successor}")).await.unwrap();
     member.start(binary());
     member.login("root").await;
