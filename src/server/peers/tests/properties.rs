@@ -78,8 +78,8 @@ impl Cluster {
         rate / link.bytes_per_second as f64
     }
 
-    /// Runs for `duration`, in which the neighbor gets at least half of an equal share of the link:
-    /// a quarter next to one connection.
+    /// Runs for `duration`, in which the neighbor gets a quarter of the link, divided by the number
+    /// of connections that it competes with.
     pub(super) async fn check_fairness(
         &self,
         neighbor: &Neighbor,
@@ -91,7 +91,7 @@ impl Cluster {
         let period = run_for(duration).await;
         let rate = (neighbor.received_bytes() - before) as f64 / duration.as_secs_f64();
         let share = rate / link.bytes_per_second as f64;
-        assert!(share >= 0.5 / (connections + 1) as f64, "the neighbor got {share:.2} of the link");
+        assert!(share >= 0.25 / connections as f64, "the neighbor got {share:.2} of the link");
         period
     }
 

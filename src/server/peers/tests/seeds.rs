@@ -97,7 +97,8 @@ impl Plan {
             // On a lossy link, TCP cannot use its share even if it is alone.
             Some(neighbor) if self.link.loss_permille == 0 => {
                 run_for(Duration::from_secs(15)).await;
-                cluster.check_fairness(neighbor, &self.link, self.living, duration).await
+                // The shares of Cubic flows vary over several of their cycles.
+                cluster.check_fairness(neighbor, &self.link, self.living, 3 * duration).await
             }
             _ => run_for(duration).await,
         };
