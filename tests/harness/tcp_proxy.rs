@@ -4,11 +4,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::ports::free_port;
 
@@ -22,6 +24,11 @@ pub struct TcpProxy {
 
 impl TcpProxy {
     pub fn start(target: String) -> TcpProxy {
+        TcpProxy::with_delay(target, Duration::ZERO)
+    }
+
+    /// Starts a proxy that delays each read on its way to the target.
+    pub fn with_delay(target: String, delay: Duration) -> TcpProxy {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, free_port())).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -37,7 +44,8 @@ impl TcpProxy {
                 tokio::select! {
                     Ok((stream, _)) = listener.accept() => {
                         count.fetch_add(1, Ordering::Relaxed);
-                        connections.spawn(forward(stream, target.clone(), Arc::clone(&bytes)));
+                        let bytes = Arc::clone(&bytes);
+                        connections.spawn(forward(stream, target.clone(), delay, bytes));
                     }
                     request = requested.recv() => match request {
                         Some(()) => connections.abort_all(),
@@ -70,6 +78,7 @@ impl TcpProxy {
 async fn forward(
     mut front: TcpStream,
     target: String,
+    delay: Duration,
     bytes: Arc<AtomicUsize>,
 ) -> std::io::Result<()> {
     let mut back = TcpStream::connect(target).await?;
@@ -81,6 +90,9 @@ async fn forward(
         let mut buffer = vec![0; 8 << 10];
         while let read @ 1.. = from_front.read(&mut buffer).await? {
             bytes.fetch_add(read, Ordering::Relaxed);
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
             to_back.write_all(&buffer[..read]).await?;
         }
         to_back.shutdown().await

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use harness::programs::ChildGuard;
 use harness::rpc::{Connection, call_when_available};
+use harness::tcp_proxy::TcpProxy;
 use harness::web::free_address;
 use harness::{Cluster, binary, clear_env, until};
 use quicraft::client::{Change, Client, Error, LeaseId, Row, ScanRequest, Txn, key, prefix};
@@ -282,7 +283,8 @@ async fn a_failed_cutover_leaves_the_source_writable() {
     assert!(target.cluster.cli(&["cert", "client", "writer"]).status.success());
     let error = target.cut_over(&format!("{url} --name writer"), 4).await;
     assert!(error.contains("permission denied"), "{error}");
-    let slow = format!("from-etcd {url} --cutover --pause-timeout 1ms");
+    let proxy = TcpProxy::with_delay(source.etcd.to_string(), Duration::from_millis(10));
+    let slow = format!("from-etcd http://{} --cutover --pause-timeout 1ms", proxy.address);
     assert!(target.migrate(&slow, 4).await.contains("the cutover was cancelled"));
     assert!(source.accepts_etcd_writes().await);
 
