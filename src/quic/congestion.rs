@@ -1,7 +1,9 @@
 //! Congestion control for peer connections: Cubic, with a ceiling and a tolerance for light loss.
 //!
 //! - Ceiling: Cubic grows until a queue overflows, and heartbeats would wait in that queue. The
-//!   window is therefore limited to twice the bandwidth-delay product of the path.
+//!   window is therefore limited to twice the bandwidth-delay product of the path, or somewhat more
+//!   while no queue is noticeable. The ceiling rises gradually during each transfer, because on a
+//!   slow link a sudden burst would separate two heartbeats by more than the election timeout.
 //! - Light loss: a long path drops the occasional packet, and each time Cubic would cut the window
 //!   by 30% and take many seconds to recover. While at most 1/[`LOSS_DIVISOR`] of the bytes are
 //!   lost, the sender gives up only the part of its window that waits in a queue. A link that is
@@ -13,19 +15,27 @@ mod path;
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
 use self::path::PathEstimate;
 
-/// The initial window, and the ceiling on a low-latency path.
-const CEILING_BYTES_MIN: u64 = 256 << 10;
+/// Cubic's initial window, and the ceiling on a low-latency path without a noticeable queue.
+const SHORT_PATH_BYTES: u64 = 256 << 10;
+const NOTICEABLE_DELAY: Duration = Duration::from_millis(25);
+/// A transfer starts with the window that a link with this many bytes per second needs.
+const ASSUMED_RATE: f64 = 1_250_000.0;
+/// The ceiling rises by 1/`RISE_DIVISOR` of the acknowledged bytes, so the interval between two
+/// heartbeats grows by at most that share.
+const RISE_DIVISOR: u64 = 3;
+/// A transfer has ended once the window has been large enough for this long.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 /// The ceiling on a high-latency path. Equals the receive window of one stream.
 pub(super) const CEILING_BYTES_MAX: u64 = 16 << 20;
-/// The window while the queue of the path drains.
-pub(super) const DRAIN_PACKETS: u64 = 16;
+/// The window while the queue of the path drains, and the lowest ceiling.
+pub(super) const DRAIN_PACKETS: u64 = 10;
 /// Loss is light up to 1/`LOSS_DIVISOR` of the bytes, in bursts of up to [`LOSS_BURST_PACKETS`].
 const LOSS_DIVISOR: u64 = 50;
 const LOSS_BURST_PACKETS: u64 = 16;
@@ -41,12 +51,14 @@ pub(super) struct PeerCubicFactory;
 impl ControllerFactory for PeerCubicFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let mut config = CubicConfig::default();
-        config.initial_window(CEILING_BYTES_MIN);
+        config.initial_window(SHORT_PATH_BYTES);
         let mtu = u64::from(current_mtu);
         Box::new(PeerCubic {
             cubic: Arc::new(config).build(now, current_mtu),
             path: PathEstimate::new(now),
             mtu,
+            ceiling: SHORT_PATH_BYTES,
+            limited_at: now,
             loss_allowance: LOSS_BURST_PACKETS * mtu,
             queueless_window: 0,
         })
@@ -57,6 +69,9 @@ struct PeerCubic {
     cubic: Box<dyn Controller>,
     path: PathEstimate,
     mtu: u64,
+    ceiling: u64,
+    /// When the sender last had more data than it could send.
+    limited_at: Instant,
     /// The bytes whose loss would still be light. Acknowledgments replenish it.
     loss_allowance: u64,
     /// The window that the path carried without a queue at the last loss, if that loss was light.
@@ -64,11 +79,30 @@ struct PeerCubic {
 }
 
 impl PeerCubic {
-    fn ceiling(&self) -> u64 {
+    fn window_max(&self) -> u64 {
         if self.path.is_draining() {
-            return DRAIN_PACKETS * self.mtu;
+            self.ceiling.min(DRAIN_PACKETS * self.mtu)
+        } else {
+            self.ceiling
         }
-        self.path.bdp_bytes().saturating_mul(2).clamp(CEILING_BYTES_MIN, CEILING_BYTES_MAX)
+    }
+
+    /// Raises or lowers the ceiling after an acknowledgment during a transfer.
+    fn adjust_ceiling(&mut self, bytes: u64, delay: Duration) {
+        let short_path = if delay < NOTICEABLE_DELAY {
+            SHORT_PATH_BYTES
+        } else {
+            SHORT_PATH_BYTES.min(self.ceiling)
+        };
+        let target = self.path.bdp_bytes().saturating_mul(2).clamp(short_path, CEILING_BYTES_MAX);
+        self.ceiling = target.min(self.ceiling + bytes / RISE_DIVISOR);
+    }
+
+    /// Lowers the ceiling to a burst that the path carries without a long queue.
+    fn reset_ceiling(&mut self, rtt_min: Duration) {
+        let assumed_bdp = (ASSUMED_RATE * rtt_min.as_secs_f64()) as u64;
+        let burst = assumed_bdp.max(self.path.bdp_bytes()).max(DRAIN_PACKETS * self.mtu);
+        self.ceiling = self.ceiling.min(burst);
     }
 }
 
@@ -82,11 +116,18 @@ impl Controller for PeerCubic {
         rtt: &RttEstimator,
     ) {
         self.path.on_ack(now, sent, bytes, app_limited);
-        let allowance = self.loss_allowance + bytes / LOSS_DIVISOR;
-        self.loss_allowance = allowance.min(LOSS_BURST_PACKETS * self.mtu);
+        let light_loss = self.loss_allowance + bytes / LOSS_DIVISOR;
+        self.loss_allowance = light_loss.min(LOSS_BURST_PACKETS * self.mtu);
+
+        if !app_limited {
+            self.limited_at = now;
+            self.adjust_ceiling(bytes, now.saturating_duration_since(sent + rtt.min()));
+        } else if sent > self.limited_at + TRANSFER_PAUSE {
+            self.reset_ceiling(rtt.min());
+        }
 
         // Stop Cubic's window from growing past the ceiling, where the excess could not be used.
-        let is_limited = app_limited || self.cubic.window() >= self.ceiling();
+        let is_limited = app_limited || self.cubic.window() >= self.window_max();
         self.cubic.on_ack(now, sent, bytes, is_limited, rtt);
     }
 
@@ -120,7 +161,7 @@ impl Controller for PeerCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.queueless_window).min(self.ceiling())
+        self.cubic.window().max(self.queueless_window).min(self.window_max())
     }
 
     fn metrics(&self) -> ControllerMetrics {

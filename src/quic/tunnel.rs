@@ -261,7 +261,7 @@ impl ReceiveQueue {
 }
 
 /// The unwritten bytes at or above which connections wait. A heartbeat waits behind them.
-const BACKLOG_BYTES: usize = 16 << 10;
+const BACKLOG_BYTES: usize = 8 << 10;
 /// The limit of a send queue. The pump holds at most as many bytes again while it writes.
 const QUEUE_BYTES_MAX: usize = 512 << 10;
 const BUFFER_BYTES_MIN: usize = 4 << 10;

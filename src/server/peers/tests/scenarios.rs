@@ -67,6 +67,28 @@ fn heartbeats_pass_bulk_data_in_a_tunnel() {
 }
 
 #[test]
+fn the_start_of_a_transfer_does_not_separate_two_heartbeats() {
+    // The first ten datagrams are larger in a tunnel.
+    for (firewall, gap_max) in [(Firewall::Open, ms(200)), (Firewall::NoUdp, ms(400))] {
+        simulate(async {
+            let cluster = busy_cluster(3, LinkConfig::new(40, ms(50)), firewall).await;
+            run_for(ms(2000)).await;
+            cluster.followers().for_each(|follower| cluster.send_entries(follower, 0));
+            run_for(ms(4000)).await;
+
+            cluster.set_leader_link(LinkConfig::new(4, ms(1000)));
+            let idle = run_for(ms(500)).await;
+            cluster.followers().for_each(|follower| cluster.send_entries(follower, BULK_BYTES));
+            let period = idle.start..run_for(ms(3000)).await.end;
+            for follower in cluster.followers() {
+                let gap = cluster.longest_gap(follower, Message::Heartbeat, &period);
+                assert!(gap <= gap_max, "{gap:?} with {firewall:?}");
+            }
+        });
+    }
+}
+
+#[test]
 fn the_backlog_of_a_tunnel_delays_no_other_connection() {
     simulate(async {
         let cluster = Cluster::new(3, 1);
