@@ -1,16 +1,37 @@
 //! Applies committed entries to the store at the end of each event-loop iteration.
+//!
+//! An iteration starts no further command once it has written or visited `slice_keys` keys, and a
+//! single command is interrupted after that many, so heartbeats never wait for more than two
+//! slices. The iteration that finishes an interrupted command applies nothing else: snapshots and
+//! lease queries need a store without an unfinished command.
 
 use bytes::Bytes;
 
-use super::value_reads::Backlog;
-use super::{Node, Output, Response, Responses};
+use super::{Node, Output, Response, Responses, Settings};
 use crate::proto;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_stamped_entry};
 use crate::proto::level::Levels;
 use crate::proto::peer::StateHash;
 use crate::raft::{EntryKind, Index, RoleKind};
+use crate::store::{CommandEntry, PreparedWrite, Slice, Unfinished, WouldBlock};
 use crate::wal::{Batch, EntryMeta};
+
+/// Committed entries that have been read from the log, in order to apply them up to `last`.
+pub(super) struct Backlog {
+    batches: Vec<Batch>,
+    last: Index,
+    /// Belongs to the first entry that has not been applied.
+    pub(super) prepared: Option<Box<PreparedWrite>>,
+}
+
+/// Why applying stops before the end of a [`Backlog`].
+enum Interruption {
+    /// The iteration has done enough work.
+    SliceUsed,
+    /// This encoded command must be prepared on another thread.
+    Unprepared(Bytes, WouldBlock),
+}
 
 pub(super) enum DecodedEntry<'a> {
     /// A command, with the principal that submitted it and its stamp.
@@ -33,100 +54,140 @@ impl<'a> DecodedEntry<'a> {
 }
 
 impl Node {
-    /// Applies a bounded number of committed entries, so that heartbeats are not delayed.
+    /// Applies a bounded amount of the committed entries, so that heartbeats are not delayed.
     pub(super) fn apply_committed(&mut self, output: &mut Output) {
         let commit_index = self.raft.hard_state().commit_index;
         let applied = self.store.applied_index();
         if applied >= commit_index || self.value_reads.is_paused_at(applied.next()) {
             return;
         }
+
         let replicated = self.raft.followers().into_iter().map(|follower| follower.match_index);
         let unneeded = replicated.chain(self.archive_needs_after()).fold(applied, Index::min);
         self.log.release(unneeded);
-        let limit =
-            (!self.leads_own_term()).then(|| self.maintenance.apply_bytes_max(&self.usage()));
+
+        // An unfinished command cannot wait for memory, because it blocks the jobs that free some.
+        let is_admitted = self.leads_own_term() || self.store.has_unfinished_command();
+        let limit = (!is_admitted).then(|| self.maintenance.apply_bytes_max(&self.usage()));
         let Some(store_bytes_max) = limit.unwrap_or(Some(u64::MAX)) else { return };
+
         let last = commit_index.min(applied.plus(APPLY_ENTRIES_MAX));
         let bytes_max = self.settings.memory.unsynced_bytes_max / 8;
         let backlog = self.value_reads.resume(applied.next()).map(Ok).unwrap_or_else(|| {
             let batches = self.log.read(applied.next(), last, bytes_max)?;
             Ok(Backlog { batches, last, prepared: None })
         });
-        match backlog {
-            Ok(mut backlog) => {
-                if let Some(command) = self.apply_backlog(&mut backlog, store_bytes_max, output) {
-                    self.pause_applying(backlog, command, output);
-                }
+        let mut backlog = match backlog {
+            Ok(backlog) => backlog,
+            Err(error) => return output.failure = Some(error),
+        };
+
+        match self.apply_backlog(&mut backlog, store_bytes_max, output) {
+            Ok(()) => {}
+            Err(Interruption::SliceUsed) => {
+                self.value_reads.resume_next_turn(self.store.applied_index().next(), backlog);
             }
-            Err(error) => output.failure = Some(error),
+            Err(Interruption::Unprepared(command, cause)) => {
+                return self.pause_applying(backlog, command, cause, output);
+            }
         }
+        let is_stopping = output.unknown.is_some() || output.level.is_some();
+        output.has_more_work = self.store.applied_index() < commit_index && !is_stopping;
     }
 
-    /// Applies entries. Stops at a command whose values are slow to read, and returns it.
+    /// Applies entries until the store has grown to `store_bytes_max`.
     fn apply_backlog(
         &mut self,
         backlog: &mut Backlog,
         store_bytes_max: u64,
         output: &mut Output,
-    ) -> Option<Bytes> {
+    ) -> Result<(), Interruption> {
         let applied = self.store.applied_index();
-        let last = backlog.last;
-        let entries = backlog.batches.iter().flat_map(Batch::borrowed);
+        let Backlog { batches, last, prepared } = backlog;
+        let entries = batches.iter().flat_map(Batch::borrowed);
         let entries = entries.skip_while(|(entry, _)| entry.index <= applied);
-        let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
+        let mut entries = entries.take_while(|(entry, _)| entry.index <= *last).peekable();
 
-        let mut batch = Vec::with_capacity(PREFETCH_ENTRIES);
-        let levels = self.settings.levels;
-        'apply: while entries.peek().is_some() {
-            let next = entries.by_ref().take(PREFETCH_ENTRIES);
-            batch.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
-            self.store.warm_up(batch.iter().filter_map(|(_, decoded)| decoded.command()));
+        let Settings { levels, slice_keys, .. } = self.settings;
+        let is_resumed = self.store.has_unfinished_command();
+        let group_entries = if is_resumed { 1 } else { PREFETCH_ENTRIES };
+        let mut group = Vec::with_capacity(group_entries);
+        let mut keys = 0;
+        while entries.peek().is_some() {
+            let next = entries.by_ref().take(group_entries);
+            group.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
+            self.store.warm_up(group.iter().filter_map(|(_, decoded)| decoded.command()));
 
-            for (index, decoded) in batch.drain(..) {
+            for (index, decoded) in group.drain(..) {
+                if keys >= slice_keys {
+                    return Err(Interruption::SliceUsed);
+                }
+
+                let mut slice = Slice::of(slice_keys);
                 let outcome = match decoded {
                     DecodedEntry::Unknown => {
                         output.unknown = Some(index);
-                        return None;
+                        return Ok(());
                     }
                     DecodedEntry::Raised(to) => {
                         output.level = Some(to);
-                        return None;
+                        return Ok(());
                     }
-                    DecodedEntry::Command(owner, command @ Command::Clock { .. }, stamp) => {
-                        let outcome = self.store.apply_stamped(index, owner, &command, stamp);
-                        self.on_clock(index);
-                        self.compare_state_hash(index, output);
-                        outcome
-                    }
-                    DecodedEntry::Command(owner, command, stamp) => {
-                        let prepared = match backlog.prepared.take() {
-                            Some(prepared) => Ok(Some(prepared)),
-                            None => self.store.try_prepare(&command),
-                        };
-                        let Ok(mut prepared) = prepared else {
-                            let mut encoded = Vec::new();
-                            proto::encode(&command, &mut encoded);
-                            return Some(encoded.into());
-                        };
-
-                        let prepared = prepared.as_deref_mut();
-                        self.store.apply_prepared(index, owner, &command, stamp, prepared)
+                    DecodedEntry::Command(owner, ref command, stamp) => {
+                        let entry = CommandEntry { index, owner, command, stamp };
+                        self.apply_command(entry, prepared, &mut slice, output)?
                     }
                     DecodedEntry::Nothing => {
                         self.store.advance(index);
                         Outcome::Done
                     }
                 };
+                keys += if is_resumed { slice_keys } else { slice_keys - slice.keys_left() };
 
                 self.complete_proposal(index, outcome, &mut output.responses);
                 if self.store.bytes() > store_bytes_max {
-                    break 'apply;
+                    return Ok(());
                 }
             }
         }
+        Ok(())
+    }
 
-        output.has_more_work = self.store.applied_index() < self.raft.hard_state().commit_index;
-        None
+    /// Applies one slice of a command. `prepared` is kept until the command is finished.
+    #[inline]
+    fn apply_command(
+        &mut self,
+        entry: CommandEntry<'_, '_>,
+        prepared: &mut Option<Box<PreparedWrite>>,
+        slice: &mut Slice,
+        output: &mut Output,
+    ) -> Result<Outcome, Interruption> {
+        if prepared.is_none() && !self.store.has_unfinished_command() {
+            *prepared = self.store.try_prepare(entry.command, slice).map_err(|cause| {
+                let mut encoded = Vec::new();
+                proto::encode(entry.command, &mut encoded);
+                Interruption::Unprepared(encoded.into(), cause)
+            })?;
+        }
+
+        let outcome = self.store.apply_slice(entry, prepared.as_deref_mut(), slice);
+        let outcome = outcome.map_err(|Unfinished| Interruption::SliceUsed)?;
+        *prepared = None;
+
+        if matches!(entry.command, Command::Clock { .. }) {
+            self.on_clock(entry.index);
+            self.compare_state_hash(entry.index, output);
+        }
+        Ok(outcome)
+    }
+
+    /// Applies the rest of an unfinished command at once, so that a stopping node can save it.
+    pub(super) fn finish_command(&mut self) {
+        let mut output = Output::default();
+        while self.store.has_unfinished_command() && output.failure.is_none() {
+            self.apply_committed(&mut output);
+        }
+        output.responses.send();
     }
 
     /// Outputs the state hash after the entry at `index`, and any divergence that it reveals.

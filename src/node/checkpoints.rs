@@ -129,6 +129,7 @@ impl Node {
 
     /// The final checkpoint at shutdown, if it would speed up the next start.
     pub fn last_checkpoint(&mut self) -> Option<CheckpointJob> {
+        self.finish_command();
         self.maintenance
             .wants_last_checkpoint(&self.usage())
             .then(|| self.start_checkpoint(false))?

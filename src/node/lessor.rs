@@ -182,11 +182,11 @@ impl Lessor {
     }
 
     /// The due expiry and TTL checkpoint commands; pass each to [`Lessor::proposed`]. IDs in
-    /// `granted` are being granted again and are deferred, so that the new lease is not affected.
+    /// `changing` are deferred, because a pending write may grant a new lease with the same ID.
     pub(super) fn due(
         &mut self,
         store: &Store,
-        granted: &BTreeSet<LeaseId>,
+        changing: &BTreeSet<LeaseId>,
     ) -> Vec<Command<'static>> {
         let mut ids = Vec::new();
         let mut left_ms = Vec::new();
@@ -200,7 +200,7 @@ impl Lessor {
             let timer = self.leases[&id];
             if timer.next_check() > self.now_ms {
                 self.schedule(id, timer.next_check());
-            } else if granted.contains(&id) {
+            } else if changing.contains(&id) {
                 self.schedule(id, self.now_ms + 1);
             } else if timer.is_expired(self.now_ms) {
                 keys += store.lease(id).map_or(0, |lease| lease.keys.len());

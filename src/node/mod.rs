@@ -13,6 +13,7 @@
 //! - A response that reflects new state is left in [`Output::responses`], so that the driver can
 //!   publish that state first.
 //! - Writes that are pending when leadership is lost get `Unknown`.
+//! - The work of a turn does not depend on the size of the store (see `apply`).
 //! - The driver limits the requests that it admits, which bounds every queue here.
 
 mod addresses;
@@ -34,6 +35,7 @@ mod maintenance;
 mod members;
 mod open;
 mod promise;
+mod range_counts;
 mod reads;
 mod recorded;
 mod requests;
@@ -78,7 +80,7 @@ pub use open::{OpenOptions, Opened, Opening, data_id, open};
 pub use promise::Promise;
 pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Responses, Slot};
-pub use settings::{MemoryLimits, Retention, Settings};
+pub use settings::{MemoryLimits, Retention, SLICE_KEYS, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{DiscardPolicy, InstallError, Transfer};
 pub use value_read_job::{ValueReadJob, ValueReadResult};
@@ -93,7 +95,7 @@ use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
     self, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
 };
-use crate::store::{CompactedShards, Reader, Store};
+use crate::store::{CompactedShards, OperationCounts, Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, Entry, Log, Ordinal};
 use addresses::Announcements;
 use authorization::Restrictions;
@@ -123,6 +125,8 @@ pub struct Node {
     /// The store capacity reserved for `proposals`.
     growth: Growth,
     delayed: DelayedWrites,
+    /// The keys that this turn may still visit in order to admit writes.
+    visits_left: usize,
     /// See [`Input::is_displaced`].
     is_displaced: bool,
     restrictions: Restrictions,
@@ -254,14 +258,20 @@ impl Node {
     /// responses that waited for them.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
-        std::mem::take(&mut self.compacted)
-            .into_iter()
-            .for_each(|it| self.on_compacted(it, output));
+        // A snapshot or a compacted shard must never contain half a command.
+        let is_between_commands = !self.store.has_unfinished_command();
+        if is_between_commands {
+            for compacted in std::mem::take(&mut self.compacted) {
+                self.on_compacted(compacted, output);
+            }
+        }
         self.lessor.follow(self.leads_own_term(), &mut self.store);
         self.complete_changes(&mut output.responses);
         self.complete_reads(&mut output.responses);
         output.has_more_work |= !self.renewals.is_empty();
-        self.maintain(output);
+        if is_between_commands {
+            self.maintain(output);
+        }
         if output.failure.is_none() {
             self.check_invariants();
         }
@@ -389,6 +399,15 @@ impl Node {
 
     pub fn applied(&self) -> (Index, u64) {
         (self.store.applied_index(), self.store.state_hash())
+    }
+
+    /// Whether the entry after the applied index has been applied in part.
+    pub fn has_unfinished_command(&self) -> bool {
+        self.store.has_unfinished_command()
+    }
+
+    pub fn operations(&self) -> OperationCounts {
+        self.store.operations()
     }
 
     /// The size of the commands that wait for storage maintenance.

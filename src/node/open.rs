@@ -392,6 +392,7 @@ fn assemble(
         raised: (Term(0), Level::FIRST),
         maintenance,
         compacted: Vec::new(),
+        visits_left: 0,
         delayed: Default::default(),
         is_displaced: false,
         waiters: Default::default(),

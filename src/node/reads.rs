@@ -3,10 +3,14 @@
 //! Each read then gets a read view and accesses the store outside the event loop, so the node
 //! buffers neither keys nor values for reads.
 //!
+//! A keep-alive does not wait for the entries that leave its lease alone, so that a large command
+//! costs no client its lease.
+//!
 //! Health checks, including `etcdctl endpoint health`, are linearizable reads. A node that was
 //! added as a voter therefore serves none before its promotion is committed: an operator who finds
 //! it healthy may stop another voter.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -121,12 +125,10 @@ impl Node {
         if self.reads.ready.is_empty() {
             return;
         }
-        let ready = std::mem::take(&mut self.reads.ready).into_iter();
-        let (now, later): (Vec<_>, _) = ready.partition(|&(_, index, _)| index <= applied);
-        self.reads.ready = later;
+        let due = self.take_due_reads();
         let view = self.read_view();
         let awaits_promotion = self.awaits_promotion();
-        for WaitingRead { responder, kind } in now.into_iter().flat_map(|(_, _, reads)| reads) {
+        for WaitingRead { responder, kind } in due {
             let response = match kind {
                 ReadKind::ReadView | ReadKind::Probe if awaits_promotion => {
                     Response::Refused(self.not_leader())
@@ -152,5 +154,30 @@ impl Node {
             };
             responses.push(responder, response);
         }
+    }
+
+    /// Removes the confirmed reads that need not wait any longer.
+    fn take_due_reads(&mut self) -> Vec<WaitingRead> {
+        // The lease table may hold half of an unfinished command.
+        let applied = self.store.applied_index();
+        let is_between_commands = !self.store.has_unfinished_command();
+        let mut ready = std::mem::take(&mut self.reads.ready);
+        let changing = LazyCell::new(|| self.changing_leases());
+        let mut due = Vec::new();
+        for (_, index, reads) in &mut ready {
+            let is_applied = *index <= applied;
+            due.extend(reads.extract_if(.., |read| match read.kind {
+                ReadKind::Lease(..) if is_applied && is_between_commands => true,
+                ReadKind::Lease(LeaseRequest::KeepAlive { id }, _) => {
+                    self.lessor.left_ms(id).is_some() && !changing.contains(&id)
+                }
+                ReadKind::Lease(..) => false,
+                _ => is_applied,
+            }));
+            *index = applied.next().max(*index);
+        }
+        ready.retain(|(_, _, reads)| !reads.is_empty());
+        self.reads.ready = ready;
+        due
     }
 }

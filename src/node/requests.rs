@@ -8,11 +8,13 @@
 //! does not bound their effect: a few bytes can copy a value or delete a range. It therefore admits
 //! writes that need capacity only after it has applied those entries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::maintenance::{Growth, Usage, WRITE_OVERHEAD_BYTES};
+use super::range_counts;
 use super::reads::{ReadKind, WaitingRead};
 use super::value_read_job::ClientWrite;
 use super::{
@@ -28,12 +30,11 @@ use crate::proto::limits::{
     KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, SHORT_KEY_BYTES_MAX, key_is_valid,
 };
 use crate::proto::migration::{MigrationOp, MigrationRefusal};
-use crate::proto::range::{End, KeyRange};
 use crate::proto::size::PlainBytes;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::proto::users::{AlarmKind, MetadataOp};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
-use crate::store::{DELETION_BYTES, Range};
+use crate::store::DELETION_BYTES;
 use crate::wal::{Batch, BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
 
 /// A client's write that is in the log and not yet applied.
@@ -42,8 +43,8 @@ pub(super) struct Proposal {
     pub(super) index: Index,
     pub(super) responder: Responder,
     pub(super) growth: Growth,
-    /// The leases that the write may grant or renew.
-    grants: Vec<LeaseId>,
+    /// The leases that the write may grant, renew or revoke.
+    leases: Vec<LeaseId>,
 }
 
 /// A validated write that has not been proposed yet.
@@ -53,7 +54,7 @@ struct PendingWrite {
     client: Option<Arc<ClientIdentity>>,
     command: Bytes,
     growth: Growth,
-    grants: Vec<LeaseId>,
+    leases: Vec<LeaseId>,
 }
 
 /// What a write has already waited for.
@@ -65,7 +66,7 @@ enum Stage {
 }
 
 enum Verdict {
-    /// With the store capacity that the write may need, and the leases that it may grant.
+    /// With the store capacity that the write may need, and the leases that it may change.
     Admit(Growth, Vec<LeaseId>),
     ReadValues,
     /// With the bytes that the write adds to the store.
@@ -106,9 +107,15 @@ impl RequiredCapacity {
         }
     }
 
-    /// The capacity needed to delete this many keys.
+    /// The capacity needed for a write that deletes this many keys.
     fn of_removing(keys: u64) -> RequiredCapacity {
-        let store_bytes = WRITE_OVERHEAD_BYTES + keys * DELETION_BYTES;
+        let mut need = RequiredCapacity::of_tombstones(keys);
+        need.growth.store_bytes += WRITE_OVERHEAD_BYTES;
+        need
+    }
+
+    fn of_tombstones(keys: u64) -> RequiredCapacity {
+        let store_bytes = keys * DELETION_BYTES;
         RequiredCapacity {
             growth: Growth { store_bytes, ..Growth::default() },
             adds: false,
@@ -121,6 +128,7 @@ impl Node {
     /// Batches the newly arrived requests: writes into one proposal, reads into one ReadIndex.
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
+        self.visits_left = self.settings.slice_keys;
         let mut reads = Vec::new();
 
         // No request changes the store before it is applied.
@@ -171,7 +179,7 @@ impl Node {
         match body {
             RequestBody::Write { client, command }
             | RequestBody::WriteAnywhere { client, command } => {
-                let write = ClientWrite { responder, client, command };
+                let write = ClientWrite { responder, client, command, ranges: None };
                 if let Some(write) = self.admit_write(usage, write, Stage::New) {
                     writes.push(write);
                 }
@@ -249,12 +257,12 @@ impl Node {
         write: ClientWrite,
         stage: Stage,
     ) -> Option<PendingWrite> {
-        match self.check_command(usage, &write.client, &write.command, stage) {
-            Ok(Verdict::Admit(growth, grants)) => {
+        match self.check_command(usage, &write, stage) {
+            Ok(Verdict::Admit(growth, leases)) => {
                 self.growth.add(growth);
                 let (responder, client, command) =
                     (write.responder, Some(write.client), write.command);
-                return Some(PendingWrite { responder, client, command, growth, grants });
+                return Some(PendingWrite { responder, client, command, growth, leases });
             }
             Ok(Verdict::ReadValues) => self.defer_write(write),
             Ok(Verdict::Delay(store_bytes)) => self.delayed.push(write, store_bytes),
@@ -319,7 +327,7 @@ impl Node {
             let mut command = Vec::new();
             proto::encode(&Command::RenewLease { id }, &mut command);
             let (command, growth) = (command.into(), Growth::default());
-            PendingWrite { responder, client: None, command, growth, grants: vec![id] }
+            PendingWrite { responder, client: None, command, growth, leases: vec![id] }
         });
         writes.collect()
     }
@@ -347,9 +355,7 @@ impl Node {
             own.push(command);
         }
         if self.lessor.is_due() && !self.is_stalled_by_read() && !self.can_takeover_be_cancelled() {
-            let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
-            let granted = granted.copied().collect();
-            own.extend(self.lessor.due(&self.store, &granted));
+            own.extend(self.lessor.due(&self.store, &self.changing_leases()));
         }
         if own.is_empty() && writes.is_empty() {
             return;
@@ -388,9 +394,14 @@ impl Node {
         let first_write = first.plus(own.len() as u64);
         let indexes = (0..).map(|count| first_write.plus(count));
         self.proposals.extend(indexes.zip(writes).map(|(index, write)| {
-            let PendingWrite { responder, growth, grants, .. } = write;
-            Proposal { index, responder, growth, grants }
+            let PendingWrite { responder, growth, leases, .. } = write;
+            Proposal { index, responder, growth, leases }
         }));
+    }
+
+    /// The leases that the pending proposals may grant, renew or revoke.
+    pub(super) fn changing_leases(&self) -> BTreeSet<LeaseId> {
+        self.proposals.iter().flat_map(|proposal| &proposal.leases).copied().collect()
     }
 
     /// Encodes the leader's own commands and the writes as entries. Also returns their sizes.
@@ -455,12 +466,11 @@ impl Node {
     fn check_command(
         &mut self,
         usage: &Usage,
-        client: &ClientIdentity,
-        bytes: &[u8],
+        ClientWrite { client, command, ranges, .. }: &ClientWrite,
         stage: Stage,
     ) -> Result<Verdict, Refusal> {
         let command: Command<'_> =
-            proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
+            proto::decode(command, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_internal() {
             return Err(invalid("this command is internal to the cluster"));
         }
@@ -488,13 +498,22 @@ impl Node {
             return Err(invalid(&MigrationRefusal::ReadOnly.to_string()));
         }
 
-        let grants = match op {
-            Op::GrantLease { id, .. } => vec![*id],
+        let leases = match op {
+            Op::GrantLease { id, .. } | Op::RevokeLease { id } | Op::RevokeUnused { id } => {
+                vec![*id]
+            }
             Op::Transact(txn) => txn.own_leases().collect(),
             _ => Vec::new(),
         };
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
+
+        let deleted = range_counts::deleted_keys(&self.store, op, *ranges, &mut self.visits_left)?;
+        let need = match deleted {
+            Some(keys) => need.and(RequiredCapacity::of_tombstones(keys)),
+            None if self.raft.role() == RoleKind::Leader => return Ok(Verdict::ReadValues),
+            None => return Err(self.not_leader()),
+        };
 
         // Read evicted values first, so that applying the write does not wait for the disk.
         if self.raft.role() == RoleKind::Leader
@@ -525,7 +544,7 @@ impl Node {
         }
 
         self.restrictions.record(&command, self.store.metadata());
-        Ok(Verdict::Admit(growth, grants))
+        Ok(Verdict::Admit(growth, leases))
     }
 
     /// The rejection of a write that an alarm forbids.
@@ -568,6 +587,7 @@ impl Node {
             && self.raft.term_at(next).is_some_and(|term| term < self.term())
     }
 
+    /// The capacity for a write, without the existing keys that a transaction deletes.
     fn need_of(&self, op: &Op<'_>) -> Result<RequiredCapacity, Refusal> {
         match *op {
             Op::Put { key, value } => self.need_of_put(key, NewValue::Set(value)),
@@ -592,30 +612,6 @@ impl Node {
         let checked = txn.check(self.settings.txn_operations_max);
         checked.map_err(|error| invalid(&error.to_string()))?;
 
-        let rows = self.store.reader();
-        // Overlapping ranges cannot delete more keys than the store has.
-        let mut uncounted = usize::try_from(self.store.keys()).unwrap_or(usize::MAX);
-        let left = self.store.nodes().saturating_mul(VISITS_MAX).saturating_add(VISITS_MIN);
-        let mut left = usize::try_from(left).unwrap_or(usize::MAX);
-
-        let mut visit = |keys: &KeyRange<'_>| {
-            if keys.to == End::One {
-                return Ok(1);
-            }
-
-            let mut scan = rows.scan(Range::of(keys), self.store.revision());
-            let mut found = 0;
-            // Deleted keys that the scan passes also count toward the limit on visited keys.
-            while left > 0 && matches!(scan.next_within(&mut left), Ok(Some(_))) {
-                found += 1;
-            }
-            if left == 0 {
-                Err(invalid("the transaction's ranges visit the same keys too often"))
-            } else {
-                Ok(found)
-            }
-        };
-
         // Reserve capacity for both branches of every `If`, since either may run.
         let mut need = RequiredCapacity::of_removing(0);
         for step in &txn.steps {
@@ -626,18 +622,9 @@ impl Node {
                     }
                     self.need_of_put(key, *value)?
                 }
-                Step::Delete { keys, .. } => {
-                    let found = uncounted.min(visit(keys)?);
-                    uncounted -= found;
-                    RequiredCapacity::of_removing((found + self.proposals.len()) as u64)
-                }
-                Step::If { compares, .. } => {
-                    for compare in compares {
-                        visit(&compare.keys)?;
-                    }
-                    RequiredCapacity::default()
-                }
-                Step::Select(_) => RequiredCapacity::default(),
+                // Pending proposals may add keys to the range.
+                Step::Delete { .. } => RequiredCapacity::of_removing(self.proposals.len() as u64),
+                Step::If { .. } | Step::Select(_) => RequiredCapacity::default(),
             };
             need = need.and(step_need);
         }
@@ -741,10 +728,5 @@ fn invalid(reason: &str) -> Refusal {
 
 /// The space to reserve in a batch for the stamp of each entry.
 const STAMP_BYTES_ESTIMATE: usize = 32;
-/// How many times, on average, a transaction's comparisons and deletes may scan each key in the
-/// store. Without a limit, many overlapping ranges could stall every node, also after a restart.
-const VISITS_MAX: u64 = 4;
-/// The number of keys that a transaction may always scan, however small the store is.
-const VISITS_MIN: u64 = 1 << 23;
 const DISPLACED: &str = "writes are rejected, because the node's data directory was deleted, moved \
     or replaced: see `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`";

@@ -20,6 +20,8 @@ pub struct Settings {
     pub value_bytes_max: usize,
     /// The maximum number of steps per transaction branch, and of comparisons per step.
     pub txn_operations_max: usize,
+    /// The number of keys after which an event-loop iteration stops applying entries.
+    pub slice_keys: usize,
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// The same limit for the size that the store would have without compression.
@@ -37,6 +39,9 @@ pub struct Settings {
     /// The feature levels that this node knows.
     pub levels: Levels,
 }
+
+/// The default of [`Settings::slice_keys`]. A slice takes a few milliseconds.
+pub const SLICE_KEYS: usize = 8192;
 
 /// The node's limits that follow from the memory budget.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Moves the slow value reads of comparisons and appends off the event loop.
+//! Moves the slow reads of a write off the event loop: evicted values, and long ranges.
 //!
 //! The leader reads a write's values before it proposes the write. Only that write waits for the
 //! disk, and it is rejected if a value is lost. A committed entry cannot be rejected or overtaken,
@@ -9,20 +9,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::apply::Backlog;
+use super::range_counts::RangeCounter;
 use super::value_read_job::{ClientWrite, Purpose, ValueReadJob, ValueReadResult};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::raft::Index;
-use crate::store::PreparedWrite;
-use crate::wal::Batch;
-
-/// Committed entries that have been read from the log, in order to apply them up to `last`.
-pub(super) struct Backlog {
-    pub(super) batches: Vec<Batch>,
-    pub(super) last: Index,
-    /// Belongs to the first entry that has not been applied.
-    pub(super) prepared: Option<Box<PreparedWrite>>,
-}
+use crate::store::WouldBlock;
 
 #[derive(Default)]
 pub(super) struct ValueReads {
@@ -34,11 +27,12 @@ pub(super) struct ValueReads {
     pause: Option<Pause>,
     /// The entry at which applying last paused, and the ticks since its first pause.
     paused_since: (Index, u32),
+    cause: WouldBlock,
     /// The entry whose values were last read, if one of them was unreadable.
     blocked: Option<Index>,
 }
 
-/// Applying waits for the values of the entry at `index`.
+/// Applying continues with the entry at `index`.
 struct Pause {
     index: Index,
     backlog: Backlog,
@@ -58,6 +52,11 @@ impl ValueReads {
         self.pause.as_ref().is_some_and(|it| it.index == next && it.ticks != Some(0))
     }
 
+    /// Keeps the entries from `index` on, which wait for nothing but the next iteration.
+    pub(super) fn resume_next_turn(&mut self, index: Index, backlog: Backlog) {
+        self.pause = Some(Pause { index, backlog, ticks: Some(0) });
+    }
+
     /// Ends the pause. Returns its entries, unless a snapshot has been installed in the meantime.
     pub(super) fn resume(&mut self, next: Index) -> Option<Backlog> {
         self.pause.take().filter(|it| it.index == next).map(|it| it.backlog)
@@ -66,20 +65,31 @@ impl ValueReads {
 
 impl Node {
     /// Pauses applying until the values of the next entry, which has this command, have been read.
-    pub(super) fn pause_applying(&mut self, backlog: Backlog, command: Bytes, output: &mut Output) {
+    pub(super) fn pause_applying(
+        &mut self,
+        backlog: Backlog,
+        command: Bytes,
+        cause: WouldBlock,
+        output: &mut Output,
+    ) {
         let index = self.store.applied_index().next();
         if self.value_reads.paused_since.0 != index {
             self.value_reads.paused_since = (index, 0);
         }
+        self.value_reads.cause = cause;
         self.value_reads.pause = Some(Pause { index, backlog, ticks: None });
         output.value_reads.push(self.value_read_job(Purpose::Apply(index, command)));
     }
 
-    /// Whether applying has waited so long that another node should lead. Keep-alives wait too, so
-    /// no lease may expire in the meantime.
+    /// Whether applying has waited so long for this node's disk that another node should lead. Some
+    /// keep-alives wait too, so no lease may expire in the meantime.
     pub(super) fn is_stalled_by_read(&self) -> bool {
         let (index, ticks) = self.value_reads.paused_since;
-        index == self.store.applied_index().next() && ticks >= STALL_TICKS
+        let is_waiting =
+            index == self.store.applied_index().next() && !self.store.has_unfinished_command();
+        let is_local =
+            self.value_reads.cause == WouldBlock::Values || self.blocked_entry().is_some();
+        is_waiting && is_local && ticks >= STALL_TICKS
     }
 
     /// The next entry to apply, if it depends on an unreadable value.
@@ -144,7 +154,11 @@ impl Node {
     }
 
     fn value_read_job(&self, purpose: Purpose) -> ValueReadJob {
-        ValueReadJob { reader: self.store.reader(), at: self.store.revision(), purpose }
+        ValueReadJob {
+            reader: self.store.reader(),
+            counter: RangeCounter::of(&self.store),
+            purpose,
+        }
     }
 }
 

@@ -68,15 +68,19 @@ use self::state::authors::{FrozenStamps, LastStamp};
 pub use self::state::certificates::CertificateTable;
 use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
+pub use self::state::lease_keys::Keys;
+pub use self::state::leases::Lease;
 use self::state::leases::Leases;
-pub use self::state::leases::{Keys, Lease};
 pub use self::state::metadata::{ClusterMetadata, LastRestore, User, Withdrawal};
 pub use self::state::migration::Migration;
 use self::state::once::DedupTable;
-pub(crate) use self::state::prepare::PreparedWrite;
+pub(crate) use self::state::prepare::{PreparedWrite, WouldBlock};
 pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
+use self::state::slice::Progress;
+pub(crate) use self::state::slice::{Slice, Unfinished};
+pub(crate) use self::state::txn::ReadLimits;
 pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
 use self::state::write::WriteContext;
 use crate::proto::author::EntryStamp;
@@ -125,6 +129,15 @@ impl Options {
     pub const OFFLINE: Options = Options { cache_bytes: 32 << 20, ..Options::new(u64::MAX, 0) };
 }
 
+/// A log entry with a command, which `owner` has submitted.
+#[derive(Clone, Copy)]
+pub(crate) struct CommandEntry<'e, 'a> {
+    pub(crate) index: Index,
+    pub(crate) owner: Principal,
+    pub(crate) command: &'e Command<'a>,
+    pub(crate) stamp: Option<EntryStamp<'e>>,
+}
+
 /// The replicated state machine. Its owner is the only writer.
 pub struct Store {
     space: Keyspace,
@@ -147,6 +160,8 @@ pub struct Store {
     retired_bytes: u64,
     retired_file_bytes: u64,
     operations: OperationCounts,
+    /// The index of the entry that has been applied in part, and its progress.
+    unfinished: Option<Box<(Index, Progress)>>,
 }
 
 impl Store {
@@ -174,6 +189,7 @@ impl Store {
             retired_bytes: 0,
             retired_file_bytes: 0,
             operations: Default::default(),
+            unfinished: None,
         })
     }
 
@@ -194,53 +210,73 @@ impl Store {
         command: &Command<'_>,
         stamp: Option<EntryStamp<'_>>,
     ) -> Outcome {
-        self.apply_prepared(index, owner, command, stamp, None)
+        let entry = CommandEntry { index, owner, command, stamp };
+        let outcome = self.apply_slice(entry, None, &mut { Slice::UNLIMITED });
+        outcome.expect("an unlimited slice completes any command")
     }
 
-    /// Like [`Store::apply_stamped`], but reads no value if the write has been `prepared`.
-    pub(crate) fn apply_prepared(
+    /// Applies as much of an entry as `slice` allows, and reads no value if the write has been
+    /// `prepared`. An unfinished entry must be passed again, with the same `prepared`.
+    pub(crate) fn apply_slice(
         &mut self,
-        index: Index,
-        owner: Principal,
-        command: &Command<'_>,
-        stamp: Option<EntryStamp<'_>>,
+        entry: CommandEntry<'_, '_>,
         prepared: Option<&mut PreparedWrite>,
-    ) -> Outcome {
+        slice: &mut Slice,
+    ) -> Result<Outcome, Unfinished> {
+        let CommandEntry { index, owner, command, stamp } = entry;
         assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
+        let mut progress = match self.unfinished.take() {
+            Some(unfinished) => {
+                assert_eq!(unfinished.0, index, "another entry is unfinished");
+                unfinished.1
+            }
+            None => Progress::new(self.revision),
+        };
 
-        let outcome = self.execute(index, owner, command, stamp, prepared);
+        let Ok(outcome) = self.execute(entry, prepared, &mut progress, slice) else {
+            self.unfinished = Some(Box::new((index, progress)));
+            return Err(Unfinished);
+        };
 
+        self.revision = progress.revision;
+        self.space.publish(self.revision);
         self.state_hash = state::state_hash::next(self.state_hash, index, owner, command, outcome);
         if let Some(stamp) = stamp {
             self.state_hash = state::state_hash::with_stamp(self.state_hash, stamp);
         }
         self.applied = index;
-        outcome
+        Ok(outcome)
     }
 
-    /// Executes a command, without advancing the state hash or the applied index.
+    /// Whether the entry after the applied index has been applied in part.
+    pub fn has_unfinished_command(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// Executes a slice of a command. Each slice repeats the lookup of a write's session, whose
+    /// result cannot change before the write is finished.
     fn execute(
         &mut self,
-        index: Index,
-        owner: Principal,
-        command: &Command<'_>,
-        stamp: Option<EntryStamp<'_>>,
+        CommandEntry { index, owner, command, stamp }: CommandEntry<'_, '_>,
         prepared: Option<&mut PreparedWrite>,
-    ) -> Outcome {
+        progress: &mut Progress,
+        slice: &mut Slice,
+    ) -> Result<Outcome, Unfinished> {
         let mut writing = WriteContext {
             space: &mut self.space,
             leases: &mut self.leases,
             metadata: &mut self.metadata,
             history: &mut self.history,
-            revision: &mut self.revision,
             counts: &mut self.operations,
             stamp: self.last_stamp.resolve(stamp),
             level: self.level,
             owner,
             prepared,
+            progress,
+            slice,
         };
 
-        match *command {
+        Ok(match *command {
             Command::Clock { now_ms } => {
                 self.sessions.clock(now_ms);
                 self.once.clock(self.sessions.time_ms());
@@ -258,14 +294,13 @@ impl Store {
                 Outcome::Done
             }
             Command::ExpireLeases { ref ids } => {
-                for &id in ids {
-                    writing.expire_lease(id);
-                }
+                writing.expire_leases(ids)?;
                 Outcome::Done
             }
             Command::CheckpointLeases { ref left_ms } => {
                 for &(id, left_ms) in left_ms {
                     self.leases.checkpoint_ttl(id, left_ms);
+                    slice.charge(0);
                 }
                 Outcome::Done
             }
@@ -277,7 +312,7 @@ impl Store {
                 match self.sessions.begin(index.0, number) {
                     Ok(_) if writing.has_replaced_dictionary(op) => Outcome::SessionFull,
                     Ok(pending) => {
-                        let outcome = writing.apply(op);
+                        let outcome = writing.apply(op)?;
                         pending.finish(outcome);
                         outcome
                     }
@@ -290,13 +325,13 @@ impl Store {
                     Some(outcome) => outcome,
                     None if is_stale => Outcome::SessionFull,
                     None => {
-                        let outcome = writing.apply(op);
+                        let outcome = writing.apply(op)?;
                         self.once.record(index.0, self.sessions.time_ms(), owner, id, outcome);
                         outcome
                     }
                 }
             }
-        }
+        })
     }
 
     /// Prefetches the data for a batch of commands into the CPU caches, so that their cache misses

@@ -144,9 +144,11 @@ impl Checkpointer {
         if makes_copies {
             self.add_copies(log_base, KEY_COPY_BYTES_MAX, &mut || {});
         }
-        if self.file_check.run(&self.dir, newest_snapshot, 0)
-            && let Some(mut job) = node.start_checkpoint(true)
-        {
+        if !self.file_check.run(&self.dir, newest_snapshot, 0) {
+            return;
+        }
+        node.finish_command();
+        if let Some(mut job) = node.start_checkpoint(true) {
             // Reading all intact files would take too long, unless they become the only copy.
             job.checkpoint.verify_all = node.maintenance.is_dropping_copy();
             // Ignore the error, which has been logged.

@@ -228,6 +228,7 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
         seeds,
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
+        slice_keys: node::SLICE_KEYS,
         store_bytes_max: settings.store_bytes_max,
         quota_bytes: settings.quota_bytes,
         memory: node::MemoryLimits {

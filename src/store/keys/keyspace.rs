@@ -189,7 +189,12 @@ impl Keyspace {
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.writers[self.shards.shard_index(key)].exists(key)
+        self.lease_of(key).is_some()
+    }
+
+    /// The lease of the key's newest version, published or not; `None` if the key does not exist.
+    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+        self.writers[self.shards.shard_index(key)].lease_of(key)
     }
 
     /// Prefetches the data needed to write these keys into the CPU caches.

@@ -210,8 +210,9 @@ impl ShardWriter {
         current_value(self.arena(), self.key(key)).len()
     }
 
-    pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.before(self.key(key)).live().is_some()
+    /// The lease of the key's current version; `None` if the key does not exist.
+    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+        self.before(self.key(key)).live().map(|live| live.lease)
     }
 
     /// Prefetches the data needed to write these keys into the CPU caches, and finds the insert

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use super::authors::LastStamp;
 use super::history::History;
-use super::leases::{Keys, Leases};
+use super::lease_keys::Keys;
+use super::leases::Leases;
 use super::once::DedupTable;
 use super::session::Sessions;
 use crate::proto::command::{Level, Outcome, Revision};
@@ -300,6 +301,7 @@ impl Import {
             retired_bytes: 0,
             retired_file_bytes: 0,
             operations: Default::default(),
+            unfinished: None,
         }
     }
 }

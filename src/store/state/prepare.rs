@@ -1,14 +1,17 @@
-//! Reads the existing values on which a write depends, before the write is applied.
+//! Reads the existing values and ranges on which a write depends, before the write is applied.
 //!
-//! Reading a value may be slow or fail, whereas applying may do neither. A [`PreparedWrite`] holds
-//! the results of the reads. It can be computed on any thread, and is valid until a key changes.
+//! Reading a value may be slow or fail, and so may a comparison over a range, whereas applying may
+//! do neither. A [`PreparedWrite`] holds the results of the reads. It can be computed on any thread,
+//! and is valid until a key changes.
 
 use std::collections::BTreeMap;
 
-use super::txn::TxnPath;
+use super::slice::Slice;
+use super::txn::{ReadLimits, TxnPath};
 use crate::proto::command::{Command, Op, Revision};
 use crate::proto::compression::{CompressedValue, Compression};
 use crate::proto::limits::TXN_OPERATIONS_CEILING;
+use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewValue, Operand, Step};
 use crate::store::keys::value::ReadMode;
 use crate::store::{Reader, Store, Unreadable};
@@ -26,8 +29,15 @@ pub(super) struct PreparedValue {
     compression: Option<Compression>,
 }
 
-/// The values are not in the page cache, or are too large to be read on the event loop.
-pub(crate) struct WouldBlock;
+/// Why a write cannot be prepared on the event loop.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WouldBlock {
+    /// The values are too large, or are not in the page cache.
+    #[default]
+    Values,
+    /// A comparison visits too many keys, which takes equally long on every node.
+    LongRange,
+}
 
 impl PreparedValue {
     pub(super) fn as_new(&self) -> NewValue<'_> {
@@ -54,20 +64,30 @@ impl Store {
         self.check_files(op, ReadMode::INLINE).is_ok()
     }
 
-    /// Prepares a write without waiting. Returns `None` if it needs no preparation.
+    /// Prepares a write without waiting, and charges the compared keys to `slice`. Returns `None`
+    /// if the write needs no preparation.
     #[inline]
     pub(crate) fn try_prepare(
         &self,
         command: &Command<'_>,
+        slice: &mut Slice,
     ) -> Result<Option<Box<PreparedWrite>>, WouldBlock> {
-        if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = command
-            && reads_values(op)
-            && (self.may_have_files() || self.saved_bytes() > 0)
-        {
-            let prepared = self.reader().prepare(op, self.revision, ReadMode::INLINE);
-            return prepared.map(Some).map_err(|_| WouldBlock);
+        let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = command else {
+            return Ok(None);
+        };
+        let reads_slowly = reads_values(op) && (self.may_have_files() || self.saved_bytes() > 0);
+        if !reads_slowly && compared_ranges(op).next().is_none() {
+            return Ok(None);
         }
-        Ok(None)
+
+        let reader = self.reader();
+        let mut limits = ReadLimits { mode: ReadMode::INLINE, slice: *slice };
+        let prepared = reader.prepare(op, self.revision, &mut limits);
+        let keys_max = std::mem::replace(slice, limits.slice).keys_left();
+        prepared.map(Some).map_err(|_| {
+            let is_long = reader.has_many(compared_ranges(op), keys_max);
+            if is_long { WouldBlock::LongRange } else { WouldBlock::Values }
+        })
     }
 
     #[inline]
@@ -89,10 +109,11 @@ impl Reader {
         &self,
         op: &Op<'_>,
         at: Revision,
-        mode: ReadMode,
+        limits: &mut ReadLimits,
     ) -> Result<Box<PreparedWrite>, Unreadable> {
         let mut values = BTreeMap::new();
-        let path = self.evaluate(op, at, mode, |key, new| _ = values.insert(key.to_vec(), new))?;
+        let path =
+            self.evaluate(op, at, limits, |key, new| _ = values.insert(key.to_vec(), new))?;
         Ok(Box::new(PreparedWrite { path, values }))
     }
 
@@ -103,7 +124,7 @@ impl Reader {
         at: Revision,
         mode: ReadMode,
     ) -> Result<(), Unreadable> {
-        self.evaluate(op, at, mode, |_, _| {}).map(drop)
+        self.evaluate(op, at, &mut ReadLimits { mode, ..ReadLimits::NONE }, |_, _| {}).map(drop)
     }
 
     /// Evaluates the comparisons, and passes each new value that includes an old one to `each`.
@@ -111,7 +132,7 @@ impl Reader {
         &self,
         op: &Op<'_>,
         at: Revision,
-        mut mode: ReadMode,
+        limits: &mut ReadLimits,
         mut each: impl FnMut(&[u8], PreparedValue),
     ) -> Result<Option<TxnPath>, Unreadable> {
         let mut extend = |key: &[u8], more: &[u8], mode: &mut ReadMode| {
@@ -123,19 +144,33 @@ impl Reader {
             Ok(())
         };
         let txn = match op {
-            Op::Append { key, value } => return extend(key, value, &mut mode).map(|()| None),
+            Op::Append { key, value } => {
+                return extend(key, value, &mut limits.mode).map(|()| None);
+            }
             Op::Transact(txn) if txn.check(TXN_OPERATIONS_CEILING).is_ok() => txn,
             _ => return Ok(None),
         };
-        let path = TxnPath::find_with(txn, self, at, &mut mode)?;
+        let path = TxnPath::find_with(txn, self, at, limits)?;
+        let mode = &mut limits.mode;
         // A valid transaction writes a key at most once, so no put depends on an earlier step.
         path.steps.iter().try_for_each(|&step| match txn.steps[step] {
-            Step::Put { key, value: NewValue::Append(more), .. } => extend(key, more, &mut mode),
-            Step::Put { key, value: NewValue::Keep, .. } => extend(key, &[], &mut mode),
+            Step::Put { key, value: NewValue::Append(more), .. } => extend(key, more, mode),
+            Step::Put { key, value: NewValue::Keep, .. } => extend(key, &[], mode),
             _ => Ok(()),
         })?;
         Ok(Some(path))
     }
+}
+
+/// The ranges of more than one key that a write compares.
+#[inline]
+fn compared_ranges<'a>(op: &Op<'a>) -> impl Iterator<Item = KeyRange<'a>> {
+    let steps = if let Op::Transact(txn) = op { &txn.steps[..] } else { &[] };
+    let compares = steps.iter().flat_map(|step| match step {
+        Step::If { compares, .. } => &compares[..],
+        Step::Put { .. } | Step::Delete { .. } | Step::Select(_) => &[],
+    });
+    compares.map(|compare| compare.keys).filter(|keys| keys.to != End::One)
 }
 
 #[inline]

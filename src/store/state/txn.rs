@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::range_view::{EarlierWrites, RangeView};
 use super::select::{ROW_BYTES, Rows, charge_budget};
+use super::slice::Slice;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, Operand, Relation, Select, Step, Txn};
@@ -25,6 +26,18 @@ pub struct TxnPath {
     pub succeeded: bool,
     /// For each selected [`Step::If`], whether its comparisons held.
     conditions: Vec<bool>,
+}
+
+/// The limits on reading what a write depends on. Exceeding one fails like an unreadable value.
+pub(crate) struct ReadLimits {
+    pub(super) mode: ReadMode,
+    /// The keys that comparisons over ranges may visit.
+    pub(super) slice: Slice,
+}
+
+impl ReadLimits {
+    pub(crate) const NONE: ReadLimits =
+        ReadLimits { mode: ReadMode::Blocking, slice: Slice::UNLIMITED };
 }
 
 /// The replicated outcome of an applied transaction.
@@ -75,17 +88,17 @@ impl TxnPath {
         reader: &Reader,
         before: Revision,
     ) -> Result<TxnPath, Unreadable> {
-        TxnPath::find_with(txn, reader, before, &mut ReadMode::Blocking)
+        TxnPath::find_with(txn, reader, before, &mut { ReadLimits::NONE })
     }
 
     pub(super) fn find_with(
         txn: &Txn<'_>,
         reader: &Reader,
         before: Revision,
-        mode: &mut ReadMode,
+        limits: &mut ReadLimits,
     ) -> Result<TxnPath, Unreadable> {
         let mut path = TxnPath { steps: Vec::new(), succeeded: true, conditions: Vec::new() };
-        path.walk(txn, 0..txn.steps.len(), reader, before, mode)?;
+        path.walk(txn, 0..txn.steps.len(), reader, before, limits)?;
         if let Some(Step::If { .. }) = txn.steps.first() {
             path.succeeded = path.conditions[0];
         }
@@ -98,7 +111,7 @@ impl TxnPath {
         branch: std::ops::Range<usize>,
         reader: &Reader,
         before: Revision,
-        mode: &mut ReadMode,
+        limits: &mut ReadLimits,
     ) -> Result<(), Unreadable> {
         let mut at = branch.start;
         while at < branch.end {
@@ -106,11 +119,11 @@ impl TxnPath {
             let mut next = at + 1;
             if let Step::If { compares, then, otherwise } = &txn.steps[at] {
                 let holds =
-                    all(compares.iter().map(|compare| holds(compare, reader, before, mode)))?;
+                    all(compares.iter().map(|compare| holds(compare, reader, before, limits)))?;
                 self.conditions.push(holds);
                 let [first, second] = Txn::branches(at, *then, *otherwise);
                 next = second.end;
-                self.walk(txn, if holds { first } else { second }, reader, before, mode)?;
+                self.walk(txn, if holds { first } else { second }, reader, before, limits)?;
             }
             at = next;
         }
@@ -127,17 +140,26 @@ fn holds(
     compare: &Compare<'_>,
     reader: &Reader,
     at: Revision,
-    mode: &mut ReadMode,
+    limits: &mut ReadLimits,
 ) -> Result<bool, Unreadable> {
-    let mut fits = |found| compare_one(compare, found, mode);
+    let ReadLimits { mode, slice } = limits;
     if compare.keys.to == End::One {
-        return fits(reader.get(compare.keys.from, at));
+        return compare_one(compare, reader.get(compare.keys.from, at), mode);
     }
-    let mut rows = reader.scan(Range::of(&compare.keys), at).peekable();
-    match rows.peek() {
-        None => fits(None),
-        Some(_) => all(rows.map(|row| fits(Some(row.versioned())))),
+
+    let mut scan = reader.scan(Range::of(&compare.keys), at);
+    let mut is_empty = true;
+    while let Some(row) = scan.next_within(&mut slice.keys_left).map_err(|_| Unreadable)? {
+        if let Operand::Value(value) = compare.operand {
+            slice.charge(value.len());
+        }
+        slice.check().map_err(|_| Unreadable)?;
+        if !compare_one(compare, Some(row.versioned()), mode)? {
+            return Ok(false);
+        }
+        is_empty = false;
     }
+    if is_empty { compare_one(compare, None, mode) } else { Ok(true) }
 }
 
 fn compare_one(

@@ -2,8 +2,9 @@
 //!
 //! A write that changes keys creates exactly one revision, shared by all its changes. A write that
 //! changes nothing or is rejected creates none. A transaction is atomic: it is either rejected
-//! before its first change or applied completely.
+//! before its first change or applied completely, in as many slices as it needs.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::authors;
@@ -11,6 +12,7 @@ use super::history::History;
 use super::leases::Leases;
 use super::metadata::ClusterMetadata;
 use super::prepare::{PreparedValue, PreparedWrite};
+use super::slice::{Progress, Slice, Unfinished};
 use super::txn::TxnPath;
 use crate::proto::author::Author;
 use crate::proto::command::{Level, Op, Outcome, Principal, Revision};
@@ -46,7 +48,6 @@ pub(crate) struct WriteContext<'s> {
     pub(crate) leases: &'s mut Leases,
     pub(crate) metadata: &'s mut Arc<ClusterMetadata>,
     pub(crate) history: &'s mut History,
-    pub(crate) revision: &'s mut Revision,
     pub(crate) counts: &'s mut OperationCounts,
     /// The author and time of the entry.
     pub(crate) stamp: RawStamp<'s>,
@@ -54,16 +55,18 @@ pub(crate) struct WriteContext<'s> {
     /// The sender of the command.
     pub(crate) owner: Principal,
     pub(crate) prepared: Option<&'s mut PreparedWrite>,
+    pub(crate) progress: &'s mut Progress,
+    pub(crate) slice: &'s mut Slice,
 }
 
 impl WriteContext<'_> {
-    /// Applies `op` and publishes the resulting revision.
-    pub(crate) fn apply(&mut self, op: &Op<'_>) -> Outcome {
+    /// Applies `op`, or continues to apply it.
+    pub(crate) fn apply(&mut self, op: &Op<'_>) -> Result<Outcome, Unfinished> {
         if self.metadata.is_migrating() && op.conflicts_with_migration() {
-            return Outcome::MigrationRefused(MigrationRefusal::ReadOnly);
+            return Ok(Outcome::MigrationRefused(MigrationRefusal::ReadOnly));
         }
 
-        match *op {
+        Ok(match *op {
             Op::Put { key, value } => self.put(key, NewValue::Set(value), NewLease::None),
             Op::PutCompressed { key, value } => {
                 self.put(key, NewValue::Compressed(value), NewLease::None)
@@ -73,15 +76,13 @@ impl WriteContext<'_> {
                 if is_added { Outcome::Done } else { Outcome::TxnInvalid }
             }
             Op::Append { key, value } => self.put(key, NewValue::Append(value), NewLease::Keep),
+            Op::Delete { key } if !key_is_valid(key) => Outcome::KeyInvalid,
             Op::Delete { key } => {
-                if !key_is_valid(key) {
-                    return Outcome::KeyInvalid;
-                }
                 let existed = self.delete(key);
-                self.finish(existed);
-                Outcome::Written { revision: self.revision.0, existed }
+                self.finish();
+                self.written(existed)
             }
-            Op::Transact(ref txn) => self.transact(txn),
+            Op::Transact(ref txn) => self.transact(txn)?,
             Op::GrantLease { id, ttl_s } => {
                 let outcome = self.leases.grant(id, ttl_s, self.lease_owner(), self.level);
                 if matches!(outcome, Outcome::LeaseGranted { .. }) {
@@ -89,22 +90,27 @@ impl WriteContext<'_> {
                 }
                 outcome
             }
-            Op::RevokeLease { id } => {
-                if self.remove_lease(id) {
-                    Outcome::Written { revision: self.revision.0, existed: true }
-                } else {
-                    Outcome::LeaseUnknown
-                }
+            Op::RevokeLease { id } | Op::RevokeUnused { id } if self.leases.get(id).is_none() => {
+                Outcome::LeaseUnknown
             }
-            Op::RevokeUnused { id } => {
-                let Some(lease) = self.leases.get(id) else { return Outcome::LeaseUnknown };
-                let existed = if lease.keys.is_empty() { self.remove_lease(id) } else { false };
-                Outcome::Written { revision: self.revision.0, existed }
+            Op::RevokeUnused { id }
+                if self.leases.get(id).is_some_and(|it| !it.keys.is_empty()) =>
+            {
+                self.written(false)
+            }
+            Op::RevokeLease { id } | Op::RevokeUnused { id } => {
+                self.remove_lease(id)?;
+                self.finish();
+                self.written(true)
             }
             Op::Compact { revision } => self.compact(Revision(revision)),
-            Op::Migrate { runner, ref op } => self.migrate(runner, op),
+            Op::Migrate { runner, ref op } => self.migrate(runner, op)?,
             Op::Users(ref op) => Arc::make_mut(self.metadata).apply_at(self.level, op),
-        }
+        })
+    }
+
+    fn written(&self, existed: bool) -> Outcome {
+        Outcome::Written { revision: self.progress.revision.0, existed }
     }
 
     /// Whether the write must be retried, because another node may have dropped its dictionary.
@@ -122,26 +128,21 @@ impl WriteContext<'_> {
         (self.level >= level::LEASE_OWNERS).then_some(self.owner)
     }
 
-    /// Removes an expired lease, which is the author of the revision that deletes its keys.
-    pub(crate) fn expire_lease(&mut self, id: LeaseId) {
-        let RawStamp { time_ms, .. } = self.stamp;
-        let is_stamped = self.is_stamped();
-        let author =
-            if is_stamped { authors::encoded(Author::LeaseExpiry(id)) } else { Vec::new() };
-        let mut expiry = WriteContext {
-            space: self.space,
-            leases: self.leases,
-            metadata: self.metadata,
-            history: self.history,
-            revision: self.revision,
-            counts: self.counts,
-            stamp: RawStamp { time_ms, author: &author },
-            level: self.level,
-            owner: self.owner,
-            prepared: None,
-        };
-        let existed = expiry.remove_lease(id);
-        self.counts.expired_leases += u64::from(existed);
+    /// Removes expired leases. Each is the author of the revision that deletes its keys.
+    pub(crate) fn expire_leases(&mut self, ids: &[LeaseId]) -> Result<(), Unfinished> {
+        while let Some(&id) = ids.get(self.progress.position) {
+            self.slice.check()?;
+            if self.leases.get(id).is_some() {
+                self.remove_lease(id)?;
+                let author = Author::LeaseExpiry(id);
+                let author = if self.is_stamped() { authors::encoded(author) } else { Vec::new() };
+                self.finish_as(RawStamp { time_ms: self.stamp.time_ms, author: &author });
+                self.counts.expired_leases += 1;
+            }
+            self.slice.charge(0);
+            self.progress.position += 1;
+        }
+        Ok(())
     }
 
     /// Whether the entry has a stamp, which implies that the feature level allows recording one.
@@ -149,15 +150,15 @@ impl WriteContext<'_> {
         self.stamp != RawStamp::default()
     }
 
-    /// Removes a lease and deletes its keys. Returns false if the lease does not exist.
-    fn remove_lease(&mut self, id: LeaseId) -> bool {
-        let Some(keys) = self.leases.remove(id) else { return false };
-        for key in keys.iter() {
-            self.delete(key);
+    /// Deletes the keys of an existing lease, and then removes the lease.
+    fn remove_lease(&mut self, id: LeaseId) -> Result<(), Unfinished> {
+        while let Some(key) = self.leases.pop_key(id) {
+            self.delete(&key);
+            self.slice.check()?;
         }
+        self.leases.remove(id);
         self.counts.removed_leases += 1;
-        self.finish(!keys.is_empty());
-        true
+        Ok(())
     }
 
     fn put(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> Outcome {
@@ -165,8 +166,8 @@ impl WriteContext<'_> {
             return refused;
         }
         let existed = self.set(key, value, lease);
-        self.finish(true);
-        Outcome::Written { revision: self.revision.0, existed }
+        self.finish();
+        self.written(existed)
     }
 
     /// Checks that a put can be applied, and returns the rejection otherwise.
@@ -208,58 +209,85 @@ impl WriteContext<'_> {
         }
         let prepared = self.prepared.as_mut().and_then(|it| it.values.remove(key));
         let value = prepared.as_ref().map_or(value, PreparedValue::as_new);
-        let (old, new) = self.space.put(self.revision.next().0, key, value, lease);
+        let (old, new) = self.space.put(self.progress.revision.next().0, key, value, lease);
+        self.slice.charge(key.len() + value.stored_bytes());
+        self.progress.has_changed = true;
         self.leases.move_key(key, old.unwrap_or_default(), new);
         old.is_some()
     }
 
     /// Deletes a key at the next revision and returns whether the key existed.
     fn delete(&mut self, key: &[u8]) -> bool {
-        let old = self.space.delete(self.revision.next().0, key);
+        let old = self.space.delete(self.progress.revision.next().0, key);
+        self.slice.charge(key.len());
+        self.progress.has_changed |= old.is_some();
         self.leases.move_key(key, old.unwrap_or_default(), LeaseId::NONE);
         self.counts.deletes += u64::from(old.is_some());
         old.is_some()
     }
 
-    /// Publishes the next revision if anything changed. Implicit leases without keys are removed
+    fn finish(&mut self) {
+        self.finish_as(self.stamp);
+    }
+
+    /// Completes the next revision if anything changed. Implicit leases without keys are removed
     /// only here, because a later transaction step may attach another key to them.
-    fn finish(&mut self, has_changed: bool) {
+    fn finish_as(&mut self, stamp: RawStamp<'_>) {
         self.leases.remove_abandoned();
-        if has_changed {
-            *self.revision = self.revision.next();
-            self.space.stamps.record(*self.revision, self.stamp);
-            self.space.publish(*self.revision);
+        if std::mem::take(&mut self.progress.has_changed) {
+            self.progress.revision = self.progress.revision.next();
+            self.space.stamps.record(self.progress.revision, stamp);
         }
     }
 
-    fn transact(&mut self, txn: &Txn<'_>) -> Outcome {
-        if txn.check(TXN_OPERATIONS_CEILING).is_err() {
-            return Outcome::TxnInvalid;
+    fn transact(&mut self, txn: &Txn<'_>) -> Result<Outcome, Unfinished> {
+        let reader = self.space.reader();
+        let path = self.progress.path.take().map_or_else(|| self.select_steps(txn, &reader), Ok);
+        let path = match path {
+            Ok(path) => path,
+            Err(refused) => return Ok(refused),
+        };
+
+        if let Err(unfinished) = self.apply_steps(txn, &path.steps, &reader) {
+            self.progress.path = Some(path);
+            return Err(unfinished);
         }
 
-        let reader = self.space.reader();
+        self.counts.transactions += u64::from(txn.steps.len() > 1);
+        let has_changed = self.progress.has_changed;
+        self.finish();
+        let revision = self.progress.revision.0;
+        Ok(Outcome::Transacted { revision, succeeded: path.succeeded, has_changed })
+    }
+
+    /// Evaluates the comparisons, and checks that all selected steps can be applied.
+    fn select_steps(&mut self, txn: &Txn<'_>, reader: &Reader) -> Result<TxnPath, Outcome> {
+        txn.check(TXN_OPERATIONS_CEILING).map_err(|_| Outcome::TxnInvalid)?;
+
         let prepared = self.prepared.as_mut().and_then(|it| it.path.take());
         let path = match prepared {
             Some(path) => path,
-            None => TxnPath::find(txn, &reader, *self.revision)
+            None => TxnPath::find(txn, reader, self.progress.revision)
                 .expect("the values were readable just before the write: check the disk"),
         };
-        let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
 
         // As in etcd, an invalid put is reported before errors in other steps.
+        let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         let is_put = |step: &&Step<'_>| matches!(step, Step::Put { .. });
         for step in steps().filter(is_put).chain(steps().filter(|step| !is_put(step))) {
-            if let Err(refused) = self.check_step(step) {
-                return refused;
-            }
+            self.check_step(step)?;
         }
+        Ok(path)
+    }
 
-        if txn.steps.len() > 1 {
-            self.counts.transactions += 1;
-        }
-
-        let mut has_changed = false;
-        for group in path.steps.chunks(WARM_UP_STEPS_MAX) {
+    /// Applies the selected steps that earlier slices have not completed.
+    fn apply_steps(
+        &mut self,
+        txn: &Txn<'_>,
+        selected: &[usize],
+        reader: &Reader,
+    ) -> Result<(), Unfinished> {
+        for group in selected[self.progress.position..].chunks(WARM_UP_STEPS_MAX) {
             let steps = group.iter().map(|&at| &txn.steps[at]);
             if group.len() >= WARM_UP_STEPS_MIN {
                 self.space.warm_up(steps.clone().filter_map(|step| match *step {
@@ -269,27 +297,35 @@ impl WriteContext<'_> {
             }
 
             for step in steps {
+                self.slice.check()?;
                 match *step {
-                    Step::Put { key, value, lease, .. } => {
-                        self.set(key, value, lease);
-                        has_changed = true;
-                    }
-                    Step::Delete { keys, .. } => has_changed |= self.delete_range(&reader, &keys),
+                    Step::Put { key, value, lease, .. } => _ = self.set(key, value, lease),
+                    Step::Delete { keys, .. } => self.delete_range(reader, &keys)?,
                     Step::If { .. } | Step::Select(_) => {}
                 }
+                self.progress.position += 1;
             }
         }
-
-        self.finish(has_changed);
-        let revision = self.revision.0;
-        Outcome::Transacted { revision, succeeded: path.succeeded, has_changed }
+        Ok(())
     }
 
-    /// Deletes the keys in a range that predate the transaction. Returns whether any was deleted.
-    fn delete_range(&mut self, reader: &Reader, keys: &KeyRange<'_>) -> bool {
-        let rows = reader.scan(Range::of(keys), *self.revision);
-        // An earlier step of the transaction may already have deleted some of these keys.
-        rows.fold(false, |removed, row| self.delete(row.key) | removed)
+    /// Deletes the keys in a range that predate the transaction. An earlier step may already have
+    /// deleted some of them.
+    fn delete_range(&mut self, reader: &Reader, keys: &KeyRange<'_>) -> Result<(), Unfinished> {
+        let after = self.progress.after.take();
+        let from = after.as_deref().map_or(Bound::Included(keys.from), Bound::Excluded);
+        let mut scan = reader.scan(Range { from, ..Range::of(keys) }, self.progress.revision);
+        loop {
+            let visited = match scan.next_within(&mut self.slice.keys_left) {
+                Ok(Some(row)) => {
+                    self.delete(row.key);
+                    row.key
+                }
+                Ok(None) => return Ok(()),
+                Err(deleted_key) => deleted_key,
+            };
+            self.slice.check().inspect_err(|_| self.progress.after = Some(visited.into()))?;
+        }
     }
 
     /// Checks that a transaction step can be applied, and returns the rejection otherwise.
@@ -298,7 +334,7 @@ impl WriteContext<'_> {
             Step::Put { key, value, lease, .. } => self.check_put(key, value, lease),
             Step::Select(select) => {
                 let oldest = self.history.oldest();
-                let newest = *self.revision;
+                let newest = self.progress.revision;
                 match select.revision.map(Revision) {
                     Some(at) if at > newest => Err(Outcome::FutureRevision { newest: newest.0 }),
                     Some(at) if at < oldest => Err(Outcome::Compacted { oldest: oldest.0 }),
@@ -313,7 +349,7 @@ impl WriteContext<'_> {
     /// `at`, except in a store that has never been compacted.
     fn compact(&mut self, at: Revision) -> Outcome {
         let oldest = self.history.oldest();
-        let newest = *self.revision;
+        let newest = self.progress.revision;
         if at > newest {
             return Outcome::FutureRevision { newest: newest.0 };
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Client, OPTIONS};
+use super::{Client, OPTIONS, apply_in_slices};
 use crate::disk::OsDisk;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::encode;
@@ -27,7 +27,9 @@ impl Client {
     }
 
     fn migrate(&mut self, runner: Runner, op: MigrationOp<'_>) -> Result<(), MigrationRefusal> {
-        match self.write(Op::Migrate { runner, op }) {
+        let command = self.command(Op::Migrate { runner, op });
+        self.seq += 1;
+        match apply_in_slices(&mut self.store, &command, 1) {
             Outcome::Done => Ok(()),
             Outcome::MigrationRefused(refusal) => Err(refusal),
             other => panic!("{other:?}"),

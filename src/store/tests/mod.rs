@@ -33,7 +33,7 @@ mod traffic;
 mod transfers;
 mod value_files;
 
-use super::{Options, Store};
+use super::{CommandEntry, Options, Range, Slice, Store};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId};
 use crate::proto::level::Levels;
 use crate::raft::Index;
@@ -92,8 +92,30 @@ const OWNER: Principal = Principal(77);
 
 /// Applies a command as the next entry, on behalf of `OWNER` or, if required, of the cluster.
 fn apply(store: &mut Store, command: &Command<'_>) -> Outcome {
-    let owner = if command.is_internal() { Principal::CLUSTER } else { OWNER };
-    store.apply(next(store), owner, command)
+    store.apply(next(store), owner_of(command), command)
+}
+
+/// Like [`apply`], but in slices of `keys` keys, which readers must not notice.
+fn apply_in_slices(store: &mut Store, command: &Command<'_>, keys: usize) -> Outcome {
+    let visible = |store: &Store| {
+        let (reader, metadata) = (store.reader(), store.metadata());
+        let positions =
+            (store.applied_index(), store.revision(), store.oldest(), metadata.revision);
+        let first = reader.scan(Range::ALL, reader.revision()).next().map(|row| row.revision);
+        (positions, reader.revision(), reader.oldest(), first)
+    };
+    let before = visible(store);
+    let entry = CommandEntry { index: next(store), owner: owner_of(command), command, stamp: None };
+    loop {
+        match store.apply_slice(entry, None, &mut Slice::of(keys)) {
+            Ok(outcome) => return outcome,
+            Err(_) => assert_eq!(visible(store), before, "a part of {command:?} is visible"),
+        }
+    }
+}
+
+fn owner_of(command: &Command<'_>) -> Principal {
+    if command.is_internal() { Principal::CLUSTER } else { OWNER }
 }
 
 fn open(store: &mut Store) -> SessionId {

@@ -288,6 +288,7 @@ impl Store {
     /// # Panics
     /// If the compacted shards and the store disagree on their contents, which is a bug.
     pub fn adopt(&mut self, mut compacted: CompactedShards) -> Adoption {
+        assert!(!self.has_unfinished_command(), "the copy would lack the unpublished changes");
         let Source { ref shards, oldest, newest, .. } = compacted.source;
         if !Arc::ptr_eq(shards, self.space.shards()) {
             return self.discard(&compacted);

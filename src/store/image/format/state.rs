@@ -145,6 +145,7 @@ impl Sections {
             retired_bytes: 0,
             retired_file_bytes: 0,
             operations: Default::default(),
+            unfinished: None,
         })
     }
 

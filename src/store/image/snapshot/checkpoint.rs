@@ -64,8 +64,9 @@ impl Store {
     /// Freezes the store. The sessions and the lease table are copied, but the keys are shared.
     ///
     /// # Panics
-    /// If an earlier checkpoint has not been written or dropped yet.
+    /// If an earlier checkpoint has not been written or dropped yet, or a command is unfinished.
     pub fn checkpoint(&mut self) -> Checkpoint {
+        assert!(!self.has_unfinished_command(), "a snapshot must not contain half a command");
         let evicts = self.uncached_bytes() > 0;
         // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
         if evicts || self.options.shard_bytes < u64::MAX {

@@ -1,8 +1,8 @@
 //! Compares the store with a reference model under random commands of every kind: writes,
 //! transactions, leases and history compaction, interleaved with memory compactions and restarts.
 //!
-//! Two stores apply every command, and one of them is periodically restarted from a snapshot. Both
-//! must agree with the model.
+//! Two stores apply every command. One of them applies it in slices, and is periodically restarted
+//! from a snapshot. Both must agree with the model.
 
 mod generator;
 mod oracle;
@@ -13,7 +13,7 @@ use oracle::{Key, Oracle, State, Value};
 use transact::{Expected, flat};
 
 use super::history::{compact_round, compacted, dir, merge_all, save};
-use super::{OPTIONS, apply, newest, open};
+use super::{OPTIONS, apply, apply_in_slices, newest, open};
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::Txn;
@@ -114,8 +114,10 @@ impl<'a> Run<'a> {
                 (write(Op::Transact(flat(&nodes))), expected)
             }
         };
-        for store in &mut self.stores {
-            let outcome = apply(store, &command);
+        let [whole, sliced] = &mut self.stores;
+        let slice_keys = 1 + seq as usize % 5;
+        let outcomes = [apply(whole, &command), apply_in_slices(sliced, &command, slice_keys)];
+        for (store, outcome) in self.stores.iter().zip(outcomes) {
             assert_eq!(outcome, expected, "write {seq}: {command:?}");
             assert_eq!(store.revision().0, self.oracle.revision, "write {seq}: {command:?}");
         }
