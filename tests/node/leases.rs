@@ -15,7 +15,7 @@ const ID: LeaseId = LeaseId(7);
 const TTL_S: u64 = 30;
 
 impl Cluster {
-    fn once(&mut self, node: usize, op: Op<'_>) -> Outcome {
+    pub(crate) fn once(&mut self, node: usize, op: Op<'_>) -> Outcome {
         let born = self.status(node).applied_index;
         self.write(node, &Command::WriteOnce { id: born, since_index: born, op })
     }

@@ -9,6 +9,7 @@ mod disks;
 mod footprint;
 mod golden;
 mod joining;
+mod large_commands;
 mod leases;
 mod maintenance;
 mod memory;

@@ -229,6 +229,7 @@ impl Host {
             mailboxes: BTreeMap::new(),
             forwarded: BTreeMap::new(),
             turn_is_due: false,
+            busy_until: 0,
             writing: Vec::new(),
             work: Vec::new(),
             checkpoint: None,
@@ -266,6 +267,9 @@ impl Host {
         }
         let Some(mut process) = self.process.take() else { return };
         self.images.on_stop(&process.node);
+        if process.node.has_unfinished_command() {
+            coverage.count("inside a command: crash");
+        }
         self.epoch += 1;
         if power && !process.writing.is_empty() && rng.coin() {
             coverage.count("crash: between two disk operations");
@@ -367,6 +371,7 @@ impl Host {
                 seeds,
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
+                slice_keys: options.work.slice_keys,
                 store_bytes_max: options.machine(self.id).store_bytes_max,
                 memory: node::MemoryLimits::default(),
                 snapshot_log_bytes: protocol.snapshot_log_bytes,

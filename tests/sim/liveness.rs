@@ -1,8 +1,9 @@
 //! Checks liveness on machines that stay small or slow for the whole run.
 //!
 //! The other runs heal all faults before they expect progress. Here each node keeps its own store
-//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, is filled until
-//! it rejects new data, and is emptied again. In addition to the checks after every turn:
+//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, applies commands
+//! that take longer than an election timeout, is filled until it rejects new data, and is emptied
+//! again. In addition to the checks after every turn:
 //!
 //! - With a quorum up, a put commits unless a store or the disks of a quorum are nearly full.
 //! - Deletes and history compaction always commit, and puts succeed again afterwards.
@@ -14,6 +15,9 @@ use quicraft::node::{Node, RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
+use quicraft::proto::lease::LeaseId;
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::raft::{NodeId, Term};
 
 use crate::host::Host;
@@ -21,6 +25,7 @@ use crate::machines::{Machine, slow_sync_us};
 use crate::options::{Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
 use crate::wan::PROBE;
+use crate::work::Work;
 use crate::world::World;
 
 /// Whether a seed runs this check instead of injecting faults.
@@ -66,6 +71,7 @@ pub(crate) fn options(seed: u64) -> Options {
             ..generated.protocol
         },
         tuning: vec![Tuning { election_ticks: 30, ..generated.tuning[0] }; nodes],
+        work: Work { slice_keys: 2, key_us: 6000 },
         retunes: false,
         clock_permille: vec![1000; nodes],
         faults: 0,
@@ -96,6 +102,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
             run.stable = None;
         }
     }
+    run.apply_large_commands()?;
     let mut keys = Vec::new();
     while keys.len() < KEYS_MAX {
         let first = keys.len();
@@ -147,6 +154,31 @@ impl Run<'_> {
             false
         })?;
         Ok(!is_full)
+    }
+
+    /// Writes many keys in one transaction, three times. They are removed by a range delete, by the
+    /// revocation of their lease, and by its expiry.
+    fn apply_large_commands(&mut self) -> Result<(), Violation> {
+        let keys: Vec<_> = (0..128).map(|key| format!("many/{key}").into_bytes()).collect();
+        let range = KeyRange::between(b"many/", Some(b"many0"));
+        let delete =
+            Op::Transact(Txn { steps: vec![Step::Delete { keys: range, previous: false }] });
+        let revoke = Op::RevokeLease { id: LeaseId(2) };
+        let exist = |world: &World| world.oracle.model.state.now(&keys[0]).is_some();
+
+        for (id, ttl_s, removal) in
+            [(1, 3600, Some(delete)), (2, 3600, Some(revoke)), (3, 30, None)]
+        {
+            let (value, lease) = (NewValue::Set(b""), NewLease::Own { id: LeaseId(id), ttl_s });
+            let puts = keys.iter().map(|key| Step::Put { key, value, lease, previous: false });
+            let fill = Op::Transact(Txn { steps: puts.collect() });
+            self.until("a large transaction", |world| exist(world) || world.submit(fill.clone()))?;
+            self.until("the removal of many keys", |world| {
+                !exist(world) || removal.clone().is_some_and(|op| world.submit(op))
+            })?;
+        }
+        self.world.coverage.count("machines: large commands applied");
+        Ok(())
     }
 
     /// Runs the cluster, and calls `attempt` whenever the leader has no write in progress, until it
@@ -239,7 +271,7 @@ impl World {
     fn is_nearly_full(&mut self) -> bool {
         let status = self.leader_node().map(Node::status).unwrap_or_default();
         let state = &self.oracle.model.state;
-        let keys = state.rows_at(&quicraft::proto::range::KeyRange::ALL, u64::MAX).len();
+        let keys = state.rows_at(&KeyRange::ALL, u64::MAX).len();
         let uncached_bytes = self.leader_node().map_or(0, |node| node.stats().saved_bytes);
         let bytes = ((keys * VALUE.len()) as u64).min(status.store_bytes + uncached_bytes);
         let machine = |host: &Host| self.options.machine(host.id);

@@ -58,6 +58,7 @@ mod versions;
 mod wan;
 mod watchers;
 mod wire;
+mod work;
 mod workloads;
 mod world;
 

@@ -10,6 +10,7 @@ use quicraft::wal::LogIo;
 
 use crate::host::SMALL_DISK_BYTES;
 use crate::machines::{self, Machine};
+use crate::work::Work;
 
 /// The parameters of one run. Times are in microseconds, and probabilities are per mille.
 #[derive(Clone, Debug)]
@@ -45,6 +46,7 @@ pub(crate) struct Options {
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) protocol: Protocol,
+    pub(crate) work: Work,
     /// The settings of each node, including nodes that join later.
     pub(crate) tuning: Vec<Tuning>,
     /// The hardware of each node, including nodes that join later.
@@ -261,6 +263,7 @@ impl Options {
             has_small_disks: rng.permille(200),
             copies_on_write: rng.permille(250),
             shard_bytes: 8 << 10,
+            work: Work::draw(&mut rng),
         }
     }
 }

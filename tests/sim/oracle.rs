@@ -124,7 +124,8 @@ impl Oracle {
             let was = seen.applied;
             return Err(format!("n{}: applied {applied} after {was}, commit {commit}", at + 1));
         }
-        if applied.0 > seen.applied {
+        // An unfinished command must not have changed what readers see.
+        if applied.0 > seen.applied || node.has_unfinished_command() {
             seen.applied = applied.0;
             let revision = node.reader().revision();
             let expected = self.model.state.revision_at(applied.0);

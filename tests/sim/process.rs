@@ -28,6 +28,8 @@ pub(crate) struct Process {
     /// The writes forwarded to the leader, by request ID: the target node and the responder.
     pub(crate) forwarded: BTreeMap<u64, (NodeId, Responder)>,
     pub(crate) turn_is_due: bool,
+    /// The time at which the work of the last turn is done.
+    pub(crate) busy_until: u64,
     /// The WAL records being written, and those queued behind them.
     pub(crate) writing: Vec<(Ordinal, Record)>,
     pub(crate) work: Vec<(Ordinal, Record)>,

@@ -12,6 +12,7 @@ use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 
 use crate::options::{Disk, Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
+use crate::work::Work;
 use crate::world::{TICK_US, World};
 
 /// A geographic placement of three nodes, with suitable Raft timeouts.
@@ -203,6 +204,7 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         },
         tuning: vec![tuning; 3],
         machines: Vec::new(),
+        work: Work::FREE,
         retunes: false,
         clock_permille: vec![1000; 3],
         faults: 0,

@@ -18,6 +18,7 @@ use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
 use crate::oracle::{Oracle, Violation};
 use crate::watchers::Watch;
+use crate::work::TurnStart;
 use crate::workloads;
 
 pub(crate) struct World {
@@ -256,7 +257,7 @@ impl World {
         let Some(process) = &mut self.hosts[node].process else { return };
         if !process.turn_is_due {
             process.turn_is_due = true;
-            let at = (self.now + delay).max(paused_until);
+            let at = (self.now + delay).max(paused_until).max(process.busy_until);
             self.schedule_at(at, Event::Turn { node, epoch });
         }
     }
@@ -275,6 +276,7 @@ impl World {
         let has_ticked = process.input.ticks > 0;
         let last_index = process.node.core().last_index();
         process.input.has_watchers = process.watches.hub.watchers() > 0;
+        let start = TurnStart::of(&process.node, &process.input);
         process.node.step_in(&mut process.input, &mut output);
         self.oracle.proposal_times.record(&process.node, last_index, wall_ms);
         process.work.append(&mut output.log_work);
@@ -286,7 +288,9 @@ impl World {
         process.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
         process.input.value_reads.extend(output.value_reads.drain(..).map(|job| job.run()));
         process.spare = output.unused_arenas.pop().or(process.spare.take());
-        if output.has_more_work || !process.input.value_reads.is_empty() {
+        let has_more_work = output.has_more_work || !process.input.value_reads.is_empty();
+        self.charge_work(at, &start);
+        if has_more_work {
             self.wake(at, 1);
         }
         if let Some(found) = output.divergences.first() {

@@ -1,0 +1,179 @@
+//! Commands whose work exceeds one turn of the event loop.
+
+use quicraft::node::{Node, RequestBody};
+use quicraft::proto::command::{Command, Op, Outcome};
+use quicraft::proto::lease::{LeaseId, LeaseRequest};
+use quicraft::proto::peer::FetchSnapshot;
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
+use quicraft::store::Range;
+
+use crate::cluster::Cluster;
+use crate::responses::Response;
+
+const SLICE_KEYS: usize = 4;
+const KEYS: u64 = 100;
+/// The lease of all keys.
+const LARGE: LeaseId = LeaseId(1);
+/// A lease without keys.
+const OTHER: LeaseId = LeaseId(2);
+const TTL_S: u64 = 30;
+
+/// Returns a cluster with both leases and the keys, and its leader.
+fn filled(size: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(size);
+    cluster.slice_keys = SLICE_KEYS;
+    for node in 0..size {
+        cluster.crash(node);
+        cluster.start(node);
+    }
+    let leader = cluster.elect();
+    for id in [LARGE, OTHER] {
+        cluster.once(leader, Op::GrantLease { id, ttl_s: TTL_S });
+    }
+
+    let keys: Vec<_> = (0..KEYS).map(|key| format!("k{key}").into_bytes()).collect();
+    let (value, lease) = (NewValue::Set(b"v"), NewLease::Attach(LARGE));
+    let steps = keys.iter().map(|key| Step::Put { key, value, lease, previous: false }).collect();
+    cluster.once(leader, Op::Transact(Txn { steps }));
+    cluster.expect_equal_states();
+    (cluster, leader)
+}
+
+fn delete_all() -> Op<'static> {
+    Op::Transact(Txn { steps: vec![Step::Delete { keys: KeyRange::ALL, previous: false }] })
+}
+
+impl Cluster {
+    fn running_node(&self, at: usize) -> &Node {
+        &self.cells[at].running.as_ref().unwrap().0
+    }
+
+    fn send_once(&mut self, node: usize, op: Op<'_>) -> u64 {
+        let id = self.status(node).applied_index;
+        self.send_write(node, &Command::WriteOnce { id, since_index: id, op })
+    }
+
+    /// Gives each node one turn at a time, until `is_done`.
+    fn turns_until(&mut self, mut is_done: impl FnMut(&Cluster) -> bool) {
+        for _ in 0..10 * KEYS {
+            if is_done(self) {
+                return;
+            }
+            (0..self.cells.len()).for_each(|node| self.turn(node));
+        }
+        panic!("the condition never holds");
+    }
+
+    /// Sends a write, and returns its request number when the leader has applied its first slice.
+    fn start_applying(&mut self, leader: usize, op: Op<'_>) -> u64 {
+        let request = self.send_once(leader, op);
+        self.turns_until(|cluster| cluster.running_node(leader).has_unfinished_command());
+        request
+    }
+
+    fn send_lease_request(&mut self, node: usize, request: LeaseRequest) -> u64 {
+        self.send(node, RequestBody::Lease { request, client: None })
+    }
+}
+
+#[test]
+fn each_turn_deletes_a_slice_and_readers_see_all_keys_or_none() {
+    for removal in [Some(delete_all()), Some(Op::RevokeLease { id: LARGE }), None] {
+        let (mut cluster, leader) = filled(3);
+        match removal {
+            Some(op) => _ = cluster.send_once(leader, op),
+            None => cluster.now_ms += (TTL_S + 1) * 1000,
+        }
+
+        let mut deleted = 0;
+        cluster.turns_until(|cluster| {
+            let node = cluster.running_node(leader);
+            let before = std::mem::replace(&mut deleted, node.operations().deletes);
+            assert!(deleted - before <= SLICE_KEYS as u64, "{before} to {deleted} in one turn");
+
+            let view = node.read_view();
+            let visible = view.reader.scan(Range::ALL, view.at).count() as u64;
+            assert!(visible == KEYS || (visible, deleted) == (0, KEYS), "{visible} keys");
+            visible == 0
+        });
+        cluster.expect_equal_states();
+    }
+}
+
+#[test]
+fn a_snapshot_is_taken_between_large_commands_that_follow_each_other() {
+    let (mut cluster, leader) = filled(1);
+    let keys: Vec<_> = (0..KEYS).map(|key| format!("n{key}").into_bytes()).collect();
+    let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
+    let steps = keys.iter().map(|key| Step::Put { key, value, lease, previous: false }).collect();
+    let first = cluster.status(leader).applied_index + 1;
+    cluster.start_applying(leader, delete_all());
+    let op = Op::Transact(Txn { steps });
+    let second = cluster.send_write(leader, &Command::WriteOnce { id: 0, since_index: first, op });
+    let want = FetchSnapshot { at_least: cluster.running_node(leader).applied().0 };
+    cluster.send(leader, RequestBody::FetchSnapshot(want));
+
+    cluster.turns_until(|cluster| cluster.running_node(leader).newest_snapshot().is_some());
+    assert_eq!(cluster.response(leader, second), None);
+    cluster.crash(leader);
+    cluster.start(leader);
+    cluster.elect();
+    cluster.expect_equal_states();
+    assert_eq!(cluster.status(leader).keys, KEYS);
+    assert_eq!(cluster.get(leader, "k0"), Response::NotFound);
+}
+
+#[test]
+fn a_stopping_node_finishes_its_command_before_the_last_snapshot() {
+    let (mut cluster, leader) = filled(1);
+    cluster.start_applying(leader, delete_all());
+    let node = &mut cluster.cells[leader].running.as_mut().unwrap().0;
+    node.last_checkpoint();
+    assert!(!node.has_unfinished_command());
+    assert_eq!(node.status().keys, 0);
+}
+
+#[test]
+fn only_the_keep_alives_of_other_leases_overtake_a_command() {
+    let (mut cluster, leader) = filled(3);
+    let revocation = cluster.start_applying(leader, Op::RevokeLease { id: LARGE });
+    let revoked = cluster.send_lease_request(leader, LeaseRequest::KeepAlive { id: LARGE });
+    let listing = cluster.send_lease_request(leader, LeaseRequest::Show { id: OTHER });
+    let other = cluster.send_lease_request(leader, LeaseRequest::KeepAlive { id: OTHER });
+
+    cluster.turns_until(|cluster| cluster.response(leader, other).is_some());
+    let renewed = Response::Outcome(Outcome::LeaseGranted { ttl_s: TTL_S });
+    assert_eq!(cluster.response(leader, other), Some(renewed));
+    for request in [revocation, revoked, listing] {
+        assert_eq!(cluster.response(leader, request), None);
+    }
+    assert_eq!(cluster.wait(leader, revoked), Response::Outcome(Outcome::LeaseUnknown));
+}
+
+#[test]
+fn a_long_range_is_counted_and_compared_by_jobs_without_a_change_of_leader() {
+    let (mut cluster, leader) = filled(3);
+    let operand = Operand::Version(1);
+    let compares = vec![Compare { keys: KeyRange::ALL, relation: Relation::Equal, operand }];
+    let steps = vec![
+        Step::If { compares, then: 1, otherwise: 0 },
+        Step::Delete { keys: KeyRange::key(b"k0"), previous: false },
+    ];
+    let term = cluster.status(leader).term;
+    let request = cluster.send_once(leader, Op::Transact(Txn { steps }));
+
+    for job in ["count", "comparison"] {
+        cluster.delayed_reads = Some((leader, Vec::new()));
+        cluster.now_ms += 3000;
+        cluster.run(300);
+        assert_eq!(cluster.response(leader, request), None, "before the {job}");
+        let (_, jobs) = cluster.delayed_reads.take().unwrap();
+        assert_eq!(jobs.len(), 1, "the {job}");
+        cluster.cells[leader].input.value_reads.extend(jobs.into_iter().map(|job| job.run()));
+    }
+
+    let response = cluster.wait(leader, request);
+    assert!(matches!(response, Response::Outcome(Outcome::Transacted { succeeded: true, .. })));
+    assert_eq!(cluster.status(leader).term, term);
+}
