@@ -6,6 +6,7 @@ mod disk_images;
 mod displaced;
 mod divergence;
 mod feature_levels;
+mod large_commands;
 mod slow_disks;
 mod snapshot_transfer;
 mod value_files;
