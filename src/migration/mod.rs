@@ -36,6 +36,7 @@ mod batch;
 mod builder;
 mod database;
 mod error;
+mod history;
 mod legacy;
 mod load;
 mod member;

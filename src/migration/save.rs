@@ -1,6 +1,6 @@
 //! Exports a store as an etcd snapshot.
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
 use super::error::Error;
+use super::history::History;
 use super::metadata;
 use super::records::{
     AUTH, BUCKETS, KEYS, LABEL, LEASES, Lease, META, METADATA, OLDEST, QUICRAFT, REVOCATIONS,
@@ -24,7 +25,7 @@ use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
 use crate::store::snapshot::Label;
-use crate::store::{ClusterMetadata, Range, Reader, Value, Versioned};
+use crate::store::{ClusterMetadata, Range, ReadAhead, Reader, Value, Versioned};
 
 /// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
 pub struct Snapshot {
@@ -119,7 +120,7 @@ impl Snapshot {
 
     fn with_layout(mut self) -> Snapshot {
         self.layout = Layout::default();
-        let layout = self.database(io::sink(), |value| Ok(vec![0; value.len()]));
+        let layout = self.database(io::sink(), Values::Zeroed);
         self.layout = layout.expect("the layout is computed without I/O");
         self
     }
@@ -132,7 +133,7 @@ impl Snapshot {
     /// The memory that an export needs for a store with this many keys and leases.
     pub fn memory_bytes(keys: u64, leases: u64) -> usize {
         let leases = 2 * leases as usize * size_of::<LeaseInfo>();
-        base_batch(keys) * size_of::<(Revision, &[u8])>() + leases + 4 * CHUNK_BYTES
+        History::memory_bytes(keys) + leases + 4 * CHUNK_BYTES + 2 * GROUP_BYTES
     }
 
     /// The size of the snapshot file.
@@ -156,7 +157,7 @@ impl Snapshot {
     /// The first error from `each`, or an unreadable value. Both abort the export.
     pub fn chunks(&self, each: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
         let mut chunks = ChunkWriter { each, chunk: Vec::new(), hash: Context::new(&SHA256) };
-        self.database(&mut chunks, read_value)?;
+        self.database(&mut chunks, Values::Read)?;
         chunks.send()?;
         let ChunkWriter { mut each, hash, .. } = chunks;
         each(hash.finish().as_ref().to_vec())
@@ -165,11 +166,11 @@ impl Snapshot {
     /// Writes the file without the trailing checksum, as etcd stores it in a data directory.
     pub(super) fn write_database(&self, out: impl Write) -> io::Result<()> {
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, out);
-        self.database(&mut out, read_value)?;
+        self.database(&mut out, Values::Read)?;
         out.flush()
     }
 
-    fn database(&self, out: impl Write, values: ValueSource) -> io::Result<Layout> {
+    fn database(&self, out: impl Write, values: Values) -> io::Result<Layout> {
         let mut file = Writer::new(out, self.layout)?;
         let additional = self.rows.keys().map(|(bucket, _)| *bucket);
         for bucket in BUCKETS.into_iter().chain(additional).collect::<BTreeSet<_>>() {
@@ -211,24 +212,60 @@ impl Snapshot {
         })
     }
 
-    fn keys<W: Write>(&self, file: &mut Writer<W>, values: ValueSource) -> io::Result<()> {
+    fn keys<W: Write>(&self, file: &mut Writer<W>, values: Values) -> io::Result<()> {
         let mut last = None;
         let mut sub = 0;
+        let mut group = Vec::with_capacity(GROUP_ROWS);
+        let mut group_bytes = 0;
         self.history.each(|revision, key, now| {
             let revision = self.revisions.get(revision);
             sub = if last == Some(revision) { sub + 1 } else { 0 };
             last = Some(revision);
+
+            group.push((RevisionKey { revision, sub, is_tombstone: now.is_none() }, key, now));
+            group_bytes += now.map_or(0, |now| now.value.len());
+            if group.len() == GROUP_ROWS || group_bytes >= GROUP_BYTES {
+                self.key_rows(file, &group, values)?;
+                group.clear();
+                group_bytes = 0;
+            }
+            Ok(())
+        })?;
+        self.key_rows(file, &group, values)
+    }
+
+    /// Writes consecutive changes. Their values tend to be adjacent in a file, and share one read.
+    fn key_rows<W: Write>(
+        &self,
+        file: &mut Writer<W>,
+        changes: &[(RevisionKey, &[u8], Option<Versioned<'_>>)],
+        values: Values,
+    ) -> io::Result<()> {
+        let all = changes.iter().filter_map(|(_, _, now)| Some(now.as_ref()?.value));
+        let evicted = all.filter(|value| values == Values::Read && is_short_and_evicted(value));
+        let loaded = ReadAhead::plan(evicted).finish();
+
+        let mut encoded = Vec::new();
+        for (position, key, now) in changes {
             let mut record = KeyValue { key: key.to_vec().into(), ..KeyValue::default() };
             if let Some(now) = now {
                 record.create_revision = self.revisions.get(now.create_revision).0.cast_signed();
-                record.mod_revision = revision.0.cast_signed();
+                record.mod_revision = position.revision.0.cast_signed();
                 record.version = now.version.cast_signed();
-                record.value = values(now.value)?.into();
                 record.lease = now.lease.cast_signed();
+                record.value = match values {
+                    Values::Zeroed => vec![0; now.value.len()].into(),
+                    Values::Read => {
+                        let value = loaded.read(now.value).map_err(io::Error::other)?;
+                        value.into_cow().into_owned().into()
+                    }
+                };
             }
-            let position = RevisionKey { revision, sub, is_tombstone: now.is_none() };
-            file.put(&position.encode(), &record.encode_to_vec())
-        })
+            encoded.clear();
+            record.encode(&mut encoded)?;
+            file.put(&position.encode(), &encoded)?;
+        }
+        Ok(())
     }
 
     fn leases<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
@@ -255,11 +292,16 @@ pub(super) fn compaction_rows(revision: Revision) -> Rows {
     OLDEST.map(|key| ((META, key.into()), position.encode())).into()
 }
 
-/// Supplies the bytes of a value. The layout of the file depends only on their number.
-type ValueSource = fn(Value<'_>) -> io::Result<Vec<u8>>;
+/// The contents of the values in a file. Its layout depends only on their lengths.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Zeroed,
+    Read,
+}
 
-fn read_value(value: Value<'_>) -> io::Result<Vec<u8>> {
-    Ok(value.read().map_err(io::Error::other)?.into_cow().into_owned())
+/// Whether a value is worth reading ahead. A value in memory would keep its whole extent allocated.
+fn is_short_and_evicted(value: &Value<'_>) -> bool {
+    value.len() < GROUP_BYTES && value.is_in_file()
 }
 
 /// The users or roles whose names are valid bbolt keys.
@@ -317,85 +359,10 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for ChunkWriter<F> {
     }
 }
 
-/// The readable revisions of a store at one moment.
-///
-/// The versions that were live at the oldest readable revision come first, each as the change that
-/// wrote it, followed by all later changes. Memory use does not grow with the number of keys.
-pub(super) struct History {
-    pub(super) reader: Reader,
-    pub(super) oldest: Revision,
-    pub(super) newest: Revision,
-}
-
-impl History {
-    /// Calls `visit` with each change's revision, key and new value (`None` for a delete).
-    fn each(
-        &self,
-        mut visit: impl FnMut(Revision, &[u8], Option<Versioned<'_>>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut last = None;
-        let batch = base_batch(self.reader.scan(Range::ALL, self.oldest).count() as u64);
-        loop {
-            let next = self.base_versions(last, batch);
-            for &(revision, key) in &next {
-                visit(revision, key, self.reader.get(key, self.oldest))?;
-            }
-            match next.last() {
-                Some(&position) => last = Some(position),
-                None => break,
-            }
-        }
-        self.reader
-            .changes_within(self.oldest..=self.newest)
-            .try_for_each(|change| visit(change.revision(), change.key(), change.value()))
-    }
-
-    /// Whether a version that survives a compaction to `newest` would afterwards be exported with
-    /// another sub-revision. The store does not keep the sub-revisions of compacted history.
-    pub(super) fn is_renumbered_by_compaction(&self) -> bool {
-        let mut is_renumbered = false;
-        let mut previous = (Revision::default(), Vec::new(), false);
-        let visited = self.each(|revision, key, _| {
-            let survives = revision < self.newest
-                && self.reader.row(key, self.newest).is_some_and(|row| row.revision == revision);
-            let (at, previous_key, has_survived) = &previous;
-            let is_in_order = *has_survived && previous_key[..] < *key;
-            is_renumbered |= survives && *at == revision && !is_in_order;
-            previous = (revision, key.to_vec(), survives);
-            Ok(())
-        });
-        visited.is_ok() && is_renumbered
-    }
-
-    /// The next `max` live versions written before the oldest readable revision, in revision order
-    /// after `last`. The store is ordered by key, so each call scans all keys.
-    pub(super) fn base_versions<'s>(
-        &'s self,
-        last: Option<(Revision, &[u8])>,
-        max: usize,
-    ) -> Vec<(Revision, &'s [u8])> {
-        let mut next = BinaryHeap::with_capacity(max + 1);
-        for row in self.reader.scan(Range::ALL, self.oldest) {
-            let position = (row.revision, row.key);
-            if row.revision < self.oldest && last.is_none_or(|last| position > last) {
-                next.push(position);
-                if next.len() > max {
-                    next.pop();
-                }
-            }
-        }
-        next.into_sorted_vec()
-    }
-}
-
-/// The number of key versions to sort per scan of a store with this many keys.
-fn base_batch(keys: u64) -> usize {
-    (keys as usize / 16).clamp(BASE_BATCH_MAX / 16, BASE_BATCH_MAX)
-}
-
 /// The maximum length of a bbolt key.
 const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The most key versions sorted per scan of the store during an export. They take 24 MiB.
-const BASE_BATCH_MAX: usize = 1 << 20;
+/// The most changes whose values are read together, and the size at which such a group ends.
+const GROUP_ROWS: usize = 256;
+const GROUP_BYTES: usize = 64 << 10;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
 
+use super::history::History;
 use super::records::{KEYS, RevisionKey};
-use super::save::History;
 use super::{Error, ImportSummary, Snapshot, load};
 use crate::bolt::{Layout, Writer};
 use crate::disk::{Disk, MemDisk, OsDisk};

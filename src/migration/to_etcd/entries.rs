@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::migration::error::Error;
+use crate::migration::history::History;
 use crate::migration::requests::{Header, Operation, RaftRequest, Request};
-use crate::migration::save::History;
 use crate::proto::command::Revision;
 use crate::proto::etcd::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
