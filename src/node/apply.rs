@@ -181,13 +181,13 @@ impl Node {
         Ok(outcome)
     }
 
-    /// Applies the rest of an unfinished command at once, so that a stopping node can save it.
+    /// Applies the rest of an unfinished command at once, so that a stopping node can save it. Its
+    /// client gets `Unknown`, because the result is not published.
     pub(super) fn finish_command(&mut self) {
         let mut output = Output::default();
         while self.store.has_unfinished_command() && output.failure.is_none() {
             self.apply_committed(&mut output);
         }
-        output.responses.send();
     }
 
     /// Outputs the state hash after the entry at `index`, and any divergence that it reveals.

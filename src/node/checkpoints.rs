@@ -79,6 +79,11 @@ impl Node {
     pub(super) fn maintain(&mut self, output: &mut Output) {
         output.unused_arenas.append(&mut self.store.take_unused());
         self.waiters.respond(self.maintenance.newest_index(), self.maintenance.is_corrupt());
+        // A snapshot or a compacted shard must never contain half a command.
+        if self.store.has_unfinished_command() {
+            return;
+        }
+
         let usage = self.usage();
         self.maintenance.check_invariants(&usage);
         if let Some(result) = self.maintenance.finish_defragmentation(&usage) {

@@ -13,7 +13,7 @@
 //! - A response that reflects new state is left in [`Output::responses`], so that the driver can
 //!   publish that state first.
 //! - Writes that are pending when leadership is lost get `Unknown`.
-//! - The work of a turn does not depend on the size of the store (see `apply`).
+//! - A turn applies at most two slices of the committed commands (see `apply`).
 //! - The driver limits the requests that it admits, which bounds every queue here.
 
 mod addresses;
@@ -258,9 +258,7 @@ impl Node {
     /// responses that waited for them.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
-        // A snapshot or a compacted shard must never contain half a command.
-        let is_between_commands = !self.store.has_unfinished_command();
-        if is_between_commands {
+        if !self.store.has_unfinished_command() {
             for compacted in std::mem::take(&mut self.compacted) {
                 self.on_compacted(compacted, output);
             }
@@ -269,9 +267,7 @@ impl Node {
         self.complete_changes(&mut output.responses);
         self.complete_reads(&mut output.responses);
         output.has_more_work |= !self.renewals.is_empty();
-        if is_between_commands {
-            self.maintain(output);
-        }
+        self.maintain(output);
         if output.failure.is_none() {
             self.check_invariants();
         }

@@ -89,7 +89,7 @@ impl Node {
             index == self.store.applied_index().next() && !self.store.has_unfinished_command();
         let is_local =
             self.value_reads.cause == WouldBlock::Values || self.blocked_entry().is_some();
-        is_waiting && is_local && ticks >= STALL_TICKS
+        is_waiting && ticks >= if is_local { STALL_TICKS } else { LONG_RANGE_STALL_TICKS }
     }
 
     /// The next entry to apply, if it depends on an unreadable value.
@@ -169,3 +169,5 @@ const WAITING_MAX: usize = 4096;
 const RETRY_TICKS: u32 = 10;
 /// One second.
 const STALL_TICKS: u32 = 100;
+/// One minute. Another leader would need as long for the range, unless this node's disk hangs.
+const LONG_RANGE_STALL_TICKS: u32 = 6000;

@@ -373,6 +373,21 @@ fn a_large_revision_is_split_into_flagged_fragments() {
 }
 
 #[test]
+fn a_watch_skips_a_large_revision_that_changes_none_of_its_keys() {
+    let hub = Arc::new(Hub::new(5));
+    let mut world = World::new();
+    let keys: Vec<_> = (0..30_000).map(|key| (format!("{key:05}").into(), Some(vec![]))).collect();
+    world.change(&keys);
+    world.change(&[(b"other".to_vec(), Some(Vec::new()))]);
+    hub.advance(&world.store.reader(), world.store.revision());
+
+    let reads =
+        |key| read_all(&mut client(&hub, &Arc::default(), [key, b""], ChangeKinds::All), &world).0;
+    assert_eq!(reads(b"other"), 3);
+    assert_eq!(reads(b"29999"), 4);
+}
+
+#[test]
 fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
     let hub = Arc::new(Hub::new(5));
     let notifier = Arc::new(Notifier::default());

@@ -262,7 +262,10 @@ impl Watcher {
     fn revisions(&self, reader: &Reader, at: Revision) -> Option<(Vec<Revision>, Revision)> {
         let WatchCursor { revision, consumed } = self.cursor;
         let distance = at.0 - revision.0;
-        if consumed > 0 || distance < SEARCH_LAG_MIN {
+        if consumed > 0 {
+            return self.can_skip_revision(reader).then(|| (Vec::new(), revision));
+        }
+        if distance < SEARCH_LAG_MIN {
             return None;
         }
         let steps = (distance / STEP_COST).min(SEARCH_STEPS_MAX) as usize;
@@ -283,6 +286,17 @@ impl Watcher {
             next = scan.span.end;
         }
         (next > revision).then(|| (found, Revision(next.0 - 1).min(at)))
+    }
+
+    /// Whether the first read of a large revision has found no change, and the rest has none either.
+    /// A range delete would otherwise make every watch visit all of the deleted keys.
+    fn can_skip_revision(&self, reader: &Reader) -> bool {
+        let WatchCursor { revision, consumed } = self.cursor;
+        if self.is_mid_revision || consumed > STEPS_MAX {
+            return false;
+        }
+        let found = reader.revisions_of(&self.keys(), revision, revision, STEPS_MAX);
+        found.is_some_and(|revisions| revisions.is_empty())
     }
 
     fn bytes(&self, change: &Change<'_>) -> usize {

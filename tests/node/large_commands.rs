@@ -102,6 +102,25 @@ fn each_turn_deletes_a_slice_and_readers_see_all_keys_or_none() {
 }
 
 #[test]
+fn the_leases_of_deleted_keys_are_removed_in_slices() {
+    let (mut cluster, leader) = filled(1);
+    let keys: Vec<_> = (0..KEYS).map(|key| format!("ttl{key}").into_bytes()).collect();
+    let steps = keys.iter().zip(10..).map(|(key, id)| {
+        let lease = NewLease::Own { id: LeaseId(id), ttl_s: TTL_S };
+        Step::Put { key, value: NewValue::Set(b"v"), lease, previous: false }
+    });
+    cluster.once(leader, Op::Transact(Txn { steps: steps.collect() }));
+    cluster.send_once(leader, delete_all());
+
+    let mut leases = KEYS + 2;
+    cluster.turns_until(|cluster| {
+        let before = std::mem::replace(&mut leases, cluster.status(leader).leases);
+        assert!(before - leases <= SLICE_KEYS as u64, "{before} to {leases} in one turn");
+        leases == 2
+    });
+}
+
+#[test]
 fn a_snapshot_is_taken_between_large_commands_that_follow_each_other() {
     let (mut cluster, leader) = filled(1);
     let keys: Vec<_> = (0..KEYS).map(|key| format!("n{key}").into_bytes()).collect();

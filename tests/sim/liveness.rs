@@ -19,6 +19,7 @@ use quicraft::proto::lease::LeaseId;
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::raft::{NodeId, Term};
+use quicraft::store::Range;
 
 use crate::host::Host;
 use crate::machines::{Machine, slow_sync_us};
@@ -91,6 +92,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     }
     let mut run = Run { world, stable: None };
     run.write("the first put", &[b"first".to_vec()], true)?;
+    run.apply_large_commands()?;
     let stopped = run.world.leader().filter(|_| run.world.hosts.len() >= 3);
     if let Some(leader) = stopped {
         run.world.crash(leader, false);
@@ -102,7 +104,6 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
             run.stable = None;
         }
     }
-    run.apply_large_commands()?;
     let mut keys = Vec::new();
     while keys.len() < KEYS_MAX {
         let first = keys.len();
@@ -210,7 +211,10 @@ impl Run<'_> {
         for (at, node) in self.world.running() {
             let max = self.world.options.machine(at).store_bytes_max;
             // The store's own size is briefly higher while the halves of a shard share an extent.
-            let bytes = node.status().keys * VALUE.len() as u64;
+            let reader = node.reader();
+            let fill = KeyRange::between(b"fill/", Some(b"fill0"));
+            let keys = reader.scan(Range::of(&fill), reader.revision()).count();
+            let bytes = (keys * VALUE.len()) as u64;
             // Values beyond the cache do not count against the limit.
             let bytes = bytes.saturating_sub(node.stats().saved_bytes);
             if bytes > max + VALUE.len() as u64 {

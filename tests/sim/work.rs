@@ -8,6 +8,7 @@ use harness::rng::Rng;
 use quicraft::node::{self, Input, Node};
 use quicraft::raft::Term;
 
+use crate::oracle::Violation;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +23,7 @@ impl Work {
 
     pub(crate) fn draw(rng: &mut Rng) -> Work {
         let sliced =
-            Work { slice_keys: *rng.pick(&[1, 2, 4]), key_us: *rng.pick(&[20, 200, 1000]) };
+            Work { slice_keys: *rng.pick(&[1, 2, 4]), key_us: *rng.pick(&[20, 500, 3000]) };
         if rng.coin() { sliced } else { Work::FREE }
     }
 }
@@ -69,6 +70,14 @@ impl World {
                 self.coverage.count(event);
             }
         }
+    }
+
+    /// Sometimes injects a fault while a node has an unfinished command.
+    pub(crate) fn maybe_interrupt_command(&mut self, at: usize) -> Result<(), Violation> {
+        let process = self.hosts[at].process.as_ref();
+        let is_inside = process.is_some_and(|process| process.node.has_unfinished_command());
+        let has_faults = self.has_nemesis && !self.is_healed && self.options.faults != 0;
+        if is_inside && has_faults && self.rng.permille(50) { self.inject_fault() } else { Ok(()) }
     }
 }
 

@@ -43,6 +43,8 @@ pub(crate) struct World {
     /// A hash of all events so far, used to detect nondeterminism.
     pub(crate) trace: u64,
     pub(crate) events: u64,
+    /// Whether fault injection has started.
+    pub(crate) has_nemesis: bool,
     /// Whether fault injection has stopped, so that the cluster must make progress.
     pub(crate) is_healed: bool,
 }
@@ -72,6 +74,7 @@ impl World {
             slept_us: 0,
             trace: 0,
             events: 0,
+            has_nemesis: false,
             is_healed: false,
             options,
         };
@@ -93,6 +96,7 @@ impl World {
             world.network =
                 Network::new(world.options.net.clone(), world.options.nodes + JOINERS_MAX);
         }
+        world.has_nemesis = true;
         world.schedule(world.options.nemesis_us, Event::Nemesis);
         Ok(world)
     }
@@ -336,7 +340,7 @@ impl World {
             self.crash(at, false);
             self.restart_later(at);
         }
-        Ok(())
+        self.maybe_interrupt_command(at)
     }
 
     /// Runs all invariant checks on a node after a turn.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::lease_keys::Keys;
+use super::slice::{Slice, Unfinished};
 use crate::proto::command::{Level, Outcome, Principal};
 use crate::proto::lease::LeaseId;
 use crate::proto::level::leases_max;
@@ -188,14 +189,24 @@ impl Leases {
         }
     }
 
-    /// Removes the implicit leases that have no keys left. Called at the end of a command.
+    /// Removes the implicit leases that have no keys left. Called at the end of a revision.
     #[inline]
-    pub(crate) fn remove_abandoned(&mut self) {
-        while let Some(id) = self.abandoned.pop() {
+    pub(crate) fn remove_abandoned(&mut self, slice: &mut Slice) -> Result<(), Unfinished> {
+        while let Some(&id) = self.abandoned.last() {
+            slice.check()?;
+            self.abandoned.pop();
             if self.all.get(&id).is_some_and(|lease| lease.keys.is_empty()) {
                 self.remove(id);
             }
+            slice.charge(0);
         }
+        Ok(())
+    }
+
+    /// Like [`Leases::remove_abandoned`], after a write to a single key or outside the event loop.
+    #[inline]
+    pub(crate) fn remove_all_abandoned(&mut self) {
+        self.remove_abandoned(&mut { Slice::UNLIMITED }).expect("the slice is unlimited");
     }
 
     pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {

@@ -111,12 +111,15 @@ impl WriteContext<'_> {
             self.slice.check()?;
             let encoded = batch.unapplied.clone();
             let (record, bytes) = first_record(&encoded).expect("the batch has been validated");
+            if !changes_key(&record) {
+                self.leases.remove_abandoned(self.slice)?;
+            }
             batch.deferred.extend(self.apply_record(&record, &encoded));
             batch.unapplied = encoded.slice(bytes..);
             self.slice.charge(bytes);
         }
 
-        self.leases.remove_abandoned();
+        self.leases.remove_abandoned(self.slice)?;
         batch.deferred.drain(..).for_each(|change| self.apply_deferred(change));
         Ok(Ok(()))
     }
@@ -139,8 +142,7 @@ impl WriteContext<'_> {
 
             self.slice.check()?;
             let next = first_record(unchecked);
-            let changes_key = matches!(next, Some((Record::Put { .. } | Record::Delete { .. }, _)));
-            if state.is_in_revision && !changes_key {
+            if state.is_in_revision && !next.as_ref().is_some_and(|(it, _)| changes_key(it)) {
                 state.is_in_revision = false;
                 continue;
             }
@@ -187,10 +189,6 @@ impl WriteContext<'_> {
 
     /// Applies a record, which borrows from `encoded`, unless readers would see its effect.
     fn apply_record(&mut self, record: &Record<'_>, encoded: &Bytes) -> Option<DeferredChange> {
-        if !matches!(record, Record::Put { .. } | Record::Delete { .. }) {
-            self.leases.remove_abandoned();
-        }
-
         let revision = self.progress.revision.0;
         match *record {
             Record::Put { key, value, create_revision, version, lease } => {
@@ -251,6 +249,10 @@ impl WriteContext<'_> {
             DeferredChange::Phase(phase) => self.update_migration(|it| it.phase = phase),
         }
     }
+}
+
+fn changes_key(record: &Record<'_>) -> bool {
+    matches!(record, Record::Put { .. } | Record::Delete { .. })
 }
 
 /// The record at the start of `encoded`, and its length.

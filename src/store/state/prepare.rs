@@ -124,6 +124,9 @@ impl Reader {
         at: Revision,
         mode: ReadMode,
     ) -> Result<(), Unreadable> {
+        if !reads_values(op) {
+            return Ok(());
+        }
         self.evaluate(op, at, &mut ReadLimits { mode, ..ReadLimits::NONE }, |_, _| {}).map(drop)
     }
 

@@ -233,7 +233,7 @@ impl WriteContext<'_> {
     /// Completes the next revision if anything changed. Implicit leases without keys are removed
     /// only here, because a later transaction step may attach another key to them.
     fn finish_as(&mut self, stamp: RawStamp<'_>) {
-        self.leases.remove_abandoned();
+        self.leases.remove_all_abandoned();
         if std::mem::take(&mut self.progress.has_changed) {
             self.progress.revision = self.progress.revision.next();
             self.space.stamps.record(self.progress.revision, stamp);
@@ -306,7 +306,7 @@ impl WriteContext<'_> {
                 self.progress.position += 1;
             }
         }
-        Ok(())
+        self.leases.remove_abandoned(self.slice)
     }
 
     /// Deletes the keys in a range that predate the transaction. An earlier step may already have

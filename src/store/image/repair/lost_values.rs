@@ -44,7 +44,7 @@ impl Store {
             let lease = self.space.delete(revision.0, key);
             self.leases.move_key(key, lease.unwrap_or_default(), LeaseId::NONE);
         }
-        self.leases.remove_abandoned();
+        self.leases.remove_all_abandoned();
         if !keys.is_empty() {
             self.skip_revisions(revision);
         }
