@@ -1,8 +1,9 @@
 //! Checks liveness on machines that stay small or slow for the whole run.
 //!
 //! The other runs heal all faults before they expect progress. Here each node keeps its own store
-//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, is filled until
-//! it rejects new data, and is emptied again. In addition to the checks after every turn:
+//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, applies commands
+//! that take longer than an election timeout, is filled until it rejects new data, and is emptied
+//! again. In addition to the checks after every turn:
 //!
 //! - With a quorum up, a put commits unless a store or the disks of a quorum are nearly full.
 //! - Deletes and history compaction always commit, and puts succeed again afterwards.
@@ -14,13 +15,18 @@ use quicraft::node::{Node, RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op};
+use quicraft::proto::lease::LeaseId;
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::raft::{NodeId, Term};
+use quicraft::store::Range;
 
 use crate::host::Host;
 use crate::machines::{Machine, slow_sync_us};
 use crate::options::{Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
 use crate::wan::PROBE;
+use crate::work::Work;
 use crate::world::World;
 
 /// Whether a seed runs this check instead of injecting faults.
@@ -66,6 +72,7 @@ pub(crate) fn options(seed: u64) -> Options {
             ..generated.protocol
         },
         tuning: vec![Tuning { election_ticks: 30, ..generated.tuning[0] }; nodes],
+        work: Work { slice_keys: 2, key_us: 6000 },
         retunes: false,
         clock_permille: vec![1000; nodes],
         faults: 0,
@@ -85,6 +92,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     }
     let mut run = Run { world, stable: None };
     run.write("the first put", &[b"first".to_vec()], true)?;
+    run.apply_large_commands()?;
     let stopped = run.world.leader().filter(|_| run.world.hosts.len() >= 3);
     if let Some(leader) = stopped {
         run.world.crash(leader, false);
@@ -149,6 +157,31 @@ impl Run<'_> {
         Ok(!is_full)
     }
 
+    /// Writes many keys in one transaction, three times. They are removed by a range delete, by the
+    /// revocation of their lease, and by its expiry.
+    fn apply_large_commands(&mut self) -> Result<(), Violation> {
+        let keys: Vec<_> = (0..128).map(|key| format!("many/{key}").into_bytes()).collect();
+        let range = KeyRange::between(b"many/", Some(b"many0"));
+        let delete =
+            Op::Transact(Txn { steps: vec![Step::Delete { keys: range, previous: false }] });
+        let revoke = Op::RevokeLease { id: LeaseId(2) };
+        let exist = |world: &World| world.oracle.model.state.now(&keys[0]).is_some();
+
+        for (id, ttl_s, removal) in
+            [(1, 3600, Some(delete)), (2, 3600, Some(revoke)), (3, 30, None)]
+        {
+            let (value, lease) = (NewValue::Set(b""), NewLease::Own { id: LeaseId(id), ttl_s });
+            let puts = keys.iter().map(|key| Step::Put { key, value, lease, previous: false });
+            let fill = Op::Transact(Txn { steps: puts.collect() });
+            self.until("a large transaction", |world| exist(world) || world.submit(fill.clone()))?;
+            self.until("the removal of many keys", |world| {
+                !exist(world) || removal.clone().is_some_and(|op| world.submit(op))
+            })?;
+        }
+        self.world.coverage.count("machines: large commands applied");
+        Ok(())
+    }
+
     /// Runs the cluster, and calls `attempt` whenever the leader has no write in progress, until it
     /// returns true.
     fn until(
@@ -178,7 +211,10 @@ impl Run<'_> {
         for (at, node) in self.world.running() {
             let max = self.world.options.machine(at).store_bytes_max;
             // The store's own size is briefly higher while the halves of a shard share an extent.
-            let bytes = node.status().keys * VALUE.len() as u64;
+            let reader = node.reader();
+            let fill = KeyRange::between(b"fill/", Some(b"fill0"));
+            let keys = reader.scan(Range::of(&fill), reader.revision()).count();
+            let bytes = (keys * VALUE.len()) as u64;
             // Values beyond the cache do not count against the limit.
             let bytes = bytes.saturating_sub(node.stats().saved_bytes);
             if bytes > max + VALUE.len() as u64 {
@@ -239,7 +275,7 @@ impl World {
     fn is_nearly_full(&mut self) -> bool {
         let status = self.leader_node().map(Node::status).unwrap_or_default();
         let state = &self.oracle.model.state;
-        let keys = state.rows_at(&quicraft::proto::range::KeyRange::ALL, u64::MAX).len();
+        let keys = state.rows_at(&KeyRange::ALL, u64::MAX).len();
         let uncached_bytes = self.leader_node().map_or(0, |node| node.stats().saved_bytes);
         let bytes = ((keys * VALUE.len()) as u64).min(status.store_bytes + uncached_bytes);
         let machine = |host: &Host| self.options.machine(host.id);
