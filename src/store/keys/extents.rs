@@ -235,6 +235,15 @@ impl Extent {
         matches!(*self.storage.lock(), Storage::File(_))
     }
 
+    /// The extent's memory, unless it has been evicted.
+    #[cfg(test)]
+    pub(crate) fn memory(&self) -> Option<std::sync::Weak<MmapRaw>> {
+        match &*self.storage.lock() {
+            Storage::Memory(map) => Some(Arc::downgrade(map)),
+            Storage::File(_) => None,
+        }
+    }
+
     pub(crate) fn is_in_scratch(&self) -> bool {
         matches!(&*self.storage.lock(), Storage::File(file) if file.is_scratch())
     }

@@ -3,20 +3,21 @@
 
 use std::borrow::Borrow;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::extents::{Extent, ValueBytes};
 use super::read_cache::CACHED_READ_BYTES_MAX;
 use super::reader::Row;
-use super::value::Value;
+use super::value::{ReadMode, Value};
 use crate::store::Unreadable;
 use crate::task;
 
 /// The reads that some values need, of which the rest can run on another thread.
 pub struct ReadAhead {
     loaded: LoadedValues,
-    /// The values that have yet to be read, in the order of their locations.
-    pending: Vec<(Arc<Extent>, Range<usize>)>,
+    /// The values that have yet to be read, in the order of their locations. While they wait, they
+    /// do not keep an extent that a compaction has replaced.
+    pending: Vec<(Weak<Extent>, Range<usize>)>,
 }
 
 /// The results of a [`ReadAhead`], in the order of their locations.
@@ -33,6 +34,9 @@ struct LoadedRange {
 type ReadResult<'a> = Result<ValueBytes<'a>, Unreadable>;
 
 impl ReadAhead {
+    /// The most memory that [`ReadAhead::rows`] holds between two rows.
+    pub const HELD_BYTES_MAX: usize = 2 * (LOADED_BYTES + GAP_BYTES_MAX);
+
     /// Reads as many of the values as the event loop's thread may: those in memory, and a limited
     /// number from files that need not wait for the device.
     pub fn start<'a>(values: impl Iterator<Item = Value<'a>>) -> ReadAhead {
@@ -50,19 +54,20 @@ impl ReadAhead {
             loaded.push(LoadedRange { extent: Arc::clone(extent), range, bytes: Ok(bytes) });
             rest = &rest[count..];
         }
-        ReadAhead { loaded: LoadedValues(loaded), pending: owned(rest) }
+        ReadAhead { loaded: LoadedValues(loaded), pending: weak(rest) }
     }
 
     /// Like [`ReadAhead::start`], but reads nothing yet.
     pub fn plan<'a>(values: impl Iterator<Item = Value<'a>>) -> ReadAhead {
         // Include the values in memory, because they may be evicted before the reads finish.
-        ReadAhead { loaded: LoadedValues::default(), pending: owned(&sorted(values)) }
+        ReadAhead { loaded: LoadedValues::default(), pending: weak(&sorted(values)) }
     }
 
     /// Frees the values that have been read, so that [`ReadAhead::finish`] reads them again.
     pub fn unload(&mut self) {
         let loaded = std::mem::take(&mut self.loaded.0);
-        self.pending.splice(..0, loaded.into_iter().map(|it| (it.extent, it.range)));
+        self.pending
+            .splice(..0, loaded.into_iter().map(|it| (Arc::downgrade(&it.extent), it.range)));
     }
 
     /// Whether [`ReadAhead::finish`] returns at once.
@@ -73,7 +78,9 @@ impl ReadAhead {
     /// Reads the remaining values, which waits for the device.
     pub fn finish(self) -> LoadedValues {
         let LoadedValues(mut loaded) = self.loaded;
-        let mut rest = &self.pending[..];
+        let upgrade = |(extent, range): (Weak<Extent>, _)| Some((extent.upgrade()?, range));
+        let pending: Vec<_> = self.pending.into_iter().filter_map(upgrade).collect();
+        let mut rest = &pending[..];
         let mut has_missed = false;
         while let Some((count, range)) = merge(rest, GAP_BYTES_MAX, CACHED_READ_BYTES_MAX) {
             let extent = &rest[0].0;
@@ -100,10 +107,12 @@ impl ReadAhead {
 
     /// Pairs rows with their values, on a thread that may wait. To find the next values in files,
     /// `rows` is called again.
+    ///
+    /// A slow client holds the iterator, so it keeps only short values from files. A value in
+    /// memory would keep its whole extent allocated after an eviction.
     pub fn rows<'a, I: Iterator<Item = Row<'a>>>(
         rows: impl Fn() -> I,
     ) -> impl Iterator<Item = Result<(Row<'a>, ValueBytes<'a>), Unreadable>> {
-        // A slow client holds the loaded values, so the device is given more than is loaded.
         let mut to_load = Lookahead::new(LOADED_BYTES);
         let mut to_prefetch = Lookahead::new(PREFETCHED_BYTES);
         let mut loaded = LoadedValues::default();
@@ -118,14 +127,29 @@ impl ReadAhead {
                 return Ok((row, row.value.read()?));
             }
 
-            if let Some(values) = to_load.next(number, &rows) {
+            let mut prefetch = || {
+                let values = to_prefetch.next(number, &rows).unwrap_or_default();
+                start_io(&sorted(values.into_iter()));
+            };
+            if row.value.stored_len() > LOADED_BYTES {
+                let mut inline = ReadMode::INLINE;
+                let value = inline.read(row.value).or_else(|_| {
+                    task::block_on_io(|| {
+                        prefetch();
+                        row.value.read()
+                    })
+                });
+                return Ok((row, value?));
+            }
+
+            if let Some(mut values) = to_load.next(number, &rows) {
+                values.retain(|value| value.stored_len() <= LOADED_BYTES && value.is_in_file());
                 let reads = ReadAhead::start(values.into_iter());
                 loaded = if reads.is_complete() {
                     reads.finish()
                 } else {
-                    let values = to_prefetch.next(number, &rows).unwrap_or_default();
                     task::block_on_io(|| {
-                        start_io(&sorted(values.into_iter()));
+                        prefetch();
                         reads.finish()
                     })
                 };
@@ -153,8 +177,8 @@ impl<'a, I: Iterator<Item = Row<'a>>> Lookahead<I> {
         let mut values = Vec::new();
         let mut bytes = 0;
         for row in self.rows.get_or_insert_with(rows).skip(skipped) {
+            bytes += loaded_bytes(row.value, values.last());
             values.push(row.value);
-            bytes += row.value.stored_len();
             if values.len() == LOOKAHEAD_ROWS_MAX || bytes >= self.bytes_max {
                 break;
             }
@@ -162,6 +186,19 @@ impl<'a, I: Iterator<Item = Row<'a>>> Lookahead<I> {
         self.position = number + values.len();
         Some(values)
     }
+}
+
+/// The memory that reading a value takes, including the gap to the previous value, or else the rest
+/// of the blocks that contain it.
+fn loaded_bytes(value: Value<'_>, previous: Option<&Value<'_>>) -> usize {
+    let Some((extent, range)) = value.extent_range() else { return value.stored_len() };
+    let gap = match previous.and_then(Value::extent_range) {
+        Some((other, near)) if Arc::ptr_eq(extent, other) => {
+            range.start.max(near.start).saturating_sub(range.end.min(near.end))
+        }
+        _ => GAP_BYTES_MAX,
+    };
+    range.len() + gap.min(GAP_BYTES_MAX)
 }
 
 impl LoadedValues {
@@ -209,8 +246,8 @@ fn sorted<'a>(values: impl Iterator<Item = Value<'a>>) -> Vec<(&'a Arc<Extent>, 
     values
 }
 
-fn owned(values: &[(&Arc<Extent>, Range<usize>)]) -> Vec<(Arc<Extent>, Range<usize>)> {
-    values.iter().map(|(extent, range)| (Arc::clone(extent), range.clone())).collect()
+fn weak(values: &[(&Arc<Extent>, Range<usize>)]) -> Vec<(Weak<Extent>, Range<usize>)> {
+    values.iter().map(|(extent, range)| (Arc::downgrade(extent), range.clone())).collect()
 }
 
 /// The number of leading values that one read within these limits covers, and its range.

@@ -68,6 +68,10 @@ impl<'a> Value<'a> {
         self.stored_len() == 0
     }
 
+    pub fn is_compressed(&self) -> bool {
+        self.compressed.is_some()
+    }
+
     pub fn is_in_file(&self) -> bool {
         self.file_range().is_some()
     }
@@ -99,6 +103,22 @@ impl<'a> Value<'a> {
     pub fn read_cached(&self) -> Option<ValueBytes<'a>> {
         let Stored::InExtent { extent, offset, len } = self.stored else { return self.read().ok() };
         extent.try_read_values(range(offset, len)).map(|stored| self.decompress(stored))
+    }
+
+    /// The value's bytes in this range.
+    ///
+    /// # Panics
+    /// If the value is compressed, or the range exceeds it.
+    pub fn slice(&self, range: Range<usize>) -> Value<'a> {
+        assert!(!self.is_compressed() && range.end <= self.len(), "no slice at {range:?}");
+        let stored = match self.stored {
+            Stored::Bytes(bytes) => Stored::Bytes(&bytes[range]),
+            Stored::InExtent { extent, offset, .. } => {
+                let offset = offset + range.start as u32;
+                Stored::InExtent { extent, offset, len: range.len() as u32 }
+            }
+        };
+        Value { stored, compressed: None }
     }
 
     /// A copy of the plain value, for tests and benchmarks.

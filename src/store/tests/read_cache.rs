@@ -69,6 +69,38 @@ fn adjacent_values_share_a_read() {
 }
 
 #[test]
+fn a_paused_list_keeps_no_evicted_extent_in_memory() {
+    let (mut fixture, _) = evicted(true, 0);
+    (0..KEYS).step_by(2).for_each(|key| fixture.put(key));
+    let extents = fixture.client.store.space.writers()[0].arena().extents();
+    let memory: Vec<_> = extents.iter().filter_map(|extent| extent.memory()).collect();
+    assert!(!memory.is_empty());
+
+    let reader = fixture.client.store.reader();
+    let mut rows = ReadAhead::rows(|| reader.scan(Range::ALL, reader.revision()));
+    // The last of these values is in a file, and the next ones are read with it.
+    assert_eq!(rows.by_ref().take(2).count(), 2);
+    fixture.save();
+    fixture.client.store.on_checkpoint();
+
+    assert!(memory.iter().all(|map| map.strong_count() == 0));
+    assert!(rows.map(Result::unwrap).all(|(row, value)| *value == fixture.model[row.key]));
+}
+
+#[test]
+fn a_planned_read_keeps_no_extent_that_the_store_has_dropped() {
+    let fixture = Fixture::new();
+    let extents = fixture.client.store.space.writers()[0].arena().extents();
+    let first = Arc::downgrade(extents.iter().next().unwrap());
+    let reader = fixture.client.store.reader();
+    let reads = ReadAhead::plan(reader.scan(Range::ALL, reader.revision()).map(|row| row.value));
+
+    drop((reader, fixture));
+    assert_eq!(first.strong_count(), 0);
+    reads.finish();
+}
+
+#[test]
 fn values_are_kept_once_they_are_read_again() {
     for has_page_cache in [false, true] {
         let (fixture, cache) = evicted(has_page_cache, AMPLE_BYTES);
@@ -165,6 +197,23 @@ fn a_bad_sector_is_repaired_and_never_cached() {
             scan(&fixture);
         }
         assert!(fixture.disk.dump(&path).unwrap() == good);
+    }
+}
+
+#[test]
+fn corrupt_checksums_in_the_cache_do_not_outlast_the_repair() {
+    let (fixture, _) = evicted(true, AMPLE_BYTES);
+    let extents = fixture.client.store.space.writers()[0].arena().extents();
+    // The checksums follow the values. This one covers a part of key 45.
+    let offset = extents.iter().next().unwrap().len() + 4 * 80;
+    let path = fixture.dir.path().join(file_name(&fixture, 0, "a"));
+    fixture.disk.tamper(&path, |bytes| bytes[offset] ^= 1);
+    get(&fixture, 0..30);
+    fixture.disk.tamper(&path, |bytes| bytes[offset] ^= 1);
+
+    let reader = fixture.client.store.reader();
+    for row in reader.scan(Range::ALL, reader.revision()).skip(30).take(30) {
+        assert!(*row.value.read_cached().unwrap() == fixture.model[row.key]);
     }
 }
 

@@ -397,7 +397,7 @@ impl Stream {
             chunks.write(&head).await?;
             for change in changes {
                 if is_reported(&change) {
-                    RowEvent::of(&change, has_previous).stream(&mut chunks).await?;
+                    RowEvent::of(&change, has_previous).stream(read_bytes, &mut chunks).await?;
                 }
             }
             chunks.flush().await.map(|()| Bytes::new())

@@ -61,13 +61,18 @@ impl ChunkSender {
         self.buffer.len() + bytes >= FULL_BYTES
     }
 
+    /// The number of bytes that fill the current chunk.
+    pub(crate) fn available_bytes(&self) -> usize {
+        FULL_BYTES.saturating_sub(self.buffer.len())
+    }
+
     /// Appends bytes, and sends each chunk that they fill.
     ///
     /// # Errors
     /// As [`send_while_reading`].
     pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while self.would_wait(bytes.len()) {
-            let (first, rest) = bytes.split_at(FULL_BYTES.saturating_sub(self.buffer.len()));
+            let (first, rest) = bytes.split_at(self.available_bytes());
             self.buffer.put_slice(first);
             self.flush().await?;
             bytes = rest;
@@ -84,8 +89,11 @@ impl ChunkSender {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let chunk = std::mem::replace(&mut self.buffer, ChunkSender::new_buffer());
-        send_while_reading(&self.service, &self.sender, chunk.into(), self.is_reserved).await
+        let chunk = std::mem::take(&mut self.buffer);
+        send_while_reading(&self.service, &self.sender, chunk.into(), self.is_reserved).await?;
+        // Allocate only after the wait, because the response is charged for two chunks.
+        self.buffer = ChunkSender::new_buffer();
+        Ok(())
     }
 }
 

@@ -8,7 +8,6 @@ use prost::Message;
 use prost::encoding::{WireType, encoded_len_varint, key_len};
 
 use super::chunked::ChunkSender;
-use super::open_requests::CHUNK_BYTES;
 use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
@@ -95,9 +94,10 @@ impl<'a> RowMessage<'a> {
         self.fields.len() + self.row_bytes
     }
 
-    /// The memory for the largest value that must be decompressed or read from a file.
+    /// The memory for values that [`RowMessage::stream`] holds: the largest one that must be
+    /// decompressed or read from a file, and those that it reads ahead.
     pub(crate) fn read_bytes(&self) -> usize {
-        self.read_bytes
+        self.read_bytes + ReadAhead::HELD_BYTES_MAX
     }
 
     /// Encodes the whole message with its gRPC frame header.
@@ -131,7 +131,7 @@ impl<'a> RowMessage<'a> {
             for read in ReadAhead::rows(|| list.iter()) {
                 let (row, value) = read?;
                 if out.would_wait(row.key.len() + value.len()) {
-                    stream_row(*tag, &row, value, out).await?;
+                    stream_row(*tag, &row, value, self.read_bytes, out).await?;
                 } else {
                     put_row(*tag, &row, &value, out.buffer());
                 }
@@ -171,7 +171,7 @@ impl<'a> RowEvent<'a> {
         field_len(WATCH_EVENTS, self.content_len())
     }
 
-    /// As [`RowMessage::read_bytes`].
+    /// The memory for the larger value that must be decompressed or read from a file.
     pub(crate) fn read_bytes(&self) -> usize {
         self.row.value.read_bytes().max(self.previous.map_or(0, |row| row.value.read_bytes()))
     }
@@ -190,16 +190,17 @@ impl<'a> RowEvent<'a> {
         Ok(())
     }
 
-    /// Like [`RowEvent::encode`], but sends each chunk that the event fills.
+    /// Like [`RowEvent::encode`], but sends each chunk that the event fills. The response has been
+    /// charged for a value of `charged_bytes`.
     ///
     /// # Errors
     /// If the client has disconnected or is too slow, or a value is unreadable.
-    pub(crate) async fn stream(&self, out: &mut ChunkSender) -> Result<()> {
+    pub(crate) async fn stream(&self, charged_bytes: usize, out: &mut ChunkSender) -> Result<()> {
         put_prefix(WATCH_EVENTS, self.content_len(), out.buffer());
         put_number(EVENT_TYPE, self.kind as u64, out.buffer());
-        stream_row(EVENT_ROW, &self.row, self.row.value.read()?, out).await?;
+        stream_row(EVENT_ROW, &self.row, self.row.value.read()?, charged_bytes, out).await?;
         if let Some(row) = &self.previous {
-            stream_row(EVENT_PREVIOUS, row, row.value.read()?, out).await?;
+            stream_row(EVENT_PREVIOUS, row, row.value.read()?, charged_bytes, out).await?;
         }
         Ok(())
     }
@@ -212,26 +213,47 @@ impl<'a> RowEvent<'a> {
     }
 }
 
-/// Like [`put_row`], but sends each chunk that the row fills.
+/// Like [`put_row`], but sends each chunk that the row fills. While it waits for the client, it
+/// holds at most a copy of `charged_bytes`, and never an extent, which may be evicted meanwhile.
 async fn stream_row(
     tag: u32,
     row: &Row<'_>,
     value: ValueBytes<'_>,
+    charged_bytes: usize,
     out: &mut ChunkSender,
 ) -> Result<()> {
-    let copy;
-    let value = if value.len() <= CHUNK_BYTES && out.would_wait(field_len(tag, row_len(row))) {
-        // A slow client must not keep the memory of a whole evicted extent.
-        copy = value.into_cow();
-        &*copy
+    // A value that has been evicted since the response was charged may exceed the charge.
+    let is_charged =
+        row.value.is_compressed() || (row.value.is_in_file() && value.len() <= charged_bytes);
+    let copy = if is_charged {
+        Some(value.into_cow())
     } else {
-        &*value
+        drop(value);
+        None
     };
+
     put_before_key(tag, row, out.buffer());
     out.write(row.key).await?;
     put_after_key(row, out.buffer());
-    out.write(value).await?;
+    match copy {
+        Some(copy) => out.write(&copy).await?,
+        None => stream_in_slices(row.value, out).await?,
+    }
     put_number(LEASE, row.lease, out.buffer());
+    Ok(())
+}
+
+/// Reads only as much of a value at a time as fills the current chunk.
+async fn stream_in_slices(value: Value<'_>, out: &mut ChunkSender) -> Result<()> {
+    let mut start = 0;
+    while start < value.len() {
+        if out.available_bytes() == 0 {
+            out.flush().await?;
+        }
+        let end = value.len().min(start + out.available_bytes());
+        out.buffer().put_slice(&value.slice(start..end).read()?);
+        start = end;
+    }
     Ok(())
 }
 

@@ -103,7 +103,11 @@ impl ExtentFile for ValueFile {
     fn read_cached(&self, range: Range<usize>, checksums: Option<&[u8]>) -> Option<Vec<u8>> {
         self.file.try_with(|file| {
             let read = |at, to: &mut [u8]| file.read_cached(at, to).then_some(()).ok_or(());
-            self.read_with(range, checksums, read).ok()?
+            match self.read_with(range.clone(), checksums, read).ok()? {
+                // The given checksums are unverified, and the file may have been repaired since.
+                None if checksums.is_some() => self.read_with(range, None, read).ok()?,
+                value => value,
+            }
         })?
     }
 
