@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 use crate::disk::{CountedDisk, IoCounters};
+use crate::health::is_stalled;
 use crate::lock::Mutex;
 use crate::metrics::Counter;
 use crate::node::run::clock_ns;
@@ -81,6 +82,8 @@ struct State {
     disk: Arc<IoCounters>,
     /// The disk operation count at the last poll, and the time at which it last changed.
     seen: (u64, u64),
+    /// When a request first noticed the latest stall of the event loop, in [`clock_ms`] time.
+    stall_noticed_ms: u64,
 }
 
 /// How far the node has got in loading or replaying its data at startup.
@@ -131,7 +134,13 @@ impl fmt::Display for Activity {
 impl Default for Activity {
     fn default() -> Activity {
         let now = clock_ms();
-        let state = State { since_ms: now, replay: (0, 0), disk: Arc::default(), seen: (0, now) };
+        let state = State {
+            since_ms: now,
+            replay: (0, 0),
+            disk: Arc::default(),
+            seen: (0, now),
+            stall_noticed_ms: 0,
+        };
         Activity {
             phase: watch::Sender::new(Phase::Reading),
             is_taking_over: false.into(),
@@ -221,6 +230,29 @@ impl Activity {
         };
         Duration::from_millis(now.saturating_sub(last))
     }
+
+    /// Whether the event loop of a running node has stopped for longer than clients wait.
+    pub(super) fn is_hung(&self) -> bool {
+        self.phase() == Phase::Running && is_stalled(Some(self.stall_time().as_millis() as u64))
+    }
+
+    /// Gives an event loop that seems hung the time for a turn, because after a pause of the whole
+    /// process, other threads may run first. Only the first requests of a stall wait.
+    pub async fn wait_for_resume(&self) {
+        if !self.is_hung() {
+            return;
+        }
+        let deadline_ms = {
+            let mut state = self.state.lock();
+            if state.stall_noticed_ms <= self.last_turn_ms.load(Ordering::Relaxed) {
+                state.stall_noticed_ms = clock_ms();
+            }
+            state.stall_noticed_ms + RESUME_TIMEOUT_MS
+        };
+        while self.is_hung() && clock_ms() < deadline_ms {
+            tokio::time::sleep(RESUME_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Methods with which the node's thread records its phase and progress.
@@ -277,6 +309,9 @@ pub(super) fn wall_clock_ms() -> u64 {
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Liveness timeout while loading data. Exceeds the slowest disk operation (segment allocation).
 const READING_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shorter than the default timeout of a Kubernetes probe.
+const RESUME_TIMEOUT_MS: u64 = 750;
+const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -298,6 +333,26 @@ mod tests {
         assert_eq!(activity.progress().map(|it| it.percent), Some(50));
         activity.enter(Phase::Running);
         assert_eq!(activity.progress(), None);
+    }
+
+    #[tokio::test]
+    async fn only_the_first_requests_of_each_stall_wait_for_a_turn() {
+        use futures_util::FutureExt;
+
+        let activity = Activity::default();
+        activity.enter(Phase::Running);
+        assert!(activity.wait_for_resume().now_or_never().is_some());
+
+        activity.turn(clock_ms() - 9000);
+        activity.wait_for_resume().await;
+        assert!(activity.is_hung() && activity.wait_for_resume().now_or_never().is_some());
+
+        activity.state.lock().stall_noticed_ms -= 9000;
+        activity.turn(clock_ms() - 6000);
+        let mut waiting = Box::pin(activity.wait_for_resume());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        activity.turn(clock_ms());
+        waiting.await;
     }
 
     #[test]

@@ -129,6 +129,9 @@ async fn dispatch<B>(
     if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
         return Err(with_allow(text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")));
     }
+    if matches!(route, Route::Livez(_) | Route::Readyz(_) | Route::Health) {
+        site.overview.activity().wait_for_resume().await;
+    }
     Ok(match route {
         Route::Livez(only) => probe::livez(&CheckInputs::of(site.overview.activity()), only, query),
         Route::Readyz(only) if probe::is_local(only) => {

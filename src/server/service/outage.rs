@@ -19,7 +19,6 @@ use tokio::time::{Instant, timeout};
 
 use super::Service;
 use super::retry::retry_until;
-use crate::health::is_stalled;
 use crate::node::{RequestBody, Response};
 use crate::proto::client::{Refusal, RoleName};
 use crate::server::{Outage, Phase, WatchOutage};
@@ -29,11 +28,7 @@ impl Service {
     pub fn outage(&self) -> Option<Outage> {
         let outage = *self.monitoring.outage.borrow();
         // The task that detects all other outages runs on the event loop's thread.
-        let is_hung = || {
-            self.activity.phase() == Phase::Running
-                && is_stalled(Some(self.activity.stall_time().as_millis() as u64))
-        };
-        outage.or_else(|| is_hung().then_some(Outage::Hung))
+        outage.or_else(|| self.activity.is_hung().then_some(Outage::Hung))
     }
 
     /// Like [`Service::outage`], but first waits briefly for a node that is starting.

@@ -98,6 +98,8 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
 /// Rejects a call that the node cannot serve from its local data. Where that depends on the
 /// request, the call fails when it first needs the leader.
 async fn admit_in_outage(call: &mut Call, method: &Method, headers: &HeaderMap) -> Result<()> {
+    call.service().activity.wait_for_resume().await;
+
     // Any other response carries a revision, which must not regress across a restart.
     let precedes_catch_up = ["MemberList", "Snapshot"].contains(&method.name);
     call.outage = if precedes_catch_up {
