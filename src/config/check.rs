@@ -113,6 +113,7 @@ fn first_given(config: &Config, first: &'static str, second: &'static str) -> &'
 /// Warnings about settings that are valid but not recommended.
 pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     let mut warnings = machine.warnings(settings.store_bytes_max, settings.segment_bytes);
+    warnings.extend(machine.budget_warning(settings.memory));
     let n = settings.members.len();
     if n > MEMBERS_RECOMMENDED_MAX {
         warnings.push(format!(

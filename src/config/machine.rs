@@ -156,6 +156,16 @@ impl Machine {
         warnings
     }
 
+    /// A warning if the node's limits add up to more than the available memory.
+    pub(super) fn budget_warning(&self, budget: MemoryBudget) -> Option<String> {
+        Some(format!(
+            "available memory is {}, which is too little for the node's buffers: the node may \
+             exceed it under load and be OOM-killed. Give it at least {}, or lower value_max",
+            self.memory?,
+            show_size(budget.required_bytes()?)
+        ))
+    }
+
     /// Returns an error message if a store of this size does not fit in the address space.
     pub(super) fn address_space_error(&self, store_bytes: u64) -> Option<String> {
         let all = self.address_space.filter(|all| store_bytes > all.bytes / 4)?;
@@ -269,6 +279,17 @@ mod tests {
         assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 16 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));
         assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 16 << 20]);
+    }
+
+    #[test]
+    fn a_memory_limit_that_cannot_be_kept_is_reported() {
+        let warning = |mib: u64| {
+            let limited = machine(&[("/proc/meminfo", MEMORY)], &[]).limited_to(Some(mib << 20));
+            limited.budget_warning(limited.budget(VALUE_BYTES_MAX_DEFAULT))
+        };
+        let small = warning(128).unwrap();
+        assert!(small.contains("128MiB (memory_max)") && small.contains("least 160MiB"), "{small}");
+        assert_eq!(warning(160), None);
     }
 
     #[test]

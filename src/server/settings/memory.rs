@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - The shares add up to at most the budget, even if all of them are used at once. The exception
-//!   is a budget below 160 MiB, which the fixed overhead and the smallest buffers almost fill.
+//!   is a budget below [`MemoryBudget::required_bytes`], which is 160 MiB by default.
 //! - A single request or response with a value of the maximum size always fits.
 
 /// The memory that a node may use, and the limits that follow from it. All sizes are in bytes.
@@ -32,10 +32,28 @@ impl MemoryBudget {
     /// The default `store_max`: 80% of what the other shares leave. The other 20% is for memory
     /// compactions and snapshots.
     pub fn store_bytes(&self) -> u64 {
+        (self.remaining_bytes() / 5 * 4).max(self.store_bytes_min())
+    }
+
+    /// The smallest sufficient budget, if the shares of this one add up to more than its total.
+    pub fn required_bytes(&self) -> Option<u64> {
+        let suffices = |it: &MemoryBudget| it.remaining_bytes() / 5 * 4 >= it.store_bytes_min();
+        if suffices(self) {
+            return None;
+        }
+        let budgets = (1..).map(|steps| MemoryBudget { total: steps * (32 << 20), ..*self });
+        budgets.filter(|it| it.total > self.total).find(suffices).map(|it| it.total)
+    }
+
+    /// What the other shares leave for the store and its compaction.
+    fn remaining_bytes(&self) -> u64 {
         let connections = 2 * self.connections() as u64 * CONNECTION_BYTES;
         let buffers = self.buffer_bytes() + self.value_allowance_bytes();
-        let others = FIXED_BYTES + buffers + connections + self.log_index_bytes();
-        (self.total.saturating_sub(others) / 5 * 4).max(self.total / 8)
+        self.total.saturating_sub(FIXED_BYTES + buffers + connections + self.log_index_bytes())
+    }
+
+    fn store_bytes_min(&self) -> u64 {
+        self.total / 8
     }
 
     /// The limit on a store with this `store_max` plus the copy that a memory compaction builds.
@@ -197,6 +215,16 @@ mod tests {
                 + budget.compacting_store_bytes(budget.store_bytes());
             assert!(sum <= budget.total(), "{} MiB in {budget:?}", sum >> 20);
         }
+    }
+
+    #[test]
+    fn the_required_budget_follows_the_largest_value() {
+        let required = |mib: u64, value_mib: usize| {
+            MemoryBudget::new(mib << 20, value_mib << 20).required_bytes().map(|it| it >> 20)
+        };
+        assert_eq!([1, 128, 160].map(|mib| required(mib, 4)), [Some(160), Some(160), None]);
+        let large = required(256, 64).unwrap();
+        assert!(large > 512 && required(large, 64).is_none(), "{large} MiB");
     }
 
     #[test]
