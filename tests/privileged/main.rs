@@ -15,6 +15,7 @@ mod full_disk;
 mod hung_disks;
 mod large_store;
 mod memory;
+mod mixed_load;
 mod mount_namespaces;
 mod network_namespaces;
 mod outages;
@@ -53,6 +54,7 @@ const LOG_IO: [(&str, &str); 2] =
 
 fn main() -> ExitCode {
     let mut trials = vec![memory::trial(), large_store::trial()];
+    trials.extend(mixed_load::trials());
     trials.extend(blocked_udp::trials());
     trials.extend(wal_traffic::trials());
     trials.extend(root_trials());

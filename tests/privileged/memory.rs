@@ -390,7 +390,11 @@ impl Torture {
 }
 
 /// Calls an etcd method and discards the response. Returns its size and its gRPC status code.
-async fn drain(address: SocketAddr, method: &'static str, request: String) -> (u64, String) {
+pub(crate) async fn drain(
+    address: SocketAddr,
+    method: &'static str,
+    request: String,
+) -> (u64, String) {
     let mut connection = Connection::open(address).await;
     let (head, mut body) = connection.send(method, &request).await.unwrap().into_parts();
     let (mut bytes, mut headers) = (0, head.headers);

@@ -387,6 +387,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "cli/console/command/watchdog.rs",
     "cli/console/signals.rs",
     "cli/etcd/supervisor/child.rs",
+    "cli/host/allocator.rs",
     "compression/dictionary_format.rs",
     "compression/dictionary_format.rs",
     "disk/signals.rs",

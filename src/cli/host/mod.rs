@@ -1,6 +1,7 @@
 //! Commands that act on the local host: `node` and `cluster` run nodes, and `log` reads the WAL of
 //! a stopped node.
 
+mod allocator;
 pub(super) mod build;
 pub(super) mod cluster;
 mod first_start;

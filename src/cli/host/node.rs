@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::restore::{self, RestoreFlags};
-use super::{build, cluster, first_start, forced, log, stop};
+use super::{allocator, build, cluster, first_start, forced, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
@@ -278,6 +278,7 @@ pub(crate) fn launch(
     prepare: Prepare<'_>,
 ) -> startup::Result {
     abort_on_panic();
+    allocator::configure(config.settings.memory);
     let etcd = config.etcd_logging.as_ref();
     diagnostics::start(about(config), config.log_format, config.log_level, etcd)
         .map_err(|error| startup::Error::Invalid(format!("cannot open --log-outputs: {error}")))?;
