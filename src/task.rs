@@ -1,9 +1,13 @@
-//! Spawns boxed tasks.
+//! Starts runtimes, and spawns boxed tasks.
 //!
 //! Boxing means that tokio's large task code is instantiated once, not once per future type.
 
 use std::pin::Pin;
+#[cfg(feature = "storage")]
+use std::{io, thread, time::Duration};
 
+#[cfg(feature = "storage")]
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 /// A boxed future. Its code is compiled once, where the box is created, whereas the code of an
@@ -13,6 +17,61 @@ pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Like [`Boxed`], for the commands of the CLI, which never move between threads.
 #[cfg(feature = "storage")]
 pub(crate) type LocalBoxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// Starts a runtime for a node. Without `workers`, its tasks run on the thread that drives it.
+///
+/// Tokio panics if it cannot start a thread for blocking work while the pool is empty, and
+/// otherwise queues the work. The pool therefore starts with one thread, and keeps its threads.
+///
+/// # Errors
+/// If the process has reached its limit on threads or file descriptors.
+#[cfg(feature = "storage")]
+pub(crate) fn start_runtime(name: &str, workers: usize) -> io::Result<Runtime> {
+    // One thread is a margin, because the kernel still counts a thread briefly after it is joined.
+    probe_threads(workers + 2)?;
+
+    let mut builder = Builder::new_current_thread();
+    if workers > 0 {
+        builder = Builder::new_multi_thread();
+        builder.worker_threads(workers);
+    }
+    let runtime =
+        builder.thread_name(name).thread_keep_alive(Duration::MAX).enable_all().build()?;
+    let context = runtime.enter();
+    spawn_blocking(|| ());
+    drop(context);
+    Ok(runtime)
+}
+
+/// Checks that this many more threads can run at once.
+#[cfg(feature = "storage")]
+fn probe_threads(count: usize) -> io::Result<()> {
+    if count == 0 {
+        return Ok(());
+    }
+    let probe = thread::Builder::new().spawn(move || probe_threads(count - 1))?;
+    probe.join().expect("the probe does not panic")
+}
+
+/// Starts `work` on a scoped thread, and returns the function that waits for its result. If no
+/// thread can be started, that function does the work itself.
+#[cfg(feature = "storage")]
+pub(crate) fn spawn_or_defer<'scope, T: Send + 'scope>(
+    scope: &'scope thread::Scope<'scope, '_>,
+    work: impl FnOnce() -> T + Send + 'scope,
+) -> impl FnOnce() -> T {
+    // A failed spawn drops its closure, so the closure must not own the work.
+    let work = std::sync::Arc::new(crate::lock::Mutex::new(Some(work)));
+    let run = move || {
+        let work = work.lock().take();
+        work.expect("the work runs once")()
+    };
+    let thread = thread::Builder::new().spawn_scoped(scope, run.clone());
+    move || match thread {
+        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => run(),
+    }
+}
 
 /// Spawns a task on the current runtime.
 pub(crate) fn spawn<T: Send + 'static>(

@@ -11,7 +11,6 @@ use std::time::Duration;
 use quinn::Endpoint;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use super::port::PortGuard;
@@ -34,8 +33,7 @@ pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortG
     let acceptors = Arc::new(Acceptors::new(&[NODE_ALPN, ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
-    let runtime =
-        Builder::new_multi_thread().worker_threads(1).thread_name("join").enable_all().build()?;
+    let runtime = task::start_runtime("join", 1)?;
     let issuing = Arc::downgrade(&service);
     task::spawn(async move {
         port.wait_until_listening().await;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use self::listener::{Address, Incoming, Listener};
@@ -92,11 +92,7 @@ impl Port {
         limiter: &Arc<TcpLimiter>,
         handler: impl Fn(TcpStream, Arc<TcpPermit>, bool) -> F + Clone + Send + 'static,
     ) -> io::Result<PortGuard> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(threads)
-            .thread_name(name)
-            .enable_all()
-            .build()?;
+        let runtime = task::start_runtime(name, threads)?;
         runtime.spawn(Arc::clone(limiter).reclaim_memory());
         for &(ref listener, schemes) in &self.listeners {
             let _context = runtime.enter();

@@ -12,6 +12,7 @@ use super::pack::PackReader;
 use super::segment::{SEGMENT_BYTES_MAX, Segment};
 use super::target::{Object, Target};
 use crate::raft::Index;
+use crate::task::spawn_or_defer;
 
 /// A segment or a pack in a listing.
 #[derive(Clone, Copy)]
@@ -172,17 +173,16 @@ impl Target {
         mut next: Index,
     ) -> Vec<Option<Result<Segment, Error>>> {
         std::thread::scope(|scope| {
-            let mut threads = Vec::new();
+            let mut reads = Vec::new();
             for &StoredSegment { name, .. } in group {
                 let is_reachable = name.first <= next;
                 if is_reachable {
                     next = next.max(name.last.next());
                 }
                 let read = move || self.read_segment(timeline, name);
-                threads.push((is_reachable && !name.is_pack).then(|| scope.spawn(read)));
+                reads.push((is_reachable && !name.is_pack).then(|| spawn_or_defer(scope, read)));
             }
-            let results = threads.into_iter().map(|thread| thread.map(|thread| thread.join()));
-            results.map(|read| read.map(|read| read.expect("reading does not panic"))).collect()
+            reads.into_iter().map(|read| read.map(|finish| finish())).collect()
         })
     }
 

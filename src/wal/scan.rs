@@ -20,7 +20,6 @@
 //! [`Scan::tail`]. They may not be durable, so they are rewritten before any is acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
 use super::format::{BLOCK_BYTES, Kind, RecordHeader};
@@ -30,6 +29,7 @@ use super::replay::Replay;
 use super::segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, TORN, segment_path};
 use super::{Corruption, EntryLocation, Error, LogDir, SegmentMap};
 use crate::raft::Index;
+use crate::task;
 
 /// A valid record that is not known to be durable, and must be rewritten to a new segment.
 #[derive(Debug)]
@@ -110,9 +110,9 @@ impl Scan {
                 Some(next) if next.is_large() => {
                     // Read the next segment in the background while scanning the current one.
                     Some(std::thread::scope(|scope| {
-                        let reading = scope.spawn(|| next.read(memory));
+                        let reading = task::spawn_or_defer(scope, || next.read(memory));
                         self.visit(segment, end, false)?;
-                        reading.join().unwrap_or_else(|panic| resume_unwind(panic))
+                        reading()
                     })?)
                 }
                 next => {

@@ -22,6 +22,7 @@ mod outages;
 mod ownership;
 mod power_cuts;
 mod procedures;
+mod process_limit;
 mod site;
 mod slow_transfers;
 mod small_followers;
@@ -139,6 +140,7 @@ fn root_trials() -> Vec<Trial> {
         network_namespaces::a_node_whose_machine_lost_its_address_says_so(),
         ownership::files_of_root_are_reported_with_a_chown_command_that_works().await,
         ownership::a_conversion_or_restore_by_root_keeps_the_owner_of_the_files().await,
+        process_limit::a_member_that_cannot_start_threads_keeps_serving().await,
     ]
 }
 

@@ -299,6 +299,16 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
         allowed_in: &["cli", "disk/handle.rs", "store/image/files.rs"],
     },
     Restriction {
+        path: "thread::spawn",
+        reason: "it panics at the process limit, whereas `thread::Builder` returns an error",
+        allowed_in: &["cli/admin/bench", "cli/host/cluster", "interleave.rs"],
+    },
+    Restriction {
+        path: "Builder::new_multi_thread",
+        reason: "blocking work panics at the process limit, unless `task` has started the runtime",
+        allowed_in: &["task.rs"],
+    },
+    Restriction {
         path: "available_parallelism",
         reason: "threads need memory, so their number must follow the memory budget",
         allowed_in: &["cpus.rs"],

@@ -36,7 +36,7 @@ use crate::backup::names::UPLOAD_SUFFIX;
 use crate::backup::options::Options;
 use crate::cpus;
 use crate::lock::Mutex;
-use crate::task::Boxed;
+use crate::task::{self, Boxed};
 
 #[derive(Clone)]
 pub(super) struct Bucket {
@@ -96,7 +96,7 @@ impl Bucket {
             max_retries: usize::MAX,
             retry_timeout: options.retry_timeout,
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = task::start_runtime("s3", 0);
         let runtime = runtime.map_err(|error| invalid(error.to_string()))?;
         // An ordinary drop would wait for a DNS lookup that has timed out.
         let runtime = scopeguard::guard(runtime, Runtime::shutdown_background as fn(Runtime));

@@ -13,7 +13,7 @@ use std::process::{self, ExitCode};
 use std::sync::{Arc, OnceLock};
 
 use clap::{Arg, Args, Command};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
@@ -261,11 +261,13 @@ fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
 /// Checks the open-file limit, and creates the runtime of a node.
 pub(crate) fn new_runtime() -> Result<Runtime> {
     environment::check_files(FILES_MIN).map_err(Failure::usage)?;
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(runtime_failure)?;
-    // Install the handler early, so that SIGHUP never kills the process; it stays installed when
-    // the listener is dropped. Once the node is running, SIGHUP reloads its certificates.
+    let runtime = task::start_runtime("blocking", 0).map_err(runtime_failure)?;
+    // Install the handlers early, so that these signals never kill the process; they stay installed
+    // when the listeners are dropped. Once the node is running, SIGHUP reloads its certificates.
     let context = runtime.enter();
-    drop(signal(SignalKind::hangup()).map_err(runtime_failure)?);
+    for kind in [SignalKind::hangup(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        drop(signal(kind).map_err(runtime_failure)?);
+    }
     drop(context);
     Ok(runtime)
 }

@@ -45,8 +45,9 @@ pub(crate) fn shutdown(
     };
     block_stop_signals(false);
     let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
+    let stdin_end = on_stdin_end.then(watch_stdin).transpose()?;
     let listen =
-        move || runtime.block_on(listen(terminate, interrupt, on_stdin_end, is_running, stop));
+        move || runtime.block_on(listen(terminate, interrupt, stdin_end, is_running, stop));
     thread::Builder::new().name("signals".to_owned()).spawn(listen)?;
     Ok(async move {
         match stopped.await {
@@ -61,7 +62,7 @@ pub(crate) fn shutdown(
 async fn listen(
     mut terminate: Signal,
     mut interrupt: Signal,
-    on_stdin_end: bool,
+    stdin_end: Option<oneshot::Receiver<()>>,
     is_running: impl Fn() -> bool,
     stop: oneshot::Sender<oneshot::Sender<()>>,
 ) {
@@ -75,7 +76,7 @@ async fn listen(
     };
     let why = tokio::select! {
         why = next() => why,
-        () = stdin_closed(), if on_stdin_end => "its supervisor exited",
+        Some(_) = async { Some(stdin_end?.await) } => "its supervisor exited",
     };
     // Log before notifying the node, so that this line precedes the node's final one.
     info!("stopping after {why}");
@@ -130,16 +131,16 @@ pub(crate) fn exit_after_timeout(end: impl FnOnce() + Send + 'static) {
     });
 }
 
-/// Completes when standard input reaches end-of-file. The reading thread is detached and blocks
-/// until then.
-async fn stdin_closed() {
+/// Returns a channel that closes when standard input reaches end-of-file. The reading thread is
+/// detached and blocks until then.
+fn watch_stdin() -> io::Result<oneshot::Receiver<()>> {
     let (ended, end) = oneshot::channel::<()>();
-    thread::spawn(move || {
+    thread::Builder::new().spawn(move || {
         let mut buffer = [0; 256];
         while matches!(io::stdin().read(&mut buffer), Ok(1..)) {}
         drop(ended);
-    });
-    let _ = end.await;
+    })?;
+    Ok(end)
 }
 
 /// How long to wait for a starting node to acknowledge a shutdown request.

@@ -62,7 +62,7 @@ impl JoinListener {
         let (end, closed) = oneshot::channel();
         let (opened, is_open) = oneshot::channel();
         let settings = settings.clone();
-        thread::spawn(move || {
+        let listen = move || {
             runtime.block_on(async {
                 let gates = Gates::new(settings.memory);
                 let ports = match Ports::bind(&settings, &credentials, &gates) {
@@ -79,7 +79,8 @@ impl JoinListener {
             });
             drop(runtime);
             let _ = end.send(());
-        });
+        };
+        thread::Builder::new().spawn(listen).map_err(Error::Threads)?;
         is_open.await.expect("join listener thread exited without a result")?;
         Ok(JoinListener { nonce, stop, closed })
     }

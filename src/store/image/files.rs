@@ -443,7 +443,10 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
         }
     };
     std::thread::scope(|scope| {
-        (1..threads).for_each(|_| _ = scope.spawn(run));
+        for _ in 1..threads {
+            // Ignore the error: the other threads then do more of the work.
+            let _ = std::thread::Builder::new().spawn_scoped(scope, run);
+        }
         run();
     });
     drop(work);

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 
 test_native_and_etcd! {
     a_joining_node_exits_on_sigterm_but_not_on_sighup,
+    a_node_survives_user_signals,
     quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning,
 }
 
@@ -82,6 +83,14 @@ async fn a_joining_node_exits_on_sigterm_but_not_on_sighup(mode: Bootstrap) {
     n2.signal(Signal::HUP);
     n2.signal(Signal::TERM);
     assert_eq!(n2.exit().await, mode.exit_status(0));
+}
+
+async fn a_node_survives_user_signals(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    cluster.signal(0, Signal::USR1);
+    cluster.signal(0, Signal::USR2);
+    cluster.client().await.put("key", "value").await.unwrap();
+    assert_eq!(cluster.term(0).await, mode.exit_status(0));
 }
 
 // Modes: native only, because `quicraft etcd` logs no line to wait for before it opens the WAL.
