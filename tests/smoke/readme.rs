@@ -1,11 +1,11 @@
 //! Runs the transcripts of the README and of the manual's quick start.
 
 use std::fs;
-use std::path::Path;
 
 use harness::documents::{START, blocks, run_transcript, run_until, shell, without_numbers};
+use harness::ports::base_port;
 use harness::supervisor::Supervisor;
-use harness::{WAIT_TIMEOUT, free_ports};
+use harness::{Process, WAIT_TIMEOUT, free_ports, open_log};
 use rustix::process::Signal;
 
 const README: &str = include_str!("../../README.md");
@@ -30,15 +30,44 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 }
 
 #[test]
+fn the_opening_example_of_the_readme_works_as_printed() {
+    let example = &blocks(README, "console")[0];
+    let [enable, changes @ .., restore] = &example[..] else { panic!("{example:?}") };
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    let _supervisor = Supervisor::start(dir);
+    // The example's revisions are those of a new cluster, so this must not write a key.
+    run_until(dir, "quicraft status --check", |_| true);
+
+    // Backups are asynchronous, and take less time than a reader needs for the next command.
+    run_transcript(dir, &[enable]);
+    run_until(dir, "quicraft backup list", |list| list.contains("restorable: "));
+    run_transcript(dir, changes);
+    assert_eq!(run_until(dir, "quicraft get config/db", |_| true), "primary");
+    run_until(dir, "quicraft put config/db later", |_| true);
+    // This returns once all writes are archived.
+    run_until(dir, "quicraft backup disable", |_| true);
+
+    // The last command runs the restored cluster until Ctrl-C.
+    let log = dir.join("old.log");
+    let mut command = shell(dir, &restore.replacen("$ ", "exec ", 1));
+    command.env("QUICRAFT_BASE_PORT", base_port().to_string()).stdout(open_log(&log));
+    let mut restored = Process::spawn(&mut command, &log);
+    assert_eq!(run_until(dir, "quicraft get config/db --certs old/certs", |_| true), "primary");
+    restored.signal(Signal::INT);
+    assert_eq!(restored.wait().code(), Some(0));
+}
+
+#[test]
 fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
-    assert_eq!(transcripts.len(), 1);
+    assert_eq!(transcripts.len(), 2);
 
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
     supervisor.wait_until_complete();
-    run_transcript(dir.path(), &transcripts[0]);
+    run_transcript(dir.path(), &transcripts[1]);
     for transcript in blocks(QUICK_START, "console") {
         run_transcript(dir.path(), &transcript);
     }
@@ -51,7 +80,14 @@ fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 
     let (_, section) = QUICK_START.split_once("## One durable node").unwrap();
-    run_durable_node(dir.path(), &blocks(section, "sh")[0], &blocks(section, "console session")[0]);
+    run_durable_node(&blocks(section, "sh")[0], &blocks(section, "console session")[0]);
+
+    // The checkout's `node.toml` refers to the data directory of the local cluster's first node.
+    fs::write(dir.path().join("node.toml"), include_str!("../../node.toml")).unwrap();
+    let misplaced = shell(dir.path(), "quicraft node --init").output().unwrap();
+    let error = String::from_utf8_lossy(&misplaced.stderr);
+    assert!(error.contains("data/n1 belongs to the local cluster"), "{error}");
+    assert_eq!(misplaced.status.code(), Some(4));
 
     // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::restart(dir.path());
@@ -59,18 +95,25 @@ fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
     assert_eq!(supervisor.stop(Signal::INT), Some(0));
 }
 
-/// Runs both blocks of "One durable node" in one shell, with free ports and a longer timeout.
-fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
+/// Runs both blocks of "One durable node", with free ports and a longer timeout.
+fn run_durable_node(setup: &[&str], transcript: &[&str]) {
+    let [bootstrap] = setup else { panic!("one command must suffice: {setup:?}") };
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
     let (client, peer) = free_ports(1)[0];
-    let config = include_str!("../../node.toml").replace(":7001", &format!(":{client}"));
-    fs::write(checkout.join("node.toml"), config.replace(":7101", &format!(":{peer}"))).unwrap();
+    let ports = format!("--client-listen 127.0.0.1:{client} --peer-listen 127.0.0.1:{peer}");
+    let log = dir.join("node.log");
+    let mut command = shell(dir, &format!("exec {bootstrap} {ports} --http-listen off"));
+    let mut node = Process::spawn(command.stdout(open_log(&log)), &log);
+    run_until(dir, "cat node.log", |log| log.contains("--join"));
+    node.signal(Signal::INT);
+    assert_eq!(node.wait().code(), Some(0));
+
     let seconds = WAIT_TIMEOUT.as_secs();
     // A failed command must not leave the node running.
     let mut script = "set -e\ntrap '[ $? = 0 ] || kill -9 $!' EXIT\n".to_owned();
     // The loops that wait for the node must end if it does not start.
     script += &format!("n=0; sleep() {{ [ $((n += 1)) -le {seconds} ]; command sleep $1; }}\n");
-    script += &format!("export QUICRAFT_ENDPOINTS=127.0.0.1:{client}\n");
-    script += &format!("{{\n{}\n}} >&2\n", setup.join("\n"));
     let mut expected = String::new();
     for line in transcript {
         let is_request = matches!(line.split(' ').nth(2), Some("put" | "get" | "scan"));
@@ -83,16 +126,10 @@ fn run_durable_node(checkout: &Path, setup: &[&str], transcript: &[&str]) {
             None => expected += &format!("{line}\n"),
         }
     }
-    let output = shell(checkout, &script).output().unwrap();
-    let log = fs::read_to_string(checkout.join("data/single/node.log")).unwrap_or_default();
+    let output = shell(dir, &script).output().unwrap();
+    let log = node.log();
     assert!(output.status.success(), "{output:?}\n{log}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{log}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("Initialized data/n1."), "{output:?}");
-
-    let misplaced = shell(checkout, "quicraft node --init").output().unwrap();
-    let error = String::from_utf8_lossy(&misplaced.stderr);
-    assert!(error.contains("data/n1 belongs to the local cluster"), "{error}");
-    assert_eq!(misplaced.status.code(), Some(4));
 }
 
 #[test]
