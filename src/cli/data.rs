@@ -162,8 +162,8 @@ pub(super) enum DataCommand {
     /// Create, list and revoke join tokens for new nodes and clients
     ///
     /// A token is single-use and expires after 1 hour, or when its creator is revoked. Requires the
-    /// admin role, and nodes that have an intermediate CA, as after `quicraft node --new` or a CA
-    /// rotation.
+    /// admin role, and nodes that have an intermediate CA, as after `quicraft node --new`,
+    /// `quicraft cluster plan` or a CA rotation.
     #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
     /// List administrative actions and denied requests

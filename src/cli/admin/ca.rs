@@ -39,6 +39,9 @@ pub(crate) enum CaCommand {
     /// Step 3: stop trusting the old CA
     Drop(StepArgs),
     /// Show the CAs that each node trusts, and the revoked certificates
+    ///
+    /// Members are listed as revoked even in a new cluster, because a node that runs with a new key
+    /// revokes all earlier certificates with its name. Its current certificate stays valid.
     Status,
 }
 

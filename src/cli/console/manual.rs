@@ -249,6 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn the_command_line_page_lists_every_command() {
+        let (list, _) = look_up("commands.md").unwrap().split_once("\n## ").unwrap();
+        for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
+            let name = command.get_name();
+            let forms = [format!("`{name}`"), format!("`quicraft {name} ")];
+            assert!(forms.iter().any(|form| list.contains(form)), "{name}");
+        }
+    }
+
+    #[test]
     fn a_section_includes_its_subsections_and_ends_at_the_next_section() {
         let section = look_up("migrate.md#live-migration").unwrap();
         assert!(section.starts_with("## Live migration\n"), "{section}");
@@ -284,7 +294,7 @@ mod tests {
             ("permission", "security.md"),
             ("rolling upgrade", "upgrade.md"),
             ("backup", "backup.md"),
-            ("compare-and-swap", "model.md"),
+            ("compare-and-swap", "keys.md"),
             ("lost admin", "membership.md"),
         ] {
             let results = search(term);
