@@ -4,10 +4,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use harness::binary;
 use harness::documents::{run, run_until};
 use harness::machines::{Machines, Node};
-use harness::preload::Clock;
+use harness::preload::{Clock, dynamic_binary};
 
 /// The last machine. All other machines can run a node, in their directory `quicraft`.
 pub(crate) const WORKSTATION: usize = 9;
@@ -34,7 +33,7 @@ impl Site {
         let setup = format!(
             "cp '{}' quicraft && chmod 755 * && cd .. && mkdir $(seq {WORKSTATION}) && \
              chown -R {USER} .",
-            binary()
+            dynamic_binary()
         );
         assert!(run(&bin, &setup).0);
         let site = Site { machines, clocks };

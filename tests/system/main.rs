@@ -59,8 +59,8 @@ struct Arguments {
 
 #[derive(Clone, clap::Args)]
 struct Programs {
-    /// The binary under test
-    #[arg(long, default_value = harness::binary(), value_parser = find_program)]
+    /// The binary under test. Slow fsyncs need a dynamically linked one
+    #[arg(long, default_value = harness::preload::dynamic_binary(), value_parser = find_program)]
     quicraft: PathBuf,
     /// The etcd server, version 3.4 or later
     #[arg(long, env = "ETCD", default_value = "etcd", value_parser = find_program)]

@@ -1,10 +1,13 @@
 //! `LD_PRELOAD` libraries that give a process another clock or more CPUs. Building them needs `cc`.
 
+use std::env;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
+use crate::binary;
 use crate::mounts::run;
 
 /// Adds the number of seconds in the file `CLOCK_FILE` to the wall clock.
@@ -42,6 +45,26 @@ int sched_getaffinity(int pid, size_t bytes, unsigned char *mask) {
 }
 "#;
 
+/// The binary for a test that preloads a library: `TEST_DYNAMIC_BINARY`, whose file name must be
+/// `quicraft`, or else the binary under test.
+///
+/// # Panics
+/// If that binary is statically linked, because it would ignore the library without an error.
+pub fn dynamic_binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        let path = env::var("TEST_DYNAMIC_BINARY").unwrap_or_else(|_| binary().to_owned());
+        // The variable makes the dynamic linker list the libraries instead of starting the binary.
+        let mut command = Command::new(&path);
+        let output = command.arg("--version").env("LD_TRACE_LOADED_OBJECTS", "1").output().unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("libc.so"),
+            "{path} ignores LD_PRELOAD: set TEST_DYNAMIC_BINARY to a dynamically linked build"
+        );
+        path
+    });
+    &PATH
+}
+
 /// The wall clock of a simulated machine. It can be set while the machine's processes are running.
 pub struct Clock {
     library: PathBuf,
@@ -62,9 +85,11 @@ impl Clock {
         file.write_all_at(&offset_s.to_ne_bytes(), 0).unwrap();
     }
 
-    /// The arguments of `env` that give a process this clock.
+    /// The arguments of `env` in a shell command that give `quicraft` this clock.
     pub fn variables(&self) -> String {
-        format!("LD_PRELOAD={} CLOCK_FILE={}", self.library.display(), self.file.display())
+        let bin = Path::new(dynamic_binary()).parent().unwrap().display();
+        let (library, file) = (self.library.display(), self.file.display());
+        format!("PATH={bin}:\"$PATH\" LD_PRELOAD={library} CLOCK_FILE={file}")
     }
 }
 

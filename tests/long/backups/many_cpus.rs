@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use harness::floods::memory;
-use harness::preload::many_cpus;
+use harness::preload::{dynamic_binary, many_cpus};
 use harness::s3::FakeS3;
 use harness::values::seeded;
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
@@ -21,7 +21,8 @@ const THREADS_MAX: usize = 40;
 async fn threads_and_memory_follow_the_budget(mode: Bootstrap) {
     let s3 = FakeS3::start();
     let settings = format!("memory_max = '{BUDGET_MIB}MiB'\nsegment = '16MiB'");
-    let mut cluster = Cluster::builder().mode(mode).settings(&settings).prepare();
+    let builder = Cluster::builder().binary(dynamic_binary());
+    let mut cluster = builder.mode(mode).settings(&settings).prepare();
     let library = many_cpus(&cluster.path(""));
     cluster.spawn_command(0, cluster.node_command(0).envs(s3.env()).env("LD_PRELOAD", library));
     cluster.leader().await;

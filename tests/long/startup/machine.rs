@@ -9,7 +9,8 @@ use std::sync::OnceLock;
 
 use harness::etcd_dir::EtcdDir;
 use harness::ports::{base_port, is_free};
-use harness::{Process, binary, clear_env, open_log, until, web};
+use harness::preload::dynamic_binary;
+use harness::{Process, clear_env, open_log, until, web};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
@@ -136,7 +137,7 @@ impl Machine {
     }
 
     fn command(&self, line: &str) -> Command {
-        let bin = Path::new(binary()).parent().unwrap().display();
+        let bin = Path::new(dynamic_binary()).parent().unwrap().display();
         let [own, seed] = [100, 100 + SEED].map(|offset| self.address(offset));
         let members = format!("--initial-cluster n1=http://{own},seed=http://{seed}");
         let mut command = Command::new("/bin/sh");

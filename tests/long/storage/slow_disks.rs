@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
+use harness::preload::dynamic_binary;
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd};
 
 test_native_and_etcd! {
@@ -41,7 +42,8 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
 async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow(mode: Bootstrap) {
     // These are the native defaults. etcd's election timeout exceeds the delay.
     let timeouts = "heartbeat = '50ms'\nelection_timeout = '300ms'";
-    let mut cluster = Cluster::builder().mode(mode).settings(timeouts).size(3).prepare();
+    let builder = Cluster::builder().binary(dynamic_binary());
+    let mut cluster = builder.mode(mode).settings(timeouts).size(3).prepare();
     let [source, library] = ["slow.c", "slow.so"].map(|name| cluster.path(name));
     fs::write(&source, SLOW_SYNCS).unwrap();
     let mut compiler = Command::new("cc");
