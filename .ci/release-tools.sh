@@ -16,11 +16,11 @@ install_tools_of() {
             unshare --mount --net true || cannot "create namespaces: run as root"
             install_system_tools || cannot "install the file system and network tools"
             ;;&
-        full/* | compat/* | chart | artifacts | mutants)
+        build | full/* | compat/* | chart | artifacts | mutants)
             from_debian ca-certificates curl jq openssl procps python3 python3-venv
             ;;&
         full/long | full/privileged | full/system | full/monitoring | mutants) install_etcd ;;&
-        full/packages | artifacts) install_package_tools || cannot "install the packaging tools" ;;&
+        build | full/packages) install_package_tools || cannot "install the packaging tools" ;;&
         full/privileged | full/monitoring | compat/* | artifacts) install_go ;;&
         full/monitoring | compat/clients | compat/survival) install_node ;;&
         compat/jetcd | compat/clients | compat/survival) install_java ;;&
@@ -35,7 +35,8 @@ install_tools_of() {
         compat/patroni) from_debian postgresql ;;
         chart) install_chart_tools ;;
         fuzzers) install_fuzz_tools ;;
-        artifacts) install_artifact_tools ;;
+        build) install_build_tools ;;
+        artifacts) install_image_tools ;;
     esac
 }
 
@@ -112,10 +113,14 @@ install_fuzz_tools() {
         cannot "install cargo-fuzz"
 }
 
-install_artifact_tools() {
-    from_debian binutils buildah
+install_build_tools() {
+    from_debian binutils
     # Without it, packaging/release would omit the profile-guided optimization.
     from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')" llvm-profdata
+}
+
+install_image_tools() {
+    from_debian buildah
     # The base image of the test has etcdutl, which Debian's etcd lacks.
     tests/compat/install-etcd 3.7 "$ETCDS/3.7" || cannot "install etcd 3.7"
 }

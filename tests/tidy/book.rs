@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use harness::files::files;
 
@@ -90,6 +91,19 @@ fn links_in_the_pages_for_contributors_resolve() {
         }
     }
     assert_no_violations("each link to a section resolves to a heading", wrong);
+}
+
+/// `.ci/release` runs only the suites that the script lists.
+#[test]
+fn the_documented_client_suites_are_those_of_the_script() {
+    let output = Command::new("tests/compat/run").arg("--list").output().unwrap();
+    let listed = String::from_utf8(output.stdout).unwrap();
+    let page = fs::read_to_string("tests/compat/README.md").unwrap();
+    let rows = page.split("\n## ").next().unwrap().lines();
+    let cells = rows.filter_map(|row| row.strip_prefix('|')?.split('|').next());
+    let documented = cells.filter_map(|cell| cell.trim().strip_prefix('`')?.strip_suffix('`'));
+    assert!(!listed.is_empty(), "the script lists no suite");
+    assert_eq!(BTreeSet::from_iter(documented), BTreeSet::from_iter(listed.lines()));
 }
 
 #[test]
