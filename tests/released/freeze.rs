@@ -11,6 +11,7 @@
 #![allow(clippy::unwrap_used, reason = "this program fails by panicking")]
 #![allow(dead_code, reason = "the modules other than `record` also serve the tests")]
 
+mod auto_traits;
 mod data;
 mod layout;
 mod library;

@@ -14,15 +14,43 @@ use harness::files::{files, module};
 use quote::ToTokens;
 use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
 
+use crate::auto_traits;
+
 /// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {
     static LINES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
         let mut library = Library::read(Path::new("src"));
         library.add_module(&[], "quicraft");
+        let auto_traits = auto_traits::lines(&library.lines);
+        library.lines.extend(auto_traits);
         library.lines
     });
     LINES.clone()
 }
+
+/// Corrects a released line. Up to 0.1.3, the records have `&self` for `&mut self`.
+pub(crate) fn with_true_receiver(released: &str) -> String {
+    let is_affected =
+        |method| released.starts_with(&format!("library async fn quicraft::client::{method}("));
+    if MUTABLE_IN_0_1_3.into_iter().any(is_affected) {
+        released.replacen("(&self", "(&mut self", 1)
+    } else {
+        released.to_owned()
+    }
+}
+
+/// The methods that took `&mut self` in 0.1.3.
+const MUTABLE_IN_0_1_3: [&str; 9] = [
+    "Observer::next",
+    "ScanStream::finish",
+    "ScanStream::next",
+    "SnapshotStream::begin",
+    "SnapshotStream::header",
+    "SnapshotStream::next",
+    "WatchStream::next",
+    "WatchStream::next_revision",
+    "WatchStream::progress",
+];
 
 /// The path of a module or an item, relative to the crate root.
 type ItemPath = Vec<String>;
@@ -229,7 +257,8 @@ impl Library {
 
     fn function(&mut self, signature: &syn::Signature, public_path: &str) {
         let arguments = signature.inputs.iter().map(|argument| match argument {
-            syn::FnArg::Receiver(receiver) => text(receiver).replace("mut self", "self"),
+            // `mut self` concerns only the function's body, unlike `&mut self`.
+            syn::FnArg::Receiver(receiver) => text(receiver).trim_start_matches("mut ").to_owned(),
             syn::FnArg::Typed(argument) => text(&argument.ty),
         });
         let arguments = arguments.collect::<Vec<_>>().join(", ");

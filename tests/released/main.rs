@@ -34,6 +34,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+mod auto_traits;
 mod compared_texts;
 mod compressed;
 mod data;

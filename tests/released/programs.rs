@@ -34,6 +34,20 @@ fn the_examples_use_each_item_of_the_library() {
 }
 
 #[test]
+fn the_record_of_the_library_has_receivers_and_auto_traits() {
+    let lines = library::lines();
+    for start in [
+        "library async fn quicraft::client::WatchStream::next(&mut self)",
+        "library async fn quicraft::client::Client::close(&self)",
+        "library fn quicraft::client::Watch::previous(self)",
+        "library impl Send for quicraft::client::Client",
+        "library impl Sync for quicraft::client::Client",
+    ] {
+        assert!(lines.iter().any(|line| line.starts_with(start)), "{start}");
+    }
+}
+
+#[test]
 fn each_program_of_a_release_has_a_cargo_target() {
     for program in samples("programs").iter().flat_map(|dir| files(dir, "rs")) {
         let target = target_of(&program);

@@ -85,7 +85,7 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
             let value = line.split('"').nth(1).unwrap().to_owned();
             Config::load(None, |_| None, &[("log_io", value)], None).is_ok()
         }
-        None => renames::contains(current, line),
+        None => renames::contains(current, &library::with_true_receiver(line)),
     };
     BTreeSet::from_iter(released.lines())
         .into_iter()
