@@ -5,15 +5,19 @@
 //! bursts interleave single accesses, and long bursts fit whole writes between two loads. Memory is
 //! sequentially consistent here; the loom tests in `store::tests::publication` check the orderings.
 //!
-//! A run depends only on its seed. `INTERLEAVING_SEED` sets the first seed.
+//! A run depends only on its seed. `INTERLEAVING_SEED` sets the first seed. By default it is 0 at
+//! the quick size, and random at the full size, so that each long run explores new schedules.
 
 use std::cell::Cell;
+use std::io::Write;
 use std::sync::{TryLockError, TryLockResult};
 
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::scheduler::RandomScheduler;
 pub(crate) use shuttle::thread::{JoinHandle, spawn};
 use shuttle::{Config, FailurePersistence, MaxSteps, Runner};
+
+use crate::test_size::test_size;
 
 thread_local! {
     /// The scheduling points until the next switch; 0 unless this OS thread runs [`explore`].
@@ -23,8 +27,7 @@ thread_local! {
 /// Runs `scenario` once for each of `seeds` schedules. It must start its threads with [`spawn`],
 /// join them, and draw random numbers only from [`random`].
 pub(crate) fn explore(seeds: u64, scenario: fn()) {
-    let first = std::env::var("INTERLEAVING_SEED")
-        .map_or(0, |seed| seed.parse().expect("INTERLEAVING_SEED must be a number"));
+    let first = first_seed();
     for seed in first..first + seeds {
         let mut config = Config::new();
         config.stack_size = 2 << 20;
@@ -41,6 +44,23 @@ pub(crate) fn explore(seeds: u64, scenario: fn()) {
             BURST.set(0);
         });
     }
+}
+
+fn first_seed() -> u64 {
+    if let Ok(seed) = std::env::var("INTERLEAVING_SEED") {
+        return seed.parse().expect("INTERLEAVING_SEED must be a number");
+    }
+    if test_size(true, false) {
+        return 0;
+    }
+
+    // The shift leaves space for the following seeds.
+    let seed = crate::random::number() >> 16;
+    let thread = std::thread::current();
+    let line = format!("INTERLEAVING_SEED={seed} for {}\n", thread.name().unwrap_or("this test"));
+    // Unlike `eprintln!`, this also reaches the log if the test passes, hangs or is killed.
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+    seed
 }
 
 /// A random number below `bound`.
