@@ -2,7 +2,6 @@
 //! round trip between members at the leader, and two at a follower.
 
 use std::collections::BTreeMap;
-use std::slice::ChunksMut;
 
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, DESCRIPTORS};
@@ -85,10 +84,9 @@ const CALLS: &str = r#"
 1 0 Maintenance/MoveLeader targetID: $leader => eader
 "#;
 const ITEMS: usize = 50;
-/// For each pass, the number of calls whose waits are measured together, because reading the
-/// metrics is slow. Further passes measure the calls that have not matched yet: the first writes
-/// open sessions, and a write is retried if it meets an internal write.
-const GROUP_SIZES: [usize; 5] = [6, 6, 1, 1, 1];
+/// The first writes open sessions, and a write is retried if it meets an internal write. Both only
+/// add waits, so a call that has waited too often is measured again, in up to this many passes.
+const PASSES: usize = 4;
 
 #[test]
 fn every_method_is_counted() {
@@ -119,13 +117,14 @@ async fn each_method_waits_for_a_quorum_a_fixed_number_of_times() {
             connection: Connection::open(member.client).await,
             variables: [("$leader", status["leader"].as_str().unwrap().to_owned())].into(),
         };
-        let mut calls: Vec<_> = CALLS.trim().lines().map(|line| (line, Some(0))).collect();
-        for size in GROUP_SIZES {
-            if calls.iter().any(|(_, waits)| waits.is_some()) {
-                run_pass(member, &mut client, column, calls.chunks_mut(size)).await;
+        let mut calls: Vec<_> =
+            CALLS.trim().lines().map(|line| Call::parse(line, column)).collect();
+        for _ in 0..PASSES {
+            if calls.iter().any(Call::needs_measurement) {
+                run_pass(member, &mut client, &mut calls).await;
             }
         }
-        calls.retain(|(_, waits)| waits.is_some());
+        calls.retain(|call| call.fewest_waits != Some(call.expected_waits));
         assert!(calls.is_empty(), "at the {}: {calls:#?}", ["leader", "follower"][column]);
     }
 }
@@ -133,31 +132,47 @@ async fn each_method_waits_for_a_quorum_a_fixed_number_of_times() {
 /// The election timeout is long, so that a stalled test machine causes no election.
 const FLAGS: &str = "--bcrypt-cost=4 --strict-reconfig-check=false --election-timeout=5000";
 
-/// Makes all calls. A call's measured count becomes `None` once it has matched the given column.
-async fn run_pass(
-    member: &DropIn,
-    client: &mut Client,
-    column: usize,
-    groups: ChunksMut<'_, (&str, Option<u64>)>,
-) {
+/// A line of [`CALLS`], and its measurements at one member.
+#[derive(Debug)]
+struct Call {
+    line: &'static str,
+    expected_waits: u64,
+    fewest_waits: Option<u64>,
+}
+
+impl Call {
+    fn parse(line: &'static str, column: usize) -> Call {
+        let expected_waits = line.split(' ').nth(column).unwrap().parse().unwrap();
+        Call { line, expected_waits, fewest_waits: None }
+    }
+
+    fn needs_measurement(&self) -> bool {
+        self.fewest_waits.is_none_or(|waits| waits > self.expected_waits)
+    }
+}
+
+/// Makes all calls, because each depends on the preceding ones. Reading the metrics is slow, so
+/// only the calls that need it are measured.
+async fn run_pass(member: &DropIn, client: &mut Client, calls: &mut [Call]) {
     client.connection.token = None;
     let mut counter = None;
-    for group in groups {
-        if group.iter().all(|(_, waits)| waits.is_none()) {
+    for call in calls {
+        if !call.needs_measurement() {
+            client.call(call.line).await;
             counter = None;
-        } else if counter.is_none() {
-            counter = Some(quorum_waits(member).await);
+            continue;
         }
-        let mut expected = 0;
-        for (line, _) in &*group {
-            expected += client.call(line).await[column];
-        }
-        if let Some(before) = counter {
-            let measured = *counter.insert(quorum_waits(member).await) - before;
-            for (_, waits) in group {
-                *waits = (measured != expected).then_some(measured);
-            }
-        }
+
+        let before = match counter {
+            Some(count) => count,
+            None => quorum_waits(member).await,
+        };
+        client.call(call.line).await;
+        let after = quorum_waits(member).await;
+        counter = Some(after);
+
+        let waits = after - before;
+        call.fewest_waits = Some(call.fewest_waits.map_or(waits, |fewest| fewest.min(waits)));
     }
 }
 
@@ -167,8 +182,8 @@ struct Client {
 }
 
 impl Client {
-    /// Makes the call in a line of [`CALLS`], and returns its expected waits.
-    async fn call(&mut self, line: &str) -> [u64; 2] {
+    /// Makes the call in a line of [`CALLS`], and checks its response.
+    async fn call(&mut self, line: &str) {
         let (call, wanted) = line.split_once(" => ").unzip();
         let words: Vec<_> = call.unwrap_or(line).splitn(4, ' ').collect();
         if line.contains("$url") {
@@ -185,7 +200,6 @@ impl Client {
             "Cluster/MemberAdd" => Some(("$ID", number_after("ID:", &response))),
             _ => None,
         });
-        [0, 1].map(|column| words[column].parse().unwrap())
     }
 }
 
