@@ -24,6 +24,8 @@
 //! endpoints and certificates to the builder: see [`client`]. The `examples` directory has more.
 //!
 //! Disable the default `server` feature to build only the client library, with fewer dependencies.
+//! All of [`client`] and [`quic`] remains available. In [`pki`], the items that issue certificates
+//! or handle bearer tokens need the feature, and say so.
 //!
 //! Your own services can reuse the transport and the certificates: see [`quic`] and [`pki`].
 //!

@@ -92,6 +92,14 @@ impl Client {
 
     /// Reads a key.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// let value = client.get("greeting")?.map(|value| value.bytes);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
@@ -100,6 +108,14 @@ impl Client {
 
     /// Sets a key to a value.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// let revision = client.put("greeting", "hello")?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::put`].
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, Error> {
@@ -107,6 +123,14 @@ impl Client {
     }
 
     /// Appends to a key's value.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// client.append("journal", "started\n")?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`super::Client::put`].
@@ -120,6 +144,14 @@ impl Client {
 
     /// Deletes a key.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// let existed = client.delete("greeting")?.existed;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::put`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
@@ -127,6 +159,18 @@ impl Client {
     }
 
     /// Reads a range of keys.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::ScanRequest;
+    ///
+    /// for row in client.scan(ScanRequest::prefix("user/"))? {
+    ///     println!("{:?}", row?.key);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`super::Client::scan`].
@@ -137,6 +181,18 @@ impl Client {
 
     /// Lists a tree of keys down to a depth.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::ListRequest;
+    ///
+    /// for entry in client.list(ListRequest::new("tenants/", 1))? {
+    ///     println!("{}", String::from_utf8_lossy(entry?.name()));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::list`].
     pub fn list(&self, request: ListRequest) -> Result<Entries, Error> {
@@ -144,7 +200,19 @@ impl Client {
         Ok(Entries { stream, thread: Arc::clone(&self.thread) })
     }
 
-    /// Starts a watch, such as `client.changes(client.watch(prefix("config/")))`.
+    /// Starts a watch.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::prefix;
+    ///
+    /// for change in client.changes(client.watch(prefix("config/")))? {
+    ///     println!("{:?} has changed", change?.key);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Watch::start`].
@@ -155,6 +223,17 @@ impl Client {
 
     /// Applies a transaction.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::{Txn, key};
+    ///
+    /// let claim = Txn::new().when(key("owner").is_missing()).then(key("owner").put("ann"));
+    /// let is_owner = client.transact(&claim)?.succeeded;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::transact`].
     pub fn transact(&self, txn: &Txn) -> Result<Transacted, Error> {
@@ -163,13 +242,33 @@ impl Client {
 
     /// Grants a lease and keeps it alive.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// let lease = client.lease(Duration::from_secs(10))?;
+    /// client.wait(client.write("worker/1").lease(lease.id()).put("busy"))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`super::Client::lease`].
     pub fn lease(&self, ttl: std::time::Duration) -> Result<Lease, Error> {
         self.wait(self.client.lease(ttl))
     }
 
-    /// Acquires a lock. Release it with `client.wait(lock.release())`.
+    /// Acquires a lock, which [does not protect](Lock#paused-processes) a process that is paused.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, blocking::Client};
+    /// # fn example(client: Client) -> Result<(), Error> {
+    /// let lock = client.lock("reports")?;
+    /// client.wait(lock.release())?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`super::Client::lock`].

@@ -241,6 +241,16 @@ impl Client {
 
     /// Reads a key. The read is linearizable: it sees every write acknowledged before the call.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// if let Some(value) = client.get("greeting").await? {
+    ///     println!("{:?} since revision {}", value.bytes, value.revision);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Any [`Error`] that is not specific to writes.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
@@ -248,6 +258,14 @@ impl Client {
     }
 
     /// Reads a key from `node`, or from any node, without a quorum check. The value may be stale.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let possibly_stale = client.get_local("greeting", None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::WrongNode`] if a different node is at `node`'s address; otherwise as
@@ -261,6 +279,16 @@ impl Client {
     }
 
     /// Reads a key as of a past revision.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let revision = client.put("color", "blue").await?;
+    /// client.put("color", "green").await?;
+    /// assert_eq!(client.get_at("color", revision).await?.unwrap().bytes, "blue");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Compacted`] if the revision has been compacted, [`Error::Invalid`] if it is in the
@@ -295,6 +323,18 @@ impl Client {
     }
 
     /// Takes a snapshot that includes every write acknowledged before the call.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let mut snapshot = client.snapshot().await?;
+    /// let mut file = Vec::new();
+    /// while let Some(chunk) = snapshot.next().await? {
+    ///     file.extend_from_slice(&chunk);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::get`]. Later errors come from [`SnapshotStream::next`].

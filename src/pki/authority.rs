@@ -48,11 +48,17 @@ pub(super) const SIGNER_CERTIFICATE: &str = "signer.ca.crt";
 pub(super) const SIGNER_KEY: &str = "signer.ca.key";
 
 /// The validity period of a CA certificate, in days.
+///
+/// Requires the `server` feature.
 pub const AUTHORITY_DAYS: u32 = 3650;
 /// The default validity period of a node or client certificate, in days.
+///
+/// Requires the `server` feature.
 pub const LEAF_DAYS_DEFAULT: u32 = 365;
 
 /// A cluster's certificate authority (CA), including its private key.
+///
+/// Requires the `server` feature.
 #[derive(Debug)]
 pub struct Authority {
     dir: PathBuf,
@@ -69,6 +75,8 @@ pub struct Authority {
 }
 
 /// Options for issuing a certificate.
+///
+/// Requires the `server` feature.
 #[derive(Clone, Copy, Debug)]
 pub struct Issue {
     /// The validity period in days, from 1 to 3650. Capped at the expiry of the CA certificate.

@@ -10,6 +10,8 @@ use super::files::{check_key_mode, read};
 use crate::random;
 
 /// A bearer token loaded from a file. Only its digest is kept in memory.
+///
+/// Requires the `server` feature.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token([u8; 32]);
 
@@ -42,12 +44,16 @@ impl fmt::Debug for Token {
 }
 
 /// The SHA-256 digest of a token, which is stored instead of the token itself.
+///
+/// Requires the `server` feature.
 pub fn token_digest(token: impl AsRef<[u8]>) -> [u8; 32] {
     let digest = digest(&SHA256, token.as_ref());
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 /// Generates a random 256-bit token in hex. The result is never `None`.
+///
+/// Requires the `server` feature.
 pub fn generate_token() -> Option<String> {
     Some(random::hex::<32>())
 }

@@ -1,14 +1,4 @@
 //! A lease that is kept alive in the background.
-//!
-//! A task sends three keep-alives per TTL, and follows leader changes.
-//!
-//! The client measures the TTL from when it sent the last successful keep-alive, and the cluster
-//! from when it received it, so the client always considers the lease lost before the cluster
-//! expires it. A lost lease stays lost, even if the cluster is slow to expire it. The check is
-//! local, so a process that was paused for too long detects the loss immediately.
-//!
-//! The monotonic clock stops while a machine is suspended, so in that case only the next keep-alive
-//! detects the loss. A fencing revision protects against this (see `lock`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +12,18 @@ use crate::client::{Client, Error, LeaseId};
 use crate::task;
 
 /// A lease that is kept alive until it is closed, dropped or lost. Clones share the lease, and
-/// dropping the last clone revokes it.
+/// dropping the last clone revokes it. It is created by [`Client::lease`].
+///
+/// A background task sends three keep-alives per TTL, and follows leader changes.
+///
+/// The client measures the TTL from when it sent the last successful keep-alive, and the cluster
+/// from when it received it, so the client always considers the lease lost before the cluster
+/// expires it. A lost lease stays lost, even if the cluster is slow to expire it. The check is
+/// local, so a process that was paused for too long detects the loss immediately.
+///
+/// The monotonic clock stops while a machine is suspended, so in that case only the next keep-alive
+/// detects the loss. A [fencing revision](crate::client::Lock#paused-processes) protects against
+/// this.
 #[derive(Clone, Debug)]
 pub struct Lease {
     inner: Arc<LeaseInner>,
@@ -60,6 +61,18 @@ impl Client {
     /// Grants a lease and keeps it alive. The lease and its keys are deleted when the result is
     /// closed or dropped, or after `ttl` if this process exits or cannot reach the cluster. `ttl`
     /// is rounded up to whole seconds (minimum 2).
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// let lease = client.lease(Duration::from_secs(10)).await?;
+    /// client.write("services/web/a").lease(lease.id()).put("10.0.0.1:8080").await?;
+    /// lease.lost().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Leases::grant`](crate::client::Leases::grant).

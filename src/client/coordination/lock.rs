@@ -1,25 +1,4 @@
 //! Distributed locks, and leader elections, which are locks with a value.
-//!
-//! ```no_run
-//! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
-//! let lock = client.lock("reports").await?;
-//! tokio::select! {
-//!     () = work(lock.fencing_revision()) => {}
-//!     () = lock.lost() => eprintln!("another process may have the lock now"),
-//! }
-//! lock.release().await
-//! # }
-//! # async fn work(_fence: u64) {}
-//! ```
-//!
-//! A [`Lock`] guard holds the lock until it is released, dropped or lost. Waiters acquire the lock
-//! in FIFO order.
-//!
-//! By its own clock, a client loses the lock before the cluster grants it to the next waiter (see
-//! [`Lease`](crate::client::Lease)). That does not protect a process that is paused in the middle
-//! of a write to an external service. Each holder therefore has a fencing revision, greater than
-//! any earlier holder's, and the external service should reject lower ones. Writes to this
-//! cluster can use the [`Lock::is_mine`] condition instead.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -32,7 +11,31 @@ use crate::proto::queue::Queue;
 /// The default TTL of a lock's lease.
 pub(in crate::client) const LOCK_TTL: Duration = Duration::from_secs(10);
 
-/// A guard for a distributed lock that this client holds.
+/// A guard for a distributed lock that this client holds, created by [`Client::lock`].
+///
+/// ```no_run
+/// # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
+/// let lock = client.lock("reports").await?;
+/// tokio::select! {
+///     () = work(lock.fencing_revision()) => {}
+///     () = lock.lost() => eprintln!("another process may have the lock now"),
+/// }
+/// lock.release().await
+/// # }
+/// # async fn work(_fence: u64) {}
+/// ```
+///
+/// The guard holds the lock until it is released, dropped or lost. Waiters acquire the lock in FIFO
+/// order.
+///
+/// # Paused processes
+///
+/// **A lock does not protect a process that is paused** in the middle of a write to an external
+/// service. By its own clock, a client loses the lock before the cluster grants it to the next
+/// waiter (see [`Lease`](crate::client::Lease)), but a paused process cannot act on that. Each
+/// holder therefore has a [fencing revision](Lock::fencing_revision), greater than any earlier
+/// holder's, and the external service should reject lower ones. Writes to this cluster can use the
+/// [`Lock::is_mine`] condition instead.
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
@@ -41,13 +44,24 @@ pub struct Lock {
 
 impl Client {
     /// Acquires a lock, waiting for as long as other clients hold it. Dropping the future removes
-    /// this client from the wait queue.
+    /// this client from the wait queue. A lock [does not protect](Lock#paused-processes) a process
+    /// that is paused.
     ///
     /// If this client's lease expires while it waits, it rejoins the queue at the end, so the wait
     /// survives any cluster outage.
     ///
     /// If this process exits or cannot reach the cluster, the lock is released after 10 seconds.
     /// Use [`Client::with_lock_ttl`] to change that.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let lock = client.lock("reports").await?;
+    /// println!("fencing revision {}", lock.fencing_revision());
+    /// lock.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::put`], if the client cannot join the wait queue.
@@ -56,6 +70,17 @@ impl Client {
     }
 
     /// Acquires a lock unless others hold or await it. [`Client::leader_of`] returns the holder.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// match client.try_lock("reports").await? {
+    ///     Some(lock) => lock.release().await?,
+    ///     None => println!("another process holds the lock"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -72,6 +97,15 @@ impl Client {
 
     /// Campaigns in an election and waits until this client is the leader. Observers see `value`.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let leadership = client.elect("scheduler", "10.0.0.1:8080").await?;
+    /// leadership.lost().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::lock`].
     pub async fn elect(
@@ -84,6 +118,16 @@ impl Client {
     }
 
     /// Becomes the leader without waiting. Returns `None` if there is a leader or other candidates.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// if let Some(leadership) = client.try_elect("scheduler", "10.0.0.1:8080").await? {
+    ///     leadership.resign().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -99,6 +143,16 @@ impl Client {
     /// Returns the current leader of an election or the holder of a lock: its key, its value, and
     /// the revision at which it became a candidate.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// if let Some(leader) = client.leader_of("scheduler").await? {
+    ///     println!("the leader is {:?}", leader.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::get`].
     pub async fn leader_of(&self, name: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
@@ -106,6 +160,16 @@ impl Client {
     }
 
     /// Observes an election: see [`Observer::next`].
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let mut leaders = client.observe("scheduler");
+    /// loop {
+    ///     println!("the leader is {:?}", leaders.next().await?.value);
+    /// }
+    /// # }
+    /// ```
     pub fn observe(&self, name: impl Into<Vec<u8>>) -> Observer {
         Observer { client: self.clone(), queue: Queue::of(&name.into()), last: None }
     }
@@ -146,6 +210,20 @@ impl Lock {
     }
 
     /// A transaction condition that holds only while this client holds the lock.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::key;
+    ///
+    /// let lock = client.lock("reports").await?;
+    /// let done = client.txn().when(lock.is_mine()).then(key("report").put("ok")).commit().await?;
+    /// if !done.succeeded {
+    ///     println!("the lock was lost, and nothing was written");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn is_mine(&self) -> Condition {
         self.entry.condition()
     }
@@ -181,6 +259,14 @@ pub struct Observer {
 impl Leadership {
     /// Updates the value that observers see.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, Leadership};
+    /// # async fn example(leadership: Leadership) -> Result<(), Error> {
+    /// leadership.proclaim("10.0.0.1:9090").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Lost`] if this client is no longer the leader; otherwise as [`Client::put`].
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<Revision, Error> {
@@ -210,6 +296,14 @@ impl Deref for Leadership {
 impl Observer {
     /// Returns the current leader on the first call, and afterwards each new leader or updated
     /// value. Waits while there is no leader. A leader that is replaced quickly may be skipped.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, Observer};
+    /// # async fn example(mut leaders: Observer) -> Result<(), Error> {
+    /// let address = leaders.next().await?.value;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::get`]. The observer remains usable after an error.

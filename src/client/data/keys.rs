@@ -1,12 +1,4 @@
 //! Key selectors for transactions and watches: a single key or a range.
-//!
-//! ```
-//! use quicraft::client::{key, prefix, range};
-//!
-//! let stock = key("stock");
-//! let orders = prefix("order/");
-//! let some = range("a", "n");
-//! ```
 
 use std::ops::Deref;
 
@@ -16,7 +8,15 @@ use crate::proto::range::KeyRange;
 pub use crate::proto::range::prefix_end;
 use crate::proto::users::{self, KeysEnd};
 
-/// One key or a range of keys.
+/// One key or a range of keys, for a transaction, a watch or a delete.
+///
+/// ```
+/// use quicraft::client::{key, prefix, range};
+///
+/// let stock = key("stock");
+/// let orders = prefix("order/");
+/// let some = range("a", "n");
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys(users::Keys);
 

@@ -46,6 +46,17 @@ impl Client {
 
     /// Returns the revision that was current `ago` in the past, not counting cluster downtime.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// let revision = client.revision_ago(Duration::from_secs(600)).await?;
+    /// let earlier = client.get_at("config/db", revision).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::BeforeHistory`] if that is before the retained history; otherwise as
     /// [`Client::get`].
@@ -77,6 +88,17 @@ impl Client {
 impl Leases<'_> {
     /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep_alive`].
     /// Returns its ID and the granted TTL, which is rounded up to whole seconds (minimum 2).
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// let (lease, _ttl) = client.leases().grant(Duration::from_secs(60)).await?;
+    /// client.write("worker/1").lease(lease).put("busy").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] for a TTL of zero or of centuries, [`Error::TooManyLeases`]; otherwise as
@@ -127,6 +149,16 @@ impl Leases<'_> {
 
     /// Lists the keys attached to a lease, in order.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// for lease in client.leases().list().await? {
+    ///     println!("{:?}", client.leases().keys(lease.id).await?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Leases::keep_alive`].
     pub async fn keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
@@ -168,6 +200,19 @@ impl Leases<'_> {
     }
 
     /// Revokes a lease and atomically deletes its keys. Returns the revision of the deletion.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// let (lease, _ttl) = client.leases().grant(Duration::from_secs(60)).await?;
+    /// client.write("worker/1").lease(lease).put("busy").await?;
+    /// client.leases().revoke(lease).await?;
+    /// assert!(client.get("worker/1").await?.is_none());
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].

@@ -111,6 +111,16 @@ pub struct ListStream {
 impl ListStream {
     /// Returns the next entry, or `None` at the end. Cancel safe.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, ListStream};
+    /// # async fn example(mut entries: ListStream) -> Result<(), Error> {
+    /// while let Some(entry) = entries.next().await? {
+    ///     println!("{}", String::from_utf8_lossy(entry.name()));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Compacted`] if the revision is compacted before the last entry has been read;
     /// otherwise as [`ScanStream::next`]. Later calls fail with [`Error::ScanBroken`].

@@ -1,10 +1,5 @@
 //! Scans: streaming reads of a key range, with backpressure.
 //!
-//! A scan returns rows in key order, all at one revision. Only one page is held in memory at a
-//! time; further rows wait in the stream's flow-control window. If the node is lost, or ends the
-//! scan because the caller paused for too long, the scan resumes after its last row at the same
-//! revision, possibly on another node.
-//!
 //! To sort by something other than the key, the client fetches every row of the range. With a
 //! limit, it holds at most twice that many rows (or [`ROWS_MIN`]) in memory.
 
@@ -114,6 +109,20 @@ impl Client {
     /// Reads a range of keys in order, all at one revision. Consume the result with
     /// [`ScanStream::next`] or as a `Stream`.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::ScanRequest;
+    ///
+    /// let request = ScanRequest { limit: 100, ..ScanRequest::prefix("user/") };
+    /// let mut rows = client.scan(request).await?;
+    /// while let Some(row) = rows.next().await? {
+    ///     println!("{:?} is {:?}", row.key, row.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::get`], for the first page. Later errors come from [`ScanStream::next`].
     pub async fn scan(&self, request: ScanRequest) -> Result<ScanStream, Error> {
@@ -150,7 +159,12 @@ impl Client {
     }
 }
 
-/// A stream of scanned rows. Dropping it cancels the scan.
+/// A stream of scanned rows, created by [`Client::scan`]. Dropping it cancels the scan.
+///
+/// A scan returns rows in key order, all at one revision. Only one page is held in memory at a
+/// time; further rows wait in the stream's flow-control window. If the node is lost, or ends the
+/// scan because the caller paused for too long, the scan resumes after its last row at the same
+/// revision, possibly on another node.
 #[derive(Debug)]
 pub struct ScanStream {
     /// Rows that have been received but not yet returned to the caller.
@@ -169,6 +183,16 @@ impl ScanStream {
     /// Returns the next row, or `None` at the end. The caller may pause between rows for as long as
     /// the scan's revision is not compacted.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, ScanStream};
+    /// # async fn example(mut rows: ScanStream) -> Result<(), Error> {
+    /// while let Some(row) = rows.next().await? {
+    ///     println!("{:?} is {:?}", row.key, row.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Compacted`] if the scan has to resume at a revision that has been compacted.
     /// [`Error::ScanBroken`] if no node sends the remaining rows, or the cluster was restored or
@@ -185,6 +209,17 @@ impl ScanStream {
     }
 
     /// Discards the remaining rows and returns the summary of the scan.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::{ScanMode, ScanRequest};
+    ///
+    /// let request = ScanRequest { mode: ScanMode::Count, ..ScanRequest::prefix("user/") };
+    /// let count = client.scan(request).await?.finish().await?.rows;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`ScanStream::next`].

@@ -1,9 +1,4 @@
 //! Downloads a snapshot: a consistent copy of the cluster's data, taken after the request.
-//!
-//! All bytes come from one node and reflect one revision. If that node is lost mid-transfer, the
-//! stream fails with [`Error::ScanBroken`] and the caller must start over.
-//!
-//! The bytes are not verified here; `quicraft snapshot save` does that after the download.
 
 use std::time::Duration;
 
@@ -16,6 +11,11 @@ use crate::client::connections::retry::NodeResponse;
 use crate::task::Boxed;
 
 /// A stream of the bytes of a snapshot file. Dropping it cancels the transfer.
+///
+/// All bytes come from one node and reflect one revision. If that node is lost mid-transfer, the
+/// stream fails with [`Error::ScanBroken`] and the caller must start over.
+///
+/// The bytes are not verified. To verify the file, run `quicraft snapshot inspect`.
 #[derive(Debug)]
 pub struct SnapshotStream {
     first: Option<Response>,

@@ -1,27 +1,4 @@
 //! Atomic multi-key transactions.
-//!
-//! ```no_run
-//! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
-//! use quicraft::client::key;
-//!
-//! let done = client
-//!     .txn()
-//!     .when(key("stock").has_value("5"))
-//!     .when(key("order/7").is_missing())
-//!     .then(key("stock").put("4"))
-//!     .then(key("order/7").put("ann"))
-//!     .otherwise(key("stock").get())
-//!     .commit()
-//!     .await?;
-//! if !done.succeeded {
-//!     println!("the stock is {:?}", done.rows(0));
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! All changes of a transaction share one revision, and a transaction may write each key at most
-//! once. Read-only transactions do not go through the Raft log.
 
 use std::time::Duration;
 
@@ -36,7 +13,30 @@ use crate::proto::frame::FrameKind;
 use crate::proto::txn::{self, NewLease, Step};
 use crate::task::Boxed;
 
-/// A transaction builder, created by [`Client::txn`].
+/// A builder for an atomic multi-key transaction, created by [`Client::txn`].
+///
+/// ```no_run
+/// # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
+/// use quicraft::client::key;
+///
+/// let done = client
+///     .txn()
+///     .when(key("stock").has_value("5"))
+///     .when(key("order/7").is_missing())
+///     .then(key("stock").put("4"))
+///     .then(key("order/7").put("ann"))
+///     .otherwise(key("stock").get())
+///     .commit()
+///     .await?;
+/// if !done.succeeded {
+///     println!("the stock is {:?}", done.rows(0));
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// All changes of a transaction share one revision, and a transaction may write each key at most
+/// once. Read-only transactions do not go through the Raft log.
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until `commit` is called"]
 pub struct Transaction<'c> {
@@ -47,11 +47,32 @@ pub struct Transaction<'c> {
 
 impl Client {
     /// Starts a transaction: add conditions and steps, then call [`Transaction::commit`].
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::key;
+    ///
+    /// client.txn().then(key("host").put("db2")).then(key("port").put("5433")).commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn txn(&self) -> Transaction<'_> {
         Transaction { client: self, txn: Txn::new(), to: Target::Leader }
     }
 
     /// Commits a prebuilt transaction.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::{Txn, key};
+    ///
+    /// let claim = Txn::new().when(key("owner").is_missing()).then(key("owner").put("ann"));
+    /// let is_owner = client.transact(&claim).await?.succeeded;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Transaction::commit`].
@@ -207,6 +228,17 @@ impl Transaction<'_> {
     }
 
     /// Applies the transaction, exactly once.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::key;
+    ///
+    /// let read = client.txn().then(key("host").get()).then(key("port").get()).commit().await?;
+    /// println!("{:?} and {:?} at revision {}", read.rows(0), read.rows(1), read.revision);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Invalid`] if a key is written twice or there are too many steps.

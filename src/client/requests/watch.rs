@@ -1,26 +1,5 @@
 //! Watches: streams of the changes to a key or a range of keys.
 //!
-//! ```no_run
-//! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
-//! use quicraft::client::prefix;
-//!
-//! let mut changes = client.watch(prefix("config/")).start().await?;
-//! loop {
-//!     let change = changes.next().await?;
-//!     match change.now {
-//!         Some(row) => println!("{:?} is {:?}", row.key, row.value),
-//!         None => println!("{:?} was removed", change.key),
-//!     }
-//! }
-//! # }
-//! ```
-//!
-//! A [`WatchStream`] reports each change exactly once, in revision order. If a connection or a node
-//! is lost, the watch resumes on another node, retrying indefinitely. Changes are missed only if
-//! they are compacted before the caller reads them. The caller then gets [`Error::Compacted`] and,
-//! with [`Watch::fill_gaps`], the net effect of the missed changes. A watch never resumes in a
-//! cluster whose revisions mean something else: it fills that gap too, or fails.
-//!
 //! `state` makes the decisions, with the help of `known_keys`. `source` performs its requests,
 //! which yield a `listing` or a `subscription`. `backlog` holds the changes until the caller takes
 //! them.
@@ -48,7 +27,7 @@ use crate::client::connections::dial_error::Target;
 use crate::client::data::rows::Change;
 use crate::client::{ChangeKinds, Client, Error, Keys, Revision};
 
-/// A watch builder, created by [`Client::watch`].
+/// A watch builder, created by [`Client::watch`]. See [`WatchStream`] for the guarantees.
 #[derive(Clone, Debug)]
 #[must_use = "a watch does nothing until `start` is called"]
 pub struct Watch {
@@ -73,6 +52,17 @@ struct Settings {
 
 impl Client {
     /// Watches a key or a range of keys: set any options, then call [`Watch::start`].
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::prefix;
+    ///
+    /// let mut changes = client.watch(prefix("config/")).start().await?;
+    /// println!("{:?} has changed", changes.next().await?.key);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn watch(&self, keys: impl Into<Keys>) -> Watch {
         let settings = Settings {
             keys: keys.into(),
@@ -177,6 +167,17 @@ impl Watch {
 
     /// Starts the watch. By default it reports all changes made after this call returns.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::key;
+    ///
+    /// let revision = client.put("job/7", "queued").await?;
+    /// let mut changes = client.watch(key("job/7")).since(revision + 1).start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Invalid`] for an empty range; otherwise as [`Client::get`]. If the start revision
     /// has been compacted, the first call of [`WatchStream::next`] reports it.
@@ -188,6 +189,27 @@ impl Watch {
 }
 
 /// A stream of changes to the watched keys. Dropping it cancels the watch.
+///
+/// ```no_run
+/// # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
+/// use quicraft::client::prefix;
+///
+/// let mut changes = client.watch(prefix("config/")).start().await?;
+/// loop {
+///     let change = changes.next().await?;
+///     match change.now {
+///         Some(row) => println!("{:?} is {:?}", row.key, row.value),
+///         None => println!("{:?} was removed", change.key),
+///     }
+/// }
+/// # }
+/// ```
+///
+/// A `WatchStream` reports each change exactly once, in revision order. If a connection or a node
+/// is lost, the watch resumes on another node, retrying indefinitely. Changes are missed only if
+/// they are compacted before the caller reads them. The caller then gets [`Error::Compacted`] and,
+/// with [`Watch::fill_gaps`], the net effect of the missed changes. A watch never resumes in a
+/// cluster whose revisions mean something else: it fills that gap too, or fails.
 ///
 /// It implements `Stream`, but a call of `next` resolves to [`WatchStream::next`].
 ///
@@ -208,6 +230,15 @@ pub struct Revisions(WatchStream);
 impl WatchStream {
     /// Waits for the next change.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, WatchStream};
+    /// # async fn example(mut changes: WatchStream) -> Result<(), Error> {
+    /// let change = changes.next().await?;
+    /// let is_delete = change.now.is_none();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Compacted`], once, if changes were missed because they have been compacted; the
     /// next call resumes from the oldest retained revision. [`Error::WatchBroken`] is permanent.
@@ -221,6 +252,16 @@ impl WatchStream {
     ///
     /// A revision larger than 64 MiB, which only a very large delete produces, is split into
     /// several batches. [`WatchStream::revision`] stays below that revision until the last batch.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, WatchStream};
+    /// # async fn example(mut changes: WatchStream) -> Result<(), Error> {
+    /// for change in changes.next_revision().await? {
+    ///     println!("{:?} changed at revision {}", change.key, change.revision);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`WatchStream::next`].

@@ -42,6 +42,14 @@ const STEP_BYTES: usize = 16;
 impl Client {
     /// Sets a key to a value.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let revision = client.put("greeting", "hello").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Any [`Error`]. Use [`Error::may_have_happened`] to check whether the write may nevertheless
     /// have been applied.
@@ -56,6 +64,14 @@ impl Client {
 
     /// Appends to a key's value, treating a missing key as empty.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// client.append("journal", "started\n").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::put`].
     pub async fn append(
@@ -69,6 +85,16 @@ impl Client {
 
     /// Deletes a key.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// if !client.delete("greeting").await?.existed {
+    ///     println!("there was no such key");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::put`]. A missing key is not an error.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
@@ -77,6 +103,15 @@ impl Client {
 
     /// Discards the history before `revision`. The cluster also compacts automatically, according
     /// to the `history_age` and `history_revisions` settings.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let revision = client.delete("secret").await?.revision;
+    /// client.compact(revision).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Compacted`] if `revision` is already compacted or is the oldest retained revision,
@@ -277,12 +312,31 @@ impl Client {
 
     /// Starts a single-key write with conditions or options. Finish it with [`Write::put`],
     /// [`Write::append`] or [`Write::delete`].
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// client.write("owner").if_value("ann").put("bob").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn write(&self, key: impl Into<Vec<u8>>) -> Write<'_> {
         let key = key.into();
         Write { client: self, key, conditions: Vec::new(), lease: None, previous: false }
     }
 
     /// Deletes the keys atomically, at a single revision.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use quicraft::client::prefix;
+    ///
+    /// let removed = client.delete_keys(prefix("tmp/")).await?;
+    /// println!("deleted {} keys", removed.count);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -500,6 +554,16 @@ impl<'a> Write<'a> {
 
     /// Sets the key to a value.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// use std::time::Duration;
+    ///
+    /// client.write("session/ann").ttl(Duration::from_secs(30)).put("active").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::ConditionFailed`] with the current value if a condition does not hold,
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
@@ -510,6 +574,14 @@ impl<'a> Write<'a> {
 
     /// Appends to the key's value, treating a missing key as empty.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// client.write("journal").if_exists().append("stopped\n").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Write::put`].
     pub async fn append(self, value: impl Into<Vec<u8>>) -> Result<Written, Error> {
@@ -518,6 +590,14 @@ impl<'a> Write<'a> {
     }
 
     /// Deletes the key.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// client.write("owner").if_value("ann").delete().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Write::put`].
