@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 use super::format::{crc, u32_at, u64_at};
 use super::segment::{SegmentInfo, parse_name};
-use super::{Error, Identity};
+use super::{Error, Identity, WriteOutcome};
 use crate::disk::{self, Disk, File};
 use crate::raft::{DataId, HardState, Index, NodeId, Term};
 
@@ -244,20 +244,20 @@ impl MarkFile {
 
     /// Applies `change`, writes the mark to the older slot, and fsyncs. Writes nothing if neither
     /// the mark nor the commit hint changed. If the overwrite fails on a full disk, the file is
-    /// replaced with a new one; returns false if there is no space for that either.
+    /// replaced with a new one, if there is space for it.
     pub(super) fn update(
         &mut self,
         disk: &dyn Disk,
         dir: &Path,
         change: impl FnOnce(&mut Mark),
-    ) -> Result<bool, Error> {
+    ) -> Result<WriteOutcome, Error> {
         let mut mark = self.mark;
         change(&mut mark);
         if mark == self.mark {
             if self.is_hint_dirty {
                 self.sync_hint(disk, dir)?;
             }
-            return Ok(true);
+            return Ok(WriteOutcome::Done);
         }
         mark.generation += 1;
 
@@ -284,14 +284,14 @@ impl MarkFile {
             Some(written) => written,
         };
         let file = match written {
-            Err(disk::Error::NoSpace { .. }) => return Ok(false),
+            Err(disk::Error::NoSpace { .. }) => return Ok(WriteOutcome::DiskFull),
             written => written?,
         };
 
         self.file = Some(file);
         self.mark = mark;
         self.is_hint_dirty = !is_hint_written;
-        Ok(true)
+        Ok(WriteOutcome::Done)
     }
 
     /// Writes and fsyncs only the commit hint. If the disk is full, the hint stays dirty.

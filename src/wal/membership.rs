@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 
 use super::format::{crc, u32_at, u64_at};
-use super::{Error, Identity, LogDir};
+use super::{Error, Identity, LogDir, WriteOutcome};
 use crate::disk::{self, Disk};
 use crate::raft::{DataId, NodeId};
 
@@ -69,8 +69,8 @@ pub(super) fn file_bytes(body: &[u8]) -> u64 {
     (2 * (HEADER_BYTES + body.len() + 4)).next_multiple_of(disk::BLOCK_BYTES) as u64
 }
 
-/// Replaces the membership file durably. Returns false if the disk is full.
-pub(super) fn write(log_dir: &LogDir, body: &[u8]) -> Result<bool, Error> {
+/// Replaces the membership file durably.
+pub(super) fn write(log_dir: &LogDir, body: &[u8]) -> Result<WriteOutcome, Error> {
     let LogDir { disk, dir, identity } = log_dir;
     let [node, data] = [identity.node.0, identity.data.0].map(u64::to_le_bytes);
     let mut half = [&MAGIC[..], &identity.cluster, &node, &data, body].concat();
@@ -85,11 +85,11 @@ pub(super) fn write(log_dir: &LogDir, body: &[u8]) -> Result<bool, Error> {
         disk.sync_dir(disk::parent(&path))
     };
     match replace() {
-        Ok(()) => Ok(true),
+        Ok(()) => Ok(WriteOutcome::Done),
         Err(disk::Error::NoSpace { .. }) => {
             // Best effort: the next attempt replaces the temporary file.
             let _ = disk.remove(&temporary);
-            Ok(false)
+            Ok(WriteOutcome::DiskFull)
         }
         Err(error) => Err(error.into()),
     }

@@ -234,6 +234,15 @@ pub struct RecoveredState {
     pub notes: Vec<String>,
 }
 
+/// The result of a step that needs disk space. A full disk is not an [`Error`], because the first
+/// error is permanent, whereas such a step can be repeated once space is freed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+enum WriteOutcome {
+    Done,
+    DiskFull,
+}
+
 /// A WAL error. It is `Clone` because a failed writer returns the same error on every call.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {

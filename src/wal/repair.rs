@@ -17,7 +17,10 @@ use super::segment::{
     self, CORRUPT_SUFFIX, REPAIR_SUFFIX, SegmentInfo, parse, parse_name, segment_path,
 };
 use super::writer::{DiskSpace, LogState, StartPoint, Writer};
-use super::{Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap};
+use super::{
+    Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap,
+    WriteOutcome,
+};
 use crate::disk::{Lock, SpaceLimit};
 use crate::raft::{HardState, Index, Term};
 
@@ -243,7 +246,8 @@ impl CorruptLog {
                 return Err(no_space);
             }
         }
-        if !writer.write_mark()? {
+        let outcome = writer.write_mark()?;
+        if outcome == WriteOutcome::DiskFull {
             return Err(no_space);
         }
         self.quarantine_corrupt()?;

@@ -127,6 +127,12 @@ impl Replay {
         self.lost_records += records;
     }
 
+    /// Registers that the records contradict each other, which a lost truncation would explain.
+    /// The entries before the next anchor then cannot be trusted.
+    pub(super) fn record_possible_truncation(&mut self) {
+        self.record_loss(TRUNCATION_RECORDS_MIN);
+    }
+
     /// Applies the next record, which has valid checksums.
     ///
     /// # Errors
@@ -271,7 +277,7 @@ impl Replay {
         if matches!(self.slots.back(), Some(Slot::Intact(meta, _)) if meta.index == index) {
             // The local entry at this index differs, so a truncation was lost, even if too few
             // records appear to be missing for that.
-            self.lost_records = self.lost_records.max(2);
+            self.lost_records = self.lost_records.max(TRUNCATION_RECORDS_MIN);
         }
         self.fill_up_to(index);
         match self.slots.back_mut() {
@@ -291,7 +297,7 @@ impl Replay {
             self.restart((index, Term(0)), true);
             return;
         }
-        // A lost truncation implies at least two extra records: itself and a replaced entry.
+        // With fewer than `TRUNCATION_RECORDS_MIN` extra records, no truncation was lost.
         let is_trusted = index >= last && self.lost_records <= missing + 1;
         let first = if is_trusted { last.next() } else { self.base.0.next() };
         self.slots.resize((index.0 - self.base.0.0) as usize, Slot::Lost(None));
@@ -344,3 +350,7 @@ impl Replay {
         self.lost_records = 0;
     }
 }
+
+/// A lost truncation implies at least two lost records besides the missing entries: the truncation
+/// itself, and an entry that it removed or replaced.
+const TRUNCATION_RECORDS_MIN: u64 = 2;

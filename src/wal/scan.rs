@@ -224,7 +224,7 @@ impl Scan {
         if before < self.ordinal || self.crc.is_some_and(|crc| crc != header.prev_crc) {
             let reason = "the segment does not continue the previous one";
             self.corruptions.push(Corruption::new(path, 0, reason));
-            self.replay.record_loss(2);
+            self.replay.record_possible_truncation();
         }
         (self.ordinal, self.crc) = (before, Some(header.prev_crc));
     }
@@ -298,7 +298,7 @@ impl Scan {
             if let Err(reason) = self.replay.apply(&head, &body, location) {
                 let path = segment_path(&self.log_dir.dir, location.segment);
                 self.corruptions.push(Corruption::new(&path, location.offset as usize, reason));
-                self.replay.record_loss(2);
+                self.replay.record_possible_truncation();
             }
             self.ordinal = head.ordinal;
         }
@@ -329,8 +329,7 @@ impl Scan {
         };
         if let Err(reason) = applied {
             self.corruptions.push(Corruption::new(&segment.path, offset, reason));
-            // The record contradicts earlier ones, so assume a lost truncation and distrust them.
-            self.replay.record_loss(2);
+            self.replay.record_possible_truncation();
         }
         self.durable = self.durable.max(head.durable);
         if head.kind == Kind::Entry

@@ -18,7 +18,9 @@ use super::segment::{
     self, PREAMBLE_BYTES, REPAIR_SUFFIX, SEGMENT, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo,
     TORN, path, segment_path,
 };
-use super::{Batch, EntryLocation, Error, LogDir, Options, Ordinal, Record, SegmentMap};
+use super::{
+    Batch, EntryLocation, Error, LogDir, Options, Ordinal, Record, SegmentMap, WriteOutcome,
+};
 use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, Lock, Reserve, SpaceLimit};
 use crate::raft::{HardState, Index, Term};
 
@@ -201,12 +203,15 @@ impl Writer {
     /// As [`Writer::write_and_sync`].
     pub fn idle(&mut self) -> Result<Option<Persisted>, Error> {
         self.latched(|writer| {
-            writer.sync_mark()?;
-            if let Some(body) = &writer.unwritten_membership
-                && membership::write(&writer.log_dir, body)?
-            {
-                writer.unwritten_membership = None;
+            // On a full disk, the next call repeats both writes.
+            let _ = writer.sync_mark()?;
+            if let Some(body) = &writer.unwritten_membership {
+                let outcome = membership::write(&writer.log_dir, body)?;
+                if outcome == WriteOutcome::Done {
+                    writer.unwritten_membership = None;
+                }
             }
+
             writer.next_segment.poll();
             if writer.next_segment.needs_retry() {
                 writer.prepare_next();
@@ -283,7 +288,8 @@ impl Writer {
                 "WAL record {ordinal:?} is out of order: it follows {:?}",
                 self.unsynced.encoded
             );
-            if !self.process(ordinal, &record)? {
+            let outcome = self.process(ordinal, &record)?;
+            if outcome == WriteOutcome::DiskFull {
                 self.backlog.push_front((ordinal, record));
                 self.apply_purges_early();
                 break;
@@ -296,9 +302,16 @@ impl Writer {
         if let Some(committed) = committed {
             self.save_committed(committed)?;
         }
-        if self.sync()? && self.mark_vote()? {
+
+        // Records are reported as durable only once the mark file has their term and vote too.
+        let outcome = match self.sync()? {
+            WriteOutcome::Done => self.mark_vote()?,
+            WriteOutcome::DiskFull => WriteOutcome::DiskFull,
+        };
+        if outcome == WriteOutcome::Done {
             self.persisted = self.unsynced.encoded;
         }
+
         self.purge()?;
         self.next_segment.poll();
         Ok(self.report())
@@ -337,39 +350,45 @@ impl Writer {
         }
     }
 
-    /// Processes one queued record. Returns false if the disk is full.
-    fn process(&mut self, ordinal: Ordinal, record: &Record) -> Result<bool, Error> {
+    /// Processes one queued record.
+    fn process(&mut self, ordinal: Ordinal, record: &Record) -> Result<WriteOutcome, Error> {
         match *record {
             Record::Entries(ref batch) => {
                 self.free_space.on_write(batch.byte_len());
-                if !self.write_entries(batch)? {
-                    return Ok(false);
+                let outcome = self.write_entries(batch)?;
+                if outcome == WriteOutcome::DiskFull {
+                    return Ok(WriteOutcome::DiskFull);
                 }
                 self.unsynced.locations.push((ordinal, std::mem::take(&mut self.partial)));
             }
             Record::Hard(hard) => {
                 let at = (hard.commit_index, hard.term);
-                if self.write(Kind::Hard, 0, at, &encode_vote(hard))?.is_none() {
-                    return Ok(false);
+                let location = self.write(Kind::Hard, 0, at, &encode_vote(hard))?;
+                if location.is_none() {
+                    return Ok(WriteOutcome::DiskFull);
                 }
                 self.hard = hard;
             }
             Record::Truncate { from, term_before } => {
-                if self.write(Kind::Truncate, 0, (from, term_before), &[])?.is_none() {
-                    return Ok(false);
+                let location = self.write(Kind::Truncate, 0, (from, term_before), &[])?;
+                if location.is_none() {
+                    return Ok(WriteOutcome::DiskFull);
                 }
                 self.last = (from.previous(), term_before);
             }
             Record::SnapMark { index, term } => {
                 self.free_space.invalidate();
-                if self.write(Kind::SnapMark, 0, (index, term), &[])?.is_none() {
-                    return Ok(false);
+                let location = self.write(Kind::SnapMark, 0, (index, term), &[])?;
+                if location.is_none() {
+                    return Ok(WriteOutcome::DiskFull);
                 }
                 self.snapshot = self.snapshot.max(Some((index, term)));
             }
             Record::Reset { index, term } => {
                 let at = (index, term);
-                let Some(location) = self.write(Kind::Reset, 0, at, &[])? else { return Ok(false) };
+                let Some(location) = self.write(Kind::Reset, 0, at, &[])? else {
+                    return Ok(WriteOutcome::DiskFull);
+                };
                 self.last = at;
                 self.obsolete_before = location.segment;
                 self.snapshot = self.snapshot.max(Some(at));
@@ -384,24 +403,24 @@ impl Writer {
             Record::Committed { .. } => {}
         }
 
-        Ok(true)
+        Ok(WriteOutcome::Done)
     }
 
-    /// Encodes the remaining entries of a batch. Returns false if the disk fills up first.
-    fn write_entries(&mut self, batch: &Batch) -> Result<bool, Error> {
+    /// Encodes the remaining entries of a batch, until the disk is full.
+    fn write_entries(&mut self, batch: &Batch) -> Result<WriteOutcome, Error> {
         self.partial.reserve(batch.len() - self.partial.len());
         for (entry, body) in batch.borrowed().skip(self.partial.len()) {
             assert_eq!(entry.index, self.last.0.next(), "log indexes must be consecutive");
             let at = (entry.index, entry.term);
             let Some(location) = self.write(Kind::Entry, entry.kind as u8, at, body)? else {
-                return Ok(false);
+                return Ok(WriteOutcome::DiskFull);
             };
             self.last = at;
             let extent = self.segments.back_mut().expect("the WAL has an active segment");
             extent.index_max = extent.index_max.max(entry.index);
             self.partial.push(location);
         }
-        Ok(true)
+        Ok(WriteOutcome::Done)
     }
 
     /// Encodes one record into the active segment, rotating first if it does not fit. `None` if the
@@ -414,16 +433,36 @@ impl Writer {
         body: &[u8],
     ) -> Result<Option<EntryLocation>, Error> {
         let bytes = record_bytes(body.len());
-        // `sync` may itself rotate, so check again whether the record fits.
-        if !self.fits(bytes) && !(self.sync()? && (self.fits(bytes) || self.rotate(bytes)?)) {
+        let outcome = self.make_space(bytes)?;
+        if outcome == WriteOutcome::DiskFull {
             return Ok(None);
         }
+
         let head = self.next_header(kind, flags, at);
         let active = self.active.as_mut().expect("a segment is active after rotation");
         let offset = active.end + active.buffer.len();
         self.last_crc = active.codec.encode(&mut active.buffer, offset as u64, head, body);
         self.last_ordinal += 1;
         Ok(Some(EntryLocation { segment: active.seq, offset: offset as u32 }))
+    }
+
+    /// Fsyncs the active segment and starts the next one, unless a record of `bytes` bytes fits.
+    fn make_space(&mut self, bytes: usize) -> Result<WriteOutcome, Error> {
+        if self.fits(bytes) {
+            return Ok(WriteOutcome::Done);
+        }
+
+        // The next segment's header states that all earlier records are durable.
+        let outcome = self.sync()?;
+        if outcome == WriteOutcome::DiskFull {
+            return Ok(WriteOutcome::DiskFull);
+        }
+
+        // On a full disk, `sync` has already rotated, to carry its records over.
+        if self.fits(bytes) {
+            return Ok(WriteOutcome::Done);
+        }
+        self.rotate(bytes)
     }
 
     fn next_header(&self, kind: Kind, flags: u8, (index, term): (Index, Term)) -> RecordHeader {
@@ -472,8 +511,8 @@ impl Writer {
     }
 
     /// Writes and fsyncs the buffered records. On a full disk they are carried over to the next
-    /// segment. Returns false if there is no space for that either.
-    pub(super) fn sync(&mut self) -> Result<bool, Error> {
+    /// segment, if there is space for one.
+    pub(super) fn sync(&mut self) -> Result<WriteOutcome, Error> {
         if self.unsynced.carried.is_empty()
             && let Some(active) = &mut self.active
         {
@@ -486,7 +525,7 @@ impl Writer {
             return self.rotate(0);
         }
         self.mark_durable();
-        Ok(true)
+        Ok(WriteOutcome::Done)
     }
 
     /// Marks all encoded records as durable.
@@ -496,12 +535,12 @@ impl Writer {
         self.unsynced.synced = LogState { hard, snapshot, last, crc };
     }
 
-    /// Updates the mark file, except during a repair. Returns false if the disk is full.
-    fn sync_mark(&mut self) -> Result<bool, Error> {
-        if self.is_repairing { Ok(true) } else { self.write_mark() }
+    /// Updates the mark file, except during a repair.
+    fn sync_mark(&mut self) -> Result<WriteOutcome, Error> {
+        if self.is_repairing { Ok(WriteOutcome::Done) } else { self.write_mark() }
     }
 
-    pub(super) fn write_mark(&mut self) -> Result<bool, Error> {
+    pub(super) fn write_mark(&mut self) -> Result<WriteOutcome, Error> {
         let durable = self.durable;
         let hard = self.unsynced.synced.hard;
         let incarnation = self.incarnation;
@@ -515,27 +554,43 @@ impl Writer {
             (mark.first_seq, mark.last_seq) = (first, last);
             (mark.term, mark.voted_for) = (hard.term, hard.voted_for);
         };
+        let outcome = self.mark.update(disk, dir, change)?;
+        if outcome == WriteOutcome::Done {
+            return Ok(WriteOutcome::Done);
+        }
+
         // Deleting segments requires a mark file update, so it may use all reserved disk space.
-        Ok(self.mark.update(disk, dir, change)?
-            || self.reserve.spend(MARK_BYTES.min(self.reserve.reserved_bytes()), 0)
-                && self.mark.update(disk, dir, change)?)
+        let has_freed = self.reserve.spend(MARK_BYTES.min(self.reserve.reserved_bytes()), 0);
+        if has_freed { self.mark.update(disk, dir, change) } else { Ok(WriteOutcome::DiskFull) }
     }
 
     /// Replaces the membership file, using reserved disk space if necessary. If there is still no
     /// space, [`Writer::idle`] retries: waiting here would block `member remove` on a full disk.
     fn write_membership(&mut self, body: &[u8]) -> Result<(), Error> {
-        let is_written = membership::write(&self.log_dir, body)?
-            || self.reserve.spend(membership::file_bytes(body), self.reserve.bytes() / 2)
-                && membership::write(&self.log_dir, body)?;
-        self.unwritten_membership = (!is_written).then(|| body.to_vec());
+        let mut outcome = membership::write(&self.log_dir, body)?;
+        if outcome == WriteOutcome::DiskFull {
+            let has_freed =
+                self.reserve.spend(membership::file_bytes(body), self.reserve.bytes() / 2);
+            if has_freed {
+                outcome = membership::write(&self.log_dir, body)?;
+            }
+        }
+
+        self.unwritten_membership = match outcome {
+            WriteOutcome::Done => None,
+            WriteOutcome::DiskFull => Some(body.to_vec()),
+        };
         Ok(())
     }
 
-    /// Writes a changed term or vote to the mark file. Returns false if the disk is full.
-    fn mark_vote(&mut self) -> Result<bool, Error> {
+    /// Writes a changed term or vote to the mark file.
+    fn mark_vote(&mut self) -> Result<WriteOutcome, Error> {
         let mark = self.mark.mark();
         let hard = self.hard;
-        Ok((mark.term, mark.voted_for) == (hard.term, hard.voted_for) || self.sync_mark()?)
+        if (mark.term, mark.voted_for) == (hard.term, hard.voted_for) {
+            return Ok(WriteOutcome::Done);
+        }
+        self.sync_mark()
     }
 
     /// Persists the commit index for the next recovery: in a `Hard` record if other records are
@@ -552,15 +607,18 @@ impl Writer {
         self.mark.save_commit_hint((index, term))
     }
 
-    /// Starts the next segment, with space for a record of `bytes_min` bytes. Returns false if the
-    /// disk is full. The segment gets its final name only once its preamble (hard state, snapshot
-    /// mark and position) is durable.
-    fn rotate(&mut self, bytes_min: usize) -> Result<bool, Error> {
+    /// Starts the next segment, with space for a record of `bytes_min` bytes. The segment gets its
+    /// final name only once its preamble (hard state, snapshot mark and position) is durable.
+    fn rotate(&mut self, bytes_min: usize) -> Result<WriteOutcome, Error> {
         // Recovery accepts at most one segment that the mark file does not list.
         let is_listed = self.mark.mark().last_seq == self.next_seq - 1;
-        if !is_listed && !self.sync_mark()? {
-            return Ok(false);
+        if !is_listed {
+            let outcome = self.sync_mark()?;
+            if outcome == WriteOutcome::DiskFull {
+                return Ok(WriteOutcome::DiskFull);
+            }
         }
+
         let needed = self.needed_bytes(bytes_min);
         let blank = self.next_segment.take().filter(|blank| blank.bytes >= needed);
         let mut moved = match blank {
@@ -574,13 +632,15 @@ impl Writer {
         }
         let Some(moved) = moved else {
             self.next_segment = NextSegment::Failed;
-            return Ok(false);
+            return Ok(WriteOutcome::DiskFull);
         };
+
         self.relocate(&moved);
         self.mark_durable();
-        self.sync_mark()?;
+        // On a full disk, the segment stays unlisted until the next rotation at the latest.
+        let _ = self.sync_mark()?;
         self.prepare_next();
-        Ok(true)
+        Ok(WriteOutcome::Done)
     }
 
     /// Starts the first segment after recovery. The `tail` records are copied into it before it
@@ -609,7 +669,8 @@ impl Writer {
         self.unsynced.synced.hard = hard;
         // Recovery accepts at most one segment that the mark file does not list.
         let is_listed = self.mark.mark().last_seq + 2 >= self.next_seq;
-        if !self.sync_mark()? && !is_listed {
+        let outcome = self.sync_mark()?;
+        if outcome == WriteOutcome::DiskFull && !is_listed {
             return Err(no_space);
         }
         self.prepare_next();
@@ -784,10 +845,14 @@ impl Writer {
         let is_obsolete = |it: &&SegmentInfo| it.seq < obsolete_before || it.index_max < below;
         let count = self.segments.iter().take(others).take_while(is_obsolete).count();
         let removed: Vec<SegmentInfo> = self.segments.drain(..count).collect();
-        if count > 0 && !self.sync_mark()? {
-            removed.into_iter().rev().for_each(|extent| self.segments.push_front(extent));
-            return Ok(());
+        if count > 0 {
+            let outcome = self.sync_mark()?;
+            if outcome == WriteOutcome::DiskFull {
+                removed.into_iter().rev().for_each(|extent| self.segments.push_front(extent));
+                return Ok(());
+            }
         }
+
         self.unsynced.purge_below =
             self.unsynced.purge_below.filter(|_| !self.unsynced.carried.is_empty());
         for SegmentInfo { seq, .. } in &removed {
