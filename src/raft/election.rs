@@ -132,43 +132,64 @@ impl Raft {
         }
     }
 
+    /// Grants or rejects a vote. A higher term in the request has already been adopted, except for
+    /// a pre-vote.
     pub(super) fn on_request_vote(&mut self, message: &Message) {
         let Body::RequestVote { pre, last_log_index, last_log_term, .. } = message.body else {
             unreachable!("on_request_vote is called only for RequestVote messages");
         };
+
+        // A leader must have every committed entry. A quorum has each of them, so it suffices that
+        // no voter elects a candidate whose log is behind its own (Raft 5.4.1).
         let up_to_date = self.log.is_up_to_date(last_log_index, last_log_term);
-        if pre && !self.durability.is_hard_state_durable() {
-            // The response would leave together with this node's vote, and depose the winner.
-            return;
-        }
-        if pre && self.defer_pre_vote(message) {
-            return;
-        }
         if pre {
-            let is_free = !self.has_recent_leader() && !self.has_promised();
-            let granted = message.term > self.hard.term && up_to_date && is_free;
-            // A rejection carries this node's term, so that a candidate with a stale term catches
-            // up.
-            let term = if granted { message.term } else { self.hard.term };
-            self.send_with_term(message.from, term, Body::VoteReply { pre, granted });
-            if granted {
-                let is_tie = (last_log_index, last_log_term)
-                    == (self.log.last_index(), self.log.last_term());
-                self.yield_to_candidate(is_tie && self.config.id < message.from);
-            }
+            self.on_request_pre_vote(message, (last_log_index, last_log_term), up_to_date);
             return;
         }
-        // A candidate without a recorded data directory gets a vote only once, because it
-        // may have lost its data in between, which cannot be detected yet.
+
+        // One vote per term allows at most one leader per term (Raft 5.2). The same candidate may
+        // ask again, unless it has no recorded data directory: it may have lost its data in
+        // between, which cannot be detected yet.
         let may_repeat = !self.log.membership().is_unstarted(message.from);
         let free = self.hard.voted_for.is_none_or(|voted| may_repeat && voted == message.from);
         let granted = message.term == self.hard.term && free && up_to_date;
+
+        // The response is held back until the vote is durable, so that a restart cannot lead to a
+        // second vote. Restarting the timer gives the candidate time to win.
         if granted && self.hard.voted_for.is_none() {
             self.hard.voted_for = Some(message.from);
             self.save_hard_state();
             self.reset_election_timer();
         }
         self.send(message.from, Body::VoteReply { pre, granted });
+    }
+
+    /// Responds whether this node would vote for the sender, whose log ends at `last`. The term and
+    /// the vote stay unchanged, so a node that cannot win does not disrupt a leader (thesis 9.6).
+    fn on_request_pre_vote(&mut self, message: &Message, last: (Index, Term), up_to_date: bool) {
+        if !self.durability.is_hard_state_durable() {
+            // The response would leave together with this node's vote, and depose the winner.
+            return;
+        }
+        let is_deferred = self.defer_pre_vote(message);
+        if is_deferred {
+            return;
+        }
+
+        // A leader that still sends heartbeats, or may still hold a lease, must not be replaced.
+        let is_free = !self.has_recent_leader() && !self.has_promised();
+        let granted = message.term > self.hard.term && up_to_date && is_free;
+
+        // A rejection carries this node's term, so that a candidate with a stale term catches up.
+        let term = if granted { message.term } else { self.hard.term };
+        self.send_with_term(message.from, term, Body::VoteReply { pre: true, granted });
+
+        // Two nodes that grant each other's pre-votes would split the vote. With equal logs, their
+        // IDs decide which of them yields.
+        if granted {
+            let is_tie = last == (self.log.last_index(), self.log.last_term());
+            self.yield_to_candidate(is_tie && self.config.id < message.from);
+        }
     }
 
     /// Whether to ignore a vote request without adopting its term, because this node recently heard

@@ -279,14 +279,20 @@ impl Raft {
         else {
             unreachable!("this handler is called only for AppendEntries messages");
         };
-        let last_sent = prev_log_index.plus(entries.len() as u64);
-        // Entries covered by a snapshot are committed, so they match the leader's.
+
+        // Two logs with the same index and term agree on all earlier entries (Raft 5.3). Entries
+        // covered by a snapshot are committed, so they match the leader's.
         let is_below_base = prev_log_index < self.log.base();
         if !is_below_base && self.log.term_at(prev_log_index) != Some(prev_log_term) {
             self.reject_append(message.from, prev_log_index, prev_log_term);
             return;
         }
-        if self.accept_entries(message.from, prev_log_index, entries) {
+
+        // The message proves a match only up to its own last entry. Later local entries may be
+        // from a former leader, so they must be neither acknowledged nor committed.
+        let last_sent = prev_log_index.plus(entries.len() as u64);
+        let is_accepted = self.accept_entries(message.from, prev_log_index, entries);
+        if is_accepted {
             self.on_verified(last_sent, commit_index);
         }
     }
@@ -299,8 +305,10 @@ impl Raft {
     }
 
     /// Skips entries that the log already has, truncates conflicting ones, and appends the rest.
-    /// Returns false if they conflict with committed entries, which only a faulty peer can cause.
+    /// Returns whether the log now has all of them, which only a faulty peer can prevent.
     fn accept_entries(&mut self, from: NodeId, prev: Index, entries: Vec<EntryMeta>) -> bool {
+        // Messages can be duplicated or reordered. Truncating at `prev` without a conflict could
+        // therefore remove entries that this node has already acknowledged.
         let mut index = prev;
         for meta in &entries {
             let next = index.next();
@@ -312,14 +320,19 @@ impl Raft {
         let skip = (index.0 - prev.0) as usize;
         let Some(first_new) = entries.get(skip) else { return true };
         let first = index.next();
-        let rises = self.log.term_at(index).is_some_and(|term| term <= first_new.term);
+
+        // A leader has every committed entry (Raft 5.4.3), and the terms in a log never decrease.
+        // Both conditions depend on a peer's input, so neither is an assertion.
         if first <= self.hard.commit_index {
             self.effects.conflicts.push((from, first));
             return false;
         }
-        if !rises {
+        let is_in_term_order = self.log.term_at(index).is_some_and(|term| term <= first_new.term);
+        if !is_in_term_order {
             return false;
         }
+
+        // A conflicting entry was never committed, and neither was any entry after it (Raft 5.3).
         if first <= self.log.last_index() {
             self.log.truncate(first);
             if let Role::Follower(follower) = &mut self.role {
@@ -328,6 +341,8 @@ impl Raft {
             let id = self.durability.on_truncate(first);
             self.effects.writes.push((id, Write::Truncate { from: first }));
         }
+
+        // The new entries are acknowledged in `on_persisted`, once they are durable.
         for meta in entries.into_iter().skip(skip) {
             self.log.append(meta);
         }
