@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use harness::documents::{run, run_until, section, shell};
 use harness::programs::ChildGuard;
-use harness::{Bootstrap, Cluster, test_native_and_etcd};
+use harness::{Bootstrap, Cluster, binary, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {
@@ -24,6 +24,12 @@ fn write_program(cluster: &Cluster, name: &str, body: &str) {
     fs::set_permissions(cluster.path(name), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
+/// Writes a `quicraft` whose `command` fails once, as in an outage, if the file `outage` exists.
+fn write_unreliable_client(cluster: &Cluster, command: &str) {
+    let fail = format!("[ $1 = {command} ] && rm outage 2> /dev/null && exit 3");
+    write_program(cluster, "quicraft", &format!("{fail}\nexec {} \"$@\"", binary()));
+}
+
 fn start(cluster: &Cluster, line: &str) -> ChildGuard {
     ChildGuard(shell(&cluster.path(""), &format!("exec {line}")).spawn().unwrap())
 }
@@ -34,15 +40,18 @@ async fn configuration_is_reloaded_once_per_transaction(mode: Bootstrap) {
     write_program(&cluster, "reload", "echo $(cut -f2 db.conf) >> reloads");
     let change = recipe("Configuration", "txn");
     assert!(run(&dir, &change).0);
-    let _watch = start(&cluster, &recipe("Configuration", "watch"));
+    write_unreliable_client(&cluster, "scan");
+    let watch = recipe("Configuration", "watch");
+    let _watch = start(&cluster, &format!("env PATH=$PWD:$PATH {watch}"));
     run_until(&dir, "cat reloads", |text| text == "s3cret app\n");
     assert_eq!(fs::metadata(cluster.path("db.conf")).unwrap().permissions().mode() & 0o077, 0);
 
     assert!(run(&dir, &change.replace("app", "web").replace("s3cret", "new")).0);
     run_until(&dir, "cat reloads", |text| text.contains("web"));
-    assert!(run(&dir, "quicraft put config/db/user last").0);
+    assert!(run(&dir, "touch outage; quicraft put config/db/user last").0);
     let reloads = run_until(&dir, "cat reloads", |text| text.contains("last"));
     assert_eq!(reloads, "s3cret app\nnew web\nnew last\n");
+    assert!(!cluster.path("outage").exists());
 }
 
 async fn a_server_is_listed_while_it_runs(mode: Bootstrap) {
@@ -71,4 +80,8 @@ async fn a_scheduled_job_runs_once_per_day(mode: Bootstrap) {
         assert_eq!(run(&dir, &three_machines), (true, String::new()));
         assert_eq!(fs::read_to_string(cluster.path("reports")).unwrap(), "report\n".repeat(days));
     }
+
+    write_unreliable_client(&cluster, "get");
+    assert!(!run(&dir, &format!("touch outage; PATH=$PWD:$PATH; {job}")).0);
+    assert_eq!(fs::read_to_string(cluster.path("reports")).unwrap(), "report\n".repeat(2));
 }
