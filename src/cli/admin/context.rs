@@ -32,7 +32,7 @@ enum ContextCommand {
     List,
     /// Select the context for commands that name no cluster
     ///
-    /// A ./certs directory and the variables of etcdctl still take precedence.
+    /// A ./certs directory and ETCDCTL_ENDPOINTS still take precedence.
     #[command(alias = "select")]
     Use {
         /// Name of the context

@@ -352,6 +352,10 @@ async fn ambiguous_and_invalid_selections_are_rejected() {
         ("quicraft get k --context ''", "unknown context"),
         ("quicraft backup status --context ../contexts/staging", "unknown context"),
         ("quicraft get k --user root:x", "add --endpoints URL"),
+        // The files are missing, so that not even a failing test dials the default URL.
+        ("ETCDCTL_CACERT=a quicraft put k v", "pass --context staging"),
+        ("ETCDCTL_CERT=a ETCDCTL_KEY=a quicraft put k v", "pass --context staging"),
+        ("cd node; ETCDCTL_CACERT=a quicraft put k v", "pass --context staging"),
         ("quicraft context use nothing", "unknown context"),
         ("quicraft context remove ..", "unknown context"),
         ("quicraft context add staging --certs production/certs", "already exists"),
@@ -367,6 +371,10 @@ async fn ambiguous_and_invalid_selections_are_rejected() {
     }
     assert_eq!(station.succeed("", "quicraft context list"), list);
 
+    let line = "ETCDCTL_CACERT=a quicraft get cluster";
+    assert_eq!(station.succeed("", &format!("{line} --context staging")), "staging");
+    assert_eq!(station.succeed("production", line), "production");
+
     // A flag overrides every variable.
     let variables = "QUICRAFT_CERTS=a QUICRAFT_ENDPOINTS=a QUICRAFT_CLIENT=a QUICRAFT_CONTEXT=a";
     assert_eq!(
@@ -375,6 +383,18 @@ async fn ambiguous_and_invalid_selections_are_rejected() {
     );
     let line = "QUICRAFT_CONTEXT=staging quicraft get cluster --certs production/certs";
     assert_eq!(station.succeed("", line), "production");
+}
+
+#[tokio::test]
+async fn other_endpoints_do_not_get_the_name_of_a_context() {
+    let station = Workstation::start().await;
+    let flags = format!("--context staging {}", station.etcd_flags());
+    let job = "quicraft get cluster; echo; QUICRAFT_CONTEXT=staging quicraft get cluster";
+    let line = format!("quicraft lock a -q {flags} -- sh -c '{job}'");
+    assert_eq!(station.succeed("", &line), "legacy\nstaging");
+
+    let question = station.run("", &format!("quicraft del --prefix cluster {flags}")).1;
+    assert!(question.contains("add --yes") && !question.contains("staging"), "{question}");
 }
 
 #[tokio::test]

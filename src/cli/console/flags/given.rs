@@ -8,8 +8,9 @@
 //! 3. `QUICRAFT_CONTEXT` or `QUICRAFT_CERTS`.
 //! 4. The default (`certs`), which may be the selected context.
 //!
-//! `--endpoints`, `--name` and the flags of the etcd port then replace single settings. Where two
-//! sources of the same rank may mean different clusters, the command fails.
+//! `--endpoints`, `--name` and the flags of the etcd port then replace single settings. Other
+//! endpoints may belong to another cluster, so they drop the name of a context. Where two sources
+//! of the same rank may mean different clusters, the command fails.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use clap::{ArgMatches, Args};
 use super::ClientFlags;
 use crate::cli::console::certs::{self, default_certs};
 use crate::cli::console::contexts::{Context, Contexts};
-use crate::cli::console::etcd_flags::EtcdFlags;
+use crate::cli::console::etcd_flags::{EtcdFlags, variable};
 use crate::cli::console::explicit::{Explicit, ExplicitParser};
 use crate::cli::console::failure::{Failure, Result};
 use crate::cli::console::output::Format;
@@ -164,7 +165,7 @@ impl GivenFlags {
                 return Err(conflict(&sources, if has_certs { CERTS } else { ENDPOINTS }));
             }
             flags.apply(Contexts::require()?.load(&name)?)?;
-            flags.context = Some(name);
+            flags.context = if has_endpoints { None } else { Some(name) };
         } else if let Some(parent) = sources.inherited() {
             flags.apply(parent.child_context())?;
             flags.has_default_certs = parent.has_default_certs || has_endpoints;
@@ -178,10 +179,23 @@ impl GivenFlags {
                 flags.has_default_certs = true;
             }
         } else if !has_certs && !has_endpoints {
+            if flags.uses_etcd_port() && variable("ENDPOINTS").is_none() {
+                check_default_url()?;
+            }
             certs::warn_if_selection_is_ignored();
         }
         Ok(flags)
     }
+}
+
+/// Fails if the default URL of etcd would replace the context that the user has selected.
+fn check_default_url() -> Result {
+    let Some(contexts) = Contexts::find() else { return Ok(()) };
+    let Some(name) = contexts.selected()? else { return Ok(()) };
+    Err(Failure::usage(format!(
+        "the context {name} is selected, but ETCDCTL_* variables or flags specify etcd credentials \
+         without an endpoint: pass --context {name}, or --endpoints URL"
+    )))
 }
 
 fn conflict(sources: &Sources<'_>, variable: &str) -> Failure {
