@@ -16,6 +16,8 @@ test_native_and_etcd! {
     a_signal_reaches_the_command_once_and_none_of_its_children,
     a_forking_server_reloads_and_drains_its_workers,
     the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper,
+    orphans_do_not_outlive_a_killed_wrapper,
+    a_killed_session_leader_leaves_no_worker,
     a_normal_exit_leaves_background_processes_running,
     a_signal_to_each_process_of_the_binary_is_forwarded,
     a_worker_that_survived_an_interrupt_is_terminated_with_its_job,
@@ -212,6 +214,51 @@ async fn the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper(mode: Boot
     let (command, _) = notes(&cluster, "main", 0).await;
     drop(registered);
     exited(command).await;
+}
+
+async fn orphans_do_not_outlive_a_killed_wrapper(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let _other = start(&cluster, "lock other -- perl worker.pl other");
+    notes(&cluster, "other", 0).await;
+    for (name, orphan) in [
+        ("a", "(perl worker.pl worker &)"),
+        ("b", "setsid -f perl worker.pl worker"),
+        ("c", "quicraft lock inner -q -- setsid -f perl worker.pl worker"),
+    ] {
+        let job = format!("{orphan}; echo $$ > main; exec sleep 600");
+        let holder = start(&cluster, &format!("lock {name} --ttl 4s -- sh -c '{job}'"));
+        let (worker, _) = notes(&cluster, "worker", 0).await;
+        let (command, _) = notes(&cluster, "main", 0).await;
+        let is_watchdog = |pid: &Pid| {
+            let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            line.contains(&format!("lock-guard\0{}\0", holder.0.id()))
+        };
+        let watchdog = children(Pid::from_child(&holder.0)).into_iter().find(is_watchdog).unwrap();
+        for signal in [Signal::TERM, Signal::HUP, Signal::INT, Signal::QUIT] {
+            kill_process(watchdog, signal).unwrap();
+        }
+        kill_process(Pid::from_child(&holder.0), Signal::KILL).unwrap();
+        for process in [command, worker, watchdog] {
+            exited(process).await;
+        }
+        assert_eq!(notes(&cluster, "worker", 0).await.1, ["TERM"], "{orphan}");
+    }
+    assert!(notes(&cluster, "other", 0).await.1.is_empty());
+    fs::write(cluster.path("finish"), "").unwrap();
+}
+
+/// The kernel sends SIGHUP to the job, which ends its shell before the watchdog looks for workers.
+async fn a_killed_session_leader_leaves_no_worker(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let job = "echo $PPID > main; perl worker.pl worker; :";
+    fs::write(cluster.path("job.sh"), job).unwrap();
+    let lock = "exec quicraft lock job --ttl 4s -- sh job.sh";
+    // The pipe keeps the input of `script` open.
+    let script = format!("mkfifo input; SHELL=/bin/sh exec script -qc '{lock}' /dev/null <> input");
+    let _terminal = start_script(&cluster, &format!("{script} > output"));
+    let (worker, _) = notes(&cluster, "worker", 0).await;
+    kill_process(notes(&cluster, "main", 0).await.0, Signal::KILL).unwrap();
+    exited(worker).await;
 }
 
 async fn a_normal_exit_leaves_background_processes_running(mode: Bootstrap) {

@@ -123,15 +123,10 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended(mode
         kill_process(lock, signal).unwrap();
         // The next waiter acquires the lock when the holder's lease expires.
         client.lock("job").await.unwrap().release().await.unwrap();
-        // After SIGKILL, a process that had already been orphaned cannot be found, so it survives.
-        let detached = usize::from(signal == Signal::KILL);
-        let survivors = until("the command exits", async || {
-            let survivors: Vec<_> = pids.iter().filter(|pid| is_running(pid)).collect();
-            (survivors.len() <= detached).then_some(survivors)
-        });
-        for pid in survivors.await {
-            kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
-        }
+        until("the command exits", async || {
+            (!pids.iter().any(|pid| is_running(pid))).then_some(())
+        })
+        .await;
         let _ = kill_process(lock, Signal::CONT);
         let code = if signal == Signal::KILL { "137" } else { "9" };
         assert_eq!(lines(&cluster, "code", 1).await, [code]);

@@ -1,4 +1,4 @@
-//! Finds the descendants of a command by following parent PIDs in `/proc`.
+//! Finds the descendants of a command in `/proc`, by their parent PIDs or their environment.
 //!
 //! Every call scans all processes, because a command can start new ones at any time.
 
@@ -66,6 +66,20 @@ pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
         return roots.to_vec();
     }
     find_tree(roots).into_iter().map(|process| process.pid).collect()
+}
+
+/// Returns the processes that are no older than `oldest`, and in whose initial environment
+/// `variable` has `word` among its space-separated words.
+pub(super) fn find_by_variable(oldest: &Process, variable: &str, word: &str) -> Vec<Pid> {
+    let prefix = format!("{variable}=");
+    let has_word = |pid: &Pid| {
+        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let entries = environment.split(|&byte| byte == 0);
+        let values = entries.filter_map(|entry| entry.strip_prefix(prefix.as_bytes()));
+        values.flat_map(|value| value.split(|&byte| byte == b' ')).any(|it| it == word.as_bytes())
+    };
+    let candidates = all().filter(|process| process.started >= oldest.started);
+    candidates.map(|process| process.pid).filter(has_word).collect()
 }
 
 /// Sends a signal to each process, ignoring those that have already exited.

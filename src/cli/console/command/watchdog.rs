@@ -14,9 +14,14 @@
 //! End of input without [`DONE`] means that `quicraft lock` has died.
 //!
 //! The watchdog kills the command at the deadline, and sends SIGTERM first if `quicraft lock` has
-//! died. It runs in its own process group, so job-control signals do not reach it. It cannot find
-//! processes that daemonized before `quicraft lock` was signaled.
+//! died. It runs in its own process group, so job-control signals do not reach it, and it blocks
+//! the termination signals.
+//!
+//! When `quicraft lock` dies, its orphans pass to another parent, so the watchdog also finds the
+//! processes of the command by the job ID in [`JOB_VARIABLE`]. It misses an orphan that has
+//! replaced its environment, unless `quicraft lock` has reported that orphan.
 
+use std::env;
 use std::io::{self, stdin};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
@@ -29,8 +34,9 @@ use rustix::io::{ioctl_fionbio, read, write};
 use rustix::process::{Pid, Signal, getpid, getppid};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::processes::{Process, send, tree};
+use super::processes::{Process, find_by_variable, send, tree};
 use super::terminal;
+use crate::cli::console::signals;
 
 /// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
 pub(super) struct Watchdog {
@@ -41,9 +47,14 @@ impl Watchdog {
     /// Starts a watchdog process for `command`, which the caller spawns next, under a lock that
     /// is held until `until`, if any.
     pub(super) fn start(command: &mut Command, until: Option<Instant>) -> io::Result<Watchdog> {
+        let job_id = format!("{}-{}", getpid(), now_ms());
+        let outer_ids = env::var(JOB_VARIABLE).unwrap_or_default();
+        command.env(JOB_VARIABLE, format!("{outer_ids} {job_id}").trim_start());
+
         // Use /proc/self/exe, because the binary may have been replaced on disk.
         let mut watchdog = Command::new("/proc/self/exe");
-        watchdog.arg0("quicraft").arg(NAME).arg(getpid().to_string());
+        watchdog.arg0("quicraft").arg(NAME).arg(getpid().to_string()).arg(job_id);
+        signals::block_in_child(&mut watchdog);
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut process = terminal::start(watchdog.process_group(0))?;
         let pipe = process.stdin.take().expect("the watchdog was spawned with a piped stdin");
@@ -94,14 +105,15 @@ impl Drop for Watchdog {
 
 /// Runs the watchdog if this process was started as one. Returns `None` otherwise.
 pub(crate) fn main() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
+    let mut words = env::args_os().skip(1);
     words.next().filter(|word| word == NAME)?;
-    supervise(Pid::from_raw(words.next()?.to_str()?.parse().ok()?)?);
+    let lock = Pid::from_raw(words.next()?.to_str()?.parse().ok()?)?;
+    supervise(lock, words.next()?.to_str()?);
     Some(ExitCode::SUCCESS)
 }
 
 /// Supervises the command until it exits. `lock` is the `quicraft lock` process that starts it.
-fn supervise(lock: Pid) {
+fn supervise(lock: Pid, job_id: &str) {
     let Some(until_ms) = receive() else { return };
     let Some(command) = receive().and_then(to_pid) else { return };
     let mut orphans = Vec::new();
@@ -112,10 +124,13 @@ fn supervise(lock: Pid) {
         Some(until_ms) => until_ms,
     };
 
+    // The watchdog has started before every process of the command.
+    let watchdog = Process::find(getpid());
     // Include the descendants of the `quicraft lock` process only while it is still our parent.
     // Once it has died, its PID may have been reused.
     let find = |mut roots: Vec<Pid>| {
         roots.extend(getppid().filter(|&parent| parent == lock));
+        roots.extend(watchdog.iter().flat_map(|it| find_by_variable(it, JOB_VARIABLE, job_id)));
         let mut found = tree(&roots);
         let running = unrelated.iter().filter(|process| process.is_running());
         let spared = tree(&Vec::from_iter(running.map(|process| process.pid)));
@@ -185,6 +200,9 @@ fn now_ms() -> u64 {
 
 /// The internal first argument that starts the binary as a watchdog.
 const NAME: &str = "lock-guard";
+/// The variable that lists the IDs of the nested jobs to which a process belongs. Without the
+/// underscore, commands would warn about an unknown setting.
+const JOB_VARIABLE: &str = "_QUICRAFT_JOB";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a killed process to exit, and for a terminated one without a deadline.
 const TIMEOUT_MS: u64 = 10_000;
