@@ -315,7 +315,7 @@ impl DataCommand {
                 DataCommand::Del(args) => delete::run(args, client, flags, output).await,
                 DataCommand::Txn(args) => txn::run(args, client, flags, output).await,
                 DataCommand::Lease(command) => lease::run(command, client, flags, output).await,
-                DataCommand::Compact { revision } => compact(revision, client, output).await,
+                DataCommand::Compact { revision } => compact(revision, client, flags, output).await,
                 DataCommand::History(args) => history::run(args, client, output).await,
                 DataCommand::Undelete(args) => undelete::run(args, client, flags, output).await,
                 DataCommand::Scan(scan) => scan::run(*scan, client, output).await,
@@ -339,14 +339,15 @@ impl DataCommand {
     }
 }
 
-async fn compact(revision: u64, client: &Client, output: &Output) -> Result {
+async fn compact(revision: u64, client: &Client, flags: &ClientFlags, output: &Output) -> Result {
     client.compact(revision).await.map_err(|error| match error {
         Error::Compacted { oldest } => {
             Failure::refused(format!("history has already been compacted up to revision {oldest}"))
         }
         other => other.into(),
     })?;
-    let text = || format!("compacted history: the oldest revision is now {revision}");
+    let in_cluster = flags.in_cluster(client, output).await;
+    let text = || format!("compacted history{in_cluster}: the oldest revision is now {revision}");
     output.line(text, || json!({"oldest_revision": revision}))
 }
 

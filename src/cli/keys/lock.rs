@@ -52,7 +52,8 @@ pub(crate) struct LockArgs {
     /// Exit with code 8 instead of waiting if the lock is already held
     #[arg(long)]
     now: bool,
-    /// Exit with code 8 if the lock is still held after this time
+    /// Exit with code 8 if the lock is still held after this time. An unreachable cluster causes
+    /// code 3 instead: after --timeout at the start, and later after this time plus --timeout
     #[arg(long, value_name = "TIME", value_parser = TIMEOUT_OR_ZERO, conflicts_with = "now")]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -81,8 +82,7 @@ struct HoldArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TTL)]
     #[arg(allow_hyphen_values = true)]
     ttl: Duration,
-    /// Print nothing about the lock unless something fails, as for cron. A lock that another
-    /// client holds is not a failure
+    /// Print no messages about waiting or about other clients, only errors, as for cron
     #[arg(short, long)]
     quiet: bool,
     /// Command to run; the lock is released when it exits
@@ -184,7 +184,8 @@ impl Campaign<'_> {
                 let name = terminal_text(self.name.as_bytes());
                 eprint_line(format_args!("{name}: fencing revision {revision}"));
             }
-            return self.run_job(lock, Forwarder::new(signals.with_user_signals()?)).await;
+            let forwarder = Forwarder::new(signals.with_user_signals()?).quiet(self.args.quiet);
+            return self.run_job(lock, forwarder).await;
         }
         let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
         output.line(|| revision.to_string(), json)?;

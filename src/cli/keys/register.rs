@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Arguments of `quicraft register`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RegisterArgs {
-    /// Key to keep alive
+    /// Key to keep alive; an existing key is overwritten
     #[arg(allow_negative_numbers = true)]
     key: OsString,
     /// Value to write; @FILE reads a file, - reads standard input, and @@ escapes a leading @
@@ -100,7 +100,11 @@ async fn run_job(
 
 impl Entry {
     async fn register(&self, client: &Client) -> Result<Registration, Error> {
-        let lease = client.lease(self.ttl).await?;
+        let mut lease = client.lease(self.ttl).await?;
+        // The TTL includes the time for which the grant has waited for the end of an outage.
+        if !lease.is_alive() {
+            lease = client.lease(self.ttl).await?;
+        }
         let written = client.write(&*self.key).lease(lease.id()).put(&*self.value).await?;
         Ok(Registration { lease, revision: written.revision })
     }

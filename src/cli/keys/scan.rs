@@ -118,7 +118,7 @@ pub(crate) struct ScanArgs {
     /// Print keys without their values
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// Print only the number of keys
+    /// Print only the number of keys or, with --depth, of rows
     #[arg(long, conflicts_with = "keys_only")]
     pub(crate) count: bool,
     /// Read from a single node without requiring a quorum; the result may be stale

@@ -91,7 +91,12 @@ pub(crate) async fn run(
     } else {
         let (case, steps) = branch_of(&txn, done.succeeded);
         let mut lines = format!("{case}\t{}\n", done.revision).into_bytes();
-        write_results(&mut lines, steps, results, output);
+        let in_cluster = if deletes_range(steps) {
+            flags.in_cluster(client, output).await
+        } else {
+            String::new()
+        };
+        write_results(&mut lines, steps, results, &in_cluster, output);
         print_bytes(&lines)
     };
     for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
@@ -103,6 +108,15 @@ pub(crate) async fn run(
         );
     }
     if done.succeeded { printed } else { Err(Failure::ConditionFailed.despite(printed)) }
+}
+
+/// Whether any of the operations, in any nested branch, deletes a range.
+fn deletes_range(steps: &[Action]) -> bool {
+    steps.iter().any(|step| match step {
+        Action::Txn(txn) => deletes_range(&txn.then) || deletes_range(&txn.otherwise),
+        Action::Delete(delete) => delete.keys.one().is_none(),
+        Action::Put(_) | Action::Read(_) => false,
+    })
 }
 
 /// The ranges in which the operations have deleted keys.
@@ -158,6 +172,7 @@ fn write_results(
     lines: &mut Vec<u8>,
     steps: &[Action],
     results: Option<&[StepResult]>,
+    in_cluster: &str,
     output: &Output,
 ) {
     for (step, result) in steps.iter().zip(results.unwrap_or_default()) {
@@ -168,7 +183,7 @@ fn write_results(
             (Action::Txn(txn), StepResult::Txn { succeeded, results }) => {
                 let (case, steps) = branch_of(txn, *succeeded);
                 lines.extend_from_slice(format!("{case}\n").as_bytes());
-                write_results(lines, steps, Some(results), output);
+                write_results(lines, steps, Some(results), in_cluster, output);
             }
             (Action::Read(read), StepResult::Rows { count, .. })
                 if read.select.mode == ScanMode::Count =>
@@ -177,7 +192,8 @@ fn write_results(
             }
             (Action::Read(read), result) => rows(result.rows(), read.select.mode),
             (Action::Delete(delete), StepResult::Deleted { count, .. }) if !delete.previous => {
-                lines.extend_from_slice(format!("{} removed\n", keys(*count)).as_bytes());
+                let line = format!("{} removed{in_cluster}\n", keys(*count));
+                lines.extend_from_slice(line.as_bytes());
             }
             (_, result) => rows(result.rows(), ScanMode::Rows),
         }

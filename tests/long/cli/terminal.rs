@@ -136,6 +136,15 @@ async fn only_a_terminal_shows_the_name_of_the_cluster(mode: Bootstrap) {
         assert!(!String::from_utf8(piped).unwrap().contains(&name), "{line}");
     }
 
+    std::fs::write(cluster.path("script"), "del --prefix b\n").unwrap();
+    let compact = async || format!("compact {}", client.put("b", "3").await.unwrap());
+    for [line, piped] in [[compact().await, compact().await], ["txn script"; 2].map(String::from)] {
+        let (text, code) = on_tty(&cluster, &line);
+        assert!(code == 0 && text.contains(&format!(" in cluster {name}")), "{line}: {text}");
+        let piped = cluster.cli(&Vec::from_iter(piped.split(' '))).stdout;
+        assert!(!String::from_utf8(piped).unwrap().contains(&name), "{line}");
+    }
+
     client.leases().grant(std::time::Duration::from_secs(3600)).await.unwrap();
     for (line, typed) in [("lease revoke --unused 0s", "n\n"), ("shell", "exit\n")] {
         let (text, code) = on_tty_with_input(&cluster, line, typed);

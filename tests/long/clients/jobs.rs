@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
 
 use harness::documents::{run, shell};
 use harness::programs::ChildGuard;
@@ -339,6 +340,11 @@ async fn a_wait_has_a_limit_and_can_be_quiet(mode: Bootstrap) {
     };
     assert_eq!(lock("--quiet --wait 1ms"), "ran\n0\n");
 
+    // The orphan outlasts the delay after which it would be reported.
+    let orphan = r#"sh -c 'trap "" TERM; sleep 3 & exit 143'"#;
+    let line = format!("quicraft lock job --quiet -- {orphan}; echo $?");
+    assert_eq!(run(&cluster.path(""), &line).1, "143\n");
+
     let held = client.lock("job").await.unwrap();
     assert_eq!([lock("--quiet --now"), lock("--quiet --wait 1500ms")], ["8\n", "8\n"]);
     assert!(lock("--wait 100ms").starts_with("error: lock job is held by another client"));
@@ -362,6 +368,8 @@ async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstr
     cluster.pause(0).await;
     let log = || fs::read_to_string(cluster.path("log")).unwrap();
     until("the lease is lost", async || log().contains("lost").then_some(())).await;
+    // The next grant waits for longer than its TTL.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.resume(0);
     let second = registered(first).await;
     client.leases().revoke(second).await.unwrap();
@@ -372,4 +380,5 @@ async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstr
     assert_eq!(finish(&cluster, &mut service).await, Some(0));
     assert_eq!(notes(&cluster, "main", 0).await.1, ["done"]);
     assert_eq!(client.get("s").await, Ok(None));
+    assert_eq!(log().matches("registering again").count(), 3, "{}", log());
 }

@@ -34,6 +34,8 @@ pub(crate) struct Forwarder {
     witness: Option<Witness>,
     /// The mask of the signals that were sent to the group, and are yet to be received here.
     group_signals: u64,
+    /// Whether to wait for orphans without reporting them.
+    is_quiet: bool,
 }
 
 /// A command and its descendants.
@@ -52,7 +54,11 @@ struct Job<'c> {
 
 impl Forwarder {
     pub(crate) fn new(signals: Signals) -> Forwarder {
-        Forwarder { signals, witness: Witness::start().ok(), group_signals: 0 }
+        Forwarder { signals, witness: Witness::start().ok(), group_signals: 0, is_quiet: false }
+    }
+
+    pub(crate) fn quiet(self, is_quiet: bool) -> Forwarder {
+        Forwarder { is_quiet, ..self }
     }
 
     /// Whether a termination signal has arrived.
@@ -85,7 +91,7 @@ impl Forwarder {
     }
 
     async fn wait_for_orphans(&mut self, job: &mut Job<'_>) {
-        let mut report_at = Some(Instant::now() + REPORT_DELAY);
+        let mut report_at = if self.is_quiet { None } else { Some(Instant::now() + REPORT_DELAY) };
         loop {
             job.scan();
             let orphans = job.roots.clone();
