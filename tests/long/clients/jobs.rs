@@ -217,6 +217,12 @@ async fn the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper(mode: Boot
     exited(command).await;
 }
 
+fn watchdog_of(wrapper: Pid) -> Pid {
+    let line = |pid: Pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let arguments = format!("lock-guard\0{wrapper}\0");
+    children(wrapper).into_iter().find(|pid| line(*pid).contains(&arguments)).unwrap()
+}
+
 async fn orphans_do_not_outlive_a_killed_wrapper(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let _other = start(&cluster, "lock other -- perl worker.pl other");
@@ -230,11 +236,7 @@ async fn orphans_do_not_outlive_a_killed_wrapper(mode: Bootstrap) {
         let holder = start(&cluster, &format!("lock {name} --ttl 4s -- sh -c '{job}'"));
         let (worker, _) = notes(&cluster, "worker", 0).await;
         let (command, _) = notes(&cluster, "main", 0).await;
-        let is_watchdog = |pid: &Pid| {
-            let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            line.contains(&format!("lock-guard\0{}\0", holder.0.id()))
-        };
-        let watchdog = children(Pid::from_child(&holder.0)).into_iter().find(is_watchdog).unwrap();
+        let watchdog = watchdog_of(Pid::from_child(&holder.0));
         for signal in [Signal::TERM, Signal::HUP, Signal::INT, Signal::QUIT] {
             kill_process(watchdog, signal).unwrap();
         }
@@ -258,7 +260,13 @@ async fn a_killed_session_leader_leaves_no_worker(mode: Bootstrap) {
     let script = format!("mkfifo input; SHELL=/bin/sh exec script -qc '{lock}' /dev/null <> input");
     let _terminal = start_script(&cluster, &format!("{script} > output"));
     let (worker, _) = notes(&cluster, "worker", 0).await;
-    kill_process(notes(&cluster, "main", 0).await.0, Signal::KILL).unwrap();
+    let (wrapper, _) = notes(&cluster, "main", 0).await;
+    // This decides the race. The kernel resumes the watchdog when its process group is orphaned.
+    let watchdog = watchdog_of(wrapper);
+    kill_process(watchdog, Signal::STOP).unwrap();
+    let stat = || fs::read_to_string(format!("/proc/{watchdog}/stat")).unwrap();
+    until("the watchdog stops", async || stat().contains(") T ").then_some(())).await;
+    kill_process(wrapper, Signal::KILL).unwrap();
     exited(worker).await;
 }
 
