@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
 
 use harness::documents::{run, shell};
 use harness::programs::ChildGuard;
@@ -16,6 +17,8 @@ test_native_and_etcd! {
     a_signal_reaches_the_command_once_and_none_of_its_children,
     a_forking_server_reloads_and_drains_its_workers,
     the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper,
+    orphans_do_not_outlive_a_killed_wrapper,
+    a_killed_session_leader_leaves_no_worker,
     a_normal_exit_leaves_background_processes_running,
     a_signal_to_each_process_of_the_binary_is_forwarded,
     a_worker_that_survived_an_interrupt_is_terminated_with_its_job,
@@ -214,6 +217,59 @@ async fn the_workers_of_a_stopped_job_do_not_outlive_a_killed_wrapper(mode: Boot
     exited(command).await;
 }
 
+fn watchdog_of(wrapper: Pid) -> Pid {
+    let line = |pid: Pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let arguments = format!("lock-guard\0{wrapper}\0");
+    children(wrapper).into_iter().find(|pid| line(*pid).contains(&arguments)).unwrap()
+}
+
+async fn orphans_do_not_outlive_a_killed_wrapper(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let _other = start(&cluster, "lock other -- perl worker.pl other");
+    notes(&cluster, "other", 0).await;
+    for (name, orphan) in [
+        ("a", "(perl worker.pl worker &)"),
+        ("b", "setsid -f perl worker.pl worker"),
+        ("c", "quicraft lock inner -q -- setsid -f perl worker.pl worker"),
+    ] {
+        let job = format!("{orphan}; echo $$ > main; exec sleep 600");
+        let holder = start(&cluster, &format!("lock {name} --ttl 4s -- sh -c '{job}'"));
+        let (worker, _) = notes(&cluster, "worker", 0).await;
+        let (command, _) = notes(&cluster, "main", 0).await;
+        let watchdog = watchdog_of(Pid::from_child(&holder.0));
+        for signal in [Signal::TERM, Signal::HUP, Signal::INT, Signal::QUIT] {
+            kill_process(watchdog, signal).unwrap();
+        }
+        kill_process(Pid::from_child(&holder.0), Signal::KILL).unwrap();
+        for process in [command, worker, watchdog] {
+            exited(process).await;
+        }
+        assert_eq!(notes(&cluster, "worker", 0).await.1, ["TERM"], "{orphan}");
+    }
+    assert!(notes(&cluster, "other", 0).await.1.is_empty());
+    fs::write(cluster.path("finish"), "").unwrap();
+}
+
+/// The kernel sends SIGHUP to the job, which ends its shell before the watchdog looks for workers.
+async fn a_killed_session_leader_leaves_no_worker(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let job = "echo $PPID > main; perl worker.pl worker; :";
+    fs::write(cluster.path("job.sh"), job).unwrap();
+    let lock = "exec quicraft lock job --ttl 4s -- sh job.sh";
+    // The pipe keeps the input of `script` open.
+    let script = format!("mkfifo input; SHELL=/bin/sh exec script -qc '{lock}' /dev/null <> input");
+    let _terminal = start_script(&cluster, &format!("{script} > output"));
+    let (worker, _) = notes(&cluster, "worker", 0).await;
+    let (wrapper, _) = notes(&cluster, "main", 0).await;
+    // This decides the race. The kernel resumes the watchdog when its process group is orphaned.
+    let watchdog = watchdog_of(wrapper);
+    kill_process(watchdog, Signal::STOP).unwrap();
+    let stat = || fs::read_to_string(format!("/proc/{watchdog}/stat")).unwrap();
+    until("the watchdog stops", async || stat().contains(") T ").then_some(())).await;
+    kill_process(wrapper, Signal::KILL).unwrap();
+    exited(worker).await;
+}
+
 async fn a_normal_exit_leaves_background_processes_running(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let mut holder = start(&cluster, "lock job -- sh -c 'perl worker.pl worker & exit 3'");
@@ -292,6 +348,11 @@ async fn a_wait_has_a_limit_and_can_be_quiet(mode: Bootstrap) {
     };
     assert_eq!(lock("--quiet --wait 1ms"), "ran\n0\n");
 
+    // The orphan outlasts the delay after which it would be reported.
+    let orphan = r#"sh -c 'trap "" TERM; sleep 3 & exit 143'"#;
+    let line = format!("quicraft lock job --quiet -- {orphan}; echo $?");
+    assert_eq!(run(&cluster.path(""), &line).1, "143\n");
+
     let held = client.lock("job").await.unwrap();
     assert_eq!([lock("--quiet --now"), lock("--quiet --wait 1500ms")], ["8\n", "8\n"]);
     assert!(lock("--wait 100ms").starts_with("error: lock job is held by another client"));
@@ -315,6 +376,8 @@ async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstr
     cluster.pause(0).await;
     let log = || fs::read_to_string(cluster.path("log")).unwrap();
     until("the lease is lost", async || log().contains("lost").then_some(())).await;
+    // The next grant waits for longer than its TTL.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.resume(0);
     let second = registered(first).await;
     client.leases().revoke(second).await.unwrap();
@@ -325,4 +388,5 @@ async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstr
     assert_eq!(finish(&cluster, &mut service).await, Some(0));
     assert_eq!(notes(&cluster, "main", 0).await.1, ["done"]);
     assert_eq!(client.get("s").await, Ok(None));
+    assert_eq!(log().matches("registering again").count(), 3, "{}", log());
 }
