@@ -2,8 +2,9 @@
 //!
 //! A node keeps writing to its open files, but creates and removes files by path. Once that path
 //! leads elsewhere, the open files no longer make a write durable, and the files at the path belong
-//! to someone else.
+//! to someone else. The deletion of a required file, such as a WAL segment, has the same effect.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -12,12 +13,15 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Error, Result};
+use crate::lock::Mutex;
 
 /// Remembers the first file that was locked through a disk.
 #[derive(Debug, Default)]
 pub struct DirGuard {
     /// The descriptor outlasts the lock, so that no other file can get the inode number.
     locked: OnceLock<(PathBuf, fs::File)>,
+    /// A path leaves this set before the disk removes it, so a missing one was removed by others.
+    required: Mutex<BTreeSet<PathBuf>>,
     is_displaced: AtomicBool,
 }
 
@@ -35,9 +39,32 @@ impl DirGuard {
         Ok(())
     }
 
+    /// Checks that the required files exist. If not, the directory counts as displaced, and the
+    /// result is the first missing file.
+    pub fn check_required(&self) -> Option<PathBuf> {
+        let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+        // The copy keeps a slow file system from delaying the WAL, which needs the mutex.
+        let mut candidates = self.required.lock().clone();
+        candidates.retain(|path| is_missing(path));
+        let required = self.required.lock();
+        let missing = candidates.into_iter().find(|it| required.contains(it) && is_missing(it))?;
+        self.is_displaced.store(true, Ordering::Relaxed);
+        Some(missing)
+    }
+
     /// Whether a check has failed. Performs no I/O.
     pub fn is_displaced(&self) -> bool {
         self.is_displaced.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn require(&self, path: &Path) {
+        if path.exists() {
+            self.required.lock().insert(path.to_owned());
+        }
+    }
+
+    pub(super) fn release(&self, path: &Path) {
+        self.required.lock().retain(|it| !it.starts_with(path));
     }
 
     pub(super) fn on_lock(&self, path: &Path, file: &fs::File) -> io::Result<()> {
@@ -91,6 +118,27 @@ mod tests {
         assert!(results.iter().all(|it| matches!(it, Err(Error::Displaced { .. }))), "{results:?}");
         assert_eq!(OsDisk.list(&dir).unwrap(), ["LOCK", "file"]);
         assert_eq!(fs::read(&file).unwrap(), b"restored");
+    }
+
+    #[test]
+    fn a_required_file_is_missed_only_if_another_process_has_removed_it() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = CountedDisk::default();
+        let _lock = disk.lock(&root.path().join("LOCK")).unwrap();
+        disk.create_dir(&root.path().join("dir")).unwrap();
+        let files = ["removed", "renamed", "dir/file", "lost"].map(|it| root.path().join(it));
+        for file in &files {
+            disk.create(file).unwrap();
+            disk.require(file);
+        }
+        disk.remove(&files[0]).unwrap();
+        disk.rename(&files[1], &root.path().join("other")).unwrap();
+        disk.remove_dir(&root.path().join("dir")).unwrap();
+        assert_eq!(disk.guard().check_required(), None);
+
+        fs::remove_file(&files[3]).unwrap();
+        assert_eq!(disk.guard().check_required().as_ref(), Some(&files[3]));
+        disk.guard().check().unwrap_err();
     }
 
     #[test]

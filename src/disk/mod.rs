@@ -209,6 +209,9 @@ pub trait Disk: Debug + Send + Sync {
     /// Announces how many more bytes recovery is about to read. The closure is called only by a
     /// disk that reports progress.
     fn announce(&self, _bytes: &dyn Fn() -> u64) {}
+    /// Declares that a restart needs this file, until this disk removes or renames it. See
+    /// [`DirGuard::check_required`].
+    fn require(&self, _path: &Path) {}
 }
 
 /// An open file. All methods may be called from several threads.

@@ -36,6 +36,12 @@ pub(super) trait RealDisk: Debug + Send + Sync {
         self.guard().map_or(Ok(()), DirGuard::check)
     }
 
+    /// Precedes the removal or the renaming of a file or a directory.
+    fn release(&self, path: &Path) -> Result<()> {
+        self.guard().inspect(|guard| guard.release(path));
+        self.check()
+    }
+
     /// Opens a large file before its removal, so that a background thread frees its blocks. `None`
     /// if disk space or descriptors are scarce, in which case they must be freed immediately.
     fn open_to_free(&self, path: &Path) -> Option<Handle<UnlinkedFile>> {
@@ -104,12 +110,12 @@ impl<M: RealDisk> Disk for M {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        self.check()?;
+        self.release(from)?;
         fs::rename(from, to).map_err(|e| Error::from_io("rename", from, e))
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        self.check()?;
+        self.release(path)?;
         let open = self.open_to_free(path);
         let removed = fs::remove_file(path).map_err(|e| Error::from_io("remove", path, e));
         drop(open);
@@ -117,7 +123,7 @@ impl<M: RealDisk> Disk for M {
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
-        self.check()?;
+        self.release(path)?;
         fs::remove_dir_all(path).map_err(|e| Error::from_io("remove directory", path, e))
     }
 
@@ -166,6 +172,10 @@ impl<M: RealDisk> Disk for M {
 
     fn announce(&self, bytes: &dyn Fn() -> u64) {
         self.counters().inspect(|counters| counters.announce(bytes()));
+    }
+
+    fn require(&self, path: &Path) {
+        self.guard().inspect(|guard| guard.require(path));
     }
 }
 

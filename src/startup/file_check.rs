@@ -1,8 +1,9 @@
 //! Reports the files that have changed so that the running node could not start again, or would be
 //! rejected by its peers. The node itself keeps using the content that it loaded earlier.
 //!
-//! The same poll checks that the data directory is still the one that the node has locked. The
-//! server reports on the node's own certificates, because it reloads and renews them.
+//! The same poll checks that the data directory is still the one that the node has locked, and
+//! that it has all WAL segments. The server reports on the node's own certificates, because it
+//! reloads and renews them.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -105,7 +106,12 @@ pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
 
 /// Returns the current errors.
 fn poll(groups: &mut [FileGroup], guard: &DirGuard, data: &Path) -> Vec<String> {
-    if guard.check().is_err() {
+    if guard.check().is_ok()
+        && let Some(path) = guard.check_required()
+    {
+        tracing::error!("{} was deleted or moved, so the node could not restart", path.display());
+    }
+    if guard.is_displaced() {
         return vec![Report::DISPLACED.to_owned()];
     }
     groups.iter_mut().for_each(FileGroup::poll);

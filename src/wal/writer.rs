@@ -150,6 +150,9 @@ impl Writer {
     ) -> Result<Writer, Error> {
         let reserve =
             Reserve::open(Arc::clone(&log_dir.disk), &log_dir.dir, options.segment_bytes)?;
+        for SegmentInfo { seq, .. } in &from.segments {
+            log_dir.disk.require(&segment_path(&log_dir.dir, *seq));
+        }
         Ok(Writer {
             log_dir,
             options,
@@ -721,6 +724,7 @@ impl Writer {
             }
             done => done?,
         }
+        self.log_dir.disk.require(&path);
         self.log_dir.disk.sync_dir(&self.log_dir.dir)?;
 
         blocks.keep_last(BUFFER_BYTES_RETAINED);

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::raft::Index;
-use crate::store::corruption;
 use crate::store::snapshot::Dir;
+use crate::store::{self, corruption};
 
 #[derive(Default)]
 pub(super) struct FileCheck {
@@ -31,7 +31,12 @@ impl FileCheck {
     /// Checks the files. Returns true if the newest snapshot must be rewritten.
     /// The node knows of a snapshot at the index `expected`.
     pub(super) fn run(&mut self, dir: &Dir, expected: Index, now_ns: u64) -> bool {
-        let newest = dir.list().map(|all| all.first().map_or(Index(0), |(index, _)| *index));
+        let mut listed = dir.list();
+        if matches!(&listed, Err(store::Error::Disk(error)) if error.is_not_found()) {
+            tracing::warn!(path = ?dir.path(), "recreating the deleted snapshot directory");
+            listed = dir.create().and_then(|()| dir.list());
+        }
+        let newest = listed.map(|all| all.first().map_or(Index(0), |(index, _)| *index));
         let main = newest.is_ok_and(|index| index < expected).then(|| dir.path().to_owned());
         let missing = dir.missing_files().into_iter().chain(main).collect();
         let known = std::mem::replace(&mut self.missing, missing);
