@@ -79,6 +79,10 @@ impl Node {
     pub(super) fn maintain(&mut self, output: &mut Output) {
         output.unused_arenas.append(&mut self.store.take_unused());
         self.waiters.respond(self.maintenance.newest_index(), self.maintenance.is_corrupt());
+        if std::mem::take(&mut self.waiters.has_failed) {
+            let refusal = self.snapshot_refusal();
+            self.waiters.snapshots.drain(..).for_each(|(it, _)| it.refuse(refusal.clone()));
+        }
         let usage = self.usage();
         self.maintenance.check_invariants(&usage);
         if let Some(result) = self.maintenance.finish_defragmentation(&usage) {
@@ -187,11 +191,22 @@ impl Node {
         }
     }
 
+    /// The reason for which no snapshot can be written.
+    pub(super) fn snapshot_refusal(&self) -> Refusal {
+        if !self.is_displaced {
+            return Refusal::NoSpace;
+        }
+        let reason = "cannot write a snapshot, because the node's data directory was deleted, \
+            moved or replaced: see \
+            `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`";
+        Refusal::Invalid { reason: reason.to_owned() }
+    }
+
     fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
         let Some(at) = done else {
             self.store.on_eviction();
             self.waiters.has_failed = true;
-            self.waiters.on_defragmented(&Err(Refusal::NoSpace));
+            self.waiters.on_defragmented(&Err(self.snapshot_refusal()));
             return self.maintenance.on_checkpoint_failed(&self.usage());
         };
         self.store.on_checkpoint();

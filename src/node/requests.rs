@@ -210,6 +210,7 @@ impl Node {
             RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
             RequestBody::Read => read(responder, ReadKind::ReadView),
             RequestBody::Probe => read(responder, ReadKind::Probe),
+            RequestBody::Snapshot if self.is_displaced => responder.refuse(self.snapshot_refusal()),
             RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
 
             RequestBody::Defragment => self.defragment(responder),

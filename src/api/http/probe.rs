@@ -11,6 +11,7 @@ use http::{Response, StatusCode};
 use super::query::Query;
 use super::response::{Body, json, text};
 use crate::metrics::HEALTH_PROBES;
+use crate::proto::report::Report;
 use crate::server::{Activity, Check, CheckInputs};
 
 /// `/livez`: whether the process is making progress. `/livez/CHECK` runs a single check.
@@ -109,6 +110,9 @@ fn health_problem(facts: &CheckInputs, query: Query<'_>) -> Option<&'static str>
         if is_raised && !query.is("exclude", alarm) {
             return Some(reason);
         }
+    }
+    if node.is_displaced && !is_local {
+        return Some(Report::DISPLACED);
     }
     if !node.has_leader && !is_local {
         return Some("RAFT NO LEADER");

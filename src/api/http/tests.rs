@@ -29,6 +29,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         quorum_read_ok: true,
         outage: None,
         are_writes_stalled: false,
+        is_displaced: false,
         alarms,
     };
     let alone = NodeCondition { has_leader: false, quorum_read_ok: false, ..good };
@@ -40,6 +41,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
     // A stuck node still knows its leader, but cannot complete a quorum read.
     let hung = NodeCondition { quorum_read_ok: false, ..good };
     let stalled = NodeCondition { are_writes_stalled: true, ..good };
+    let displaced = NodeCondition { is_displaced: true, ..good };
     let rejecting = NodeCondition { outage: Some(Outage::DiskFull), ..full };
     let none = NodeCondition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
@@ -50,6 +52,7 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         ("full disk", Running, 0, full, [200, 200, 503, 200]),
         ("only full disk", Running, 0, rejecting, [200, 503, 503, 200]),
         ("hung disks", Running, 0, stalled, [200, 503, 503, 200]),
+        ("deleted directory", Running, 0, displaced, [200, 503, 503, 200]),
         ("data differs", Running, 0, corrupt, [200, 503, 503, 200]),
         ("expired certificate", Running, 0, expired, [200, 200, 503, 200]),
         ("slow event loop", Running, 29, hung, [200, 503, 503, 200]),

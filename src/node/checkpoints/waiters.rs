@@ -37,8 +37,5 @@ impl Waiters {
             .map(|(it, _)| it)
             .chain(settled)
             .for_each(|it| it.respond(Response::Snapshot(newest)));
-        if std::mem::take(&mut self.has_failed) {
-            self.snapshots.drain(..).for_each(|(it, _)| it.refuse(Refusal::NoSpace));
-        }
     }
 }

@@ -148,6 +148,7 @@ async fn open_snapshot(job: &Job) -> Result<SnapshotReader, String> {
     let name = job.service.name();
     let index = index.map_err(|refusal| match refusal {
         Refusal::NoSpace => format!("cannot write a snapshot: free space on {name}'s disk"),
+        Refusal::Invalid { reason } => reason,
         _ => format!("cannot take a snapshot: {name} has no leader, or is overloaded"),
     })?;
     let opened = SnapshotReader::open_backup(&job.service, index, false).await;

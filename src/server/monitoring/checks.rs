@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::lock::Mutex;
+use crate::proto::report::Report;
 use crate::server::{Activity, Outage, Phase};
 use crate::task;
 
@@ -94,6 +95,8 @@ pub struct NodeCondition {
     pub outage: Option<Outage>,
     /// See [`crate::health::Evaluation::are_writes_stalled`].
     pub are_writes_stalled: bool,
+    /// Whether the node's data directory was deleted, moved or replaced.
+    pub is_displaced: bool,
     /// The active alarms.
     pub alarms: Alarms,
 }
@@ -141,6 +144,7 @@ impl CheckInputs {
             Check::NonLearner => (!node.is_learner, "the node is a learner"),
             Check::DataCorruption => (!node.alarms.corrupt, "the CORRUPT alarm is raised"),
             Check::SerializableRead => (node.local_read_ok, "the node has no data to read"),
+            Check::LinearizableRead if node.is_displaced => (false, Report::DISPLACED),
             // As in etcd, whose linearizable reads wait behind a pending fsync.
             Check::LinearizableRead if node.are_writes_stalled => {
                 (false, "writes are blocked, because no quorum persists them")

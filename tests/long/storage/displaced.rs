@@ -12,6 +12,8 @@ test_each_mode! {
     a_sole_member_rejects_writes_and_lets_the_operator_export_its_keys,
     a_sole_member_leaves_a_new_directory_alone_and_resumes_with_its_own,
     each_member_of_three_exits_without_touching_the_path,
+    a_sole_member_rejects_writes_after_its_wal_segments_were_deleted,
+    a_sole_member_rewrites_a_deleted_snapshot_directory,
 }
 
 const MESSAGE: &str = "was deleted, moved or replaced";
@@ -34,9 +36,14 @@ async fn a_sole_member_rejects_writes_and_lets_the_operator_export_its_keys(mode
     let status = cluster.until_status(&["--check"], |it| it.contains(MESSAGE)).await;
     assert_eq!(status.code, Some(4), "{status:?}");
     until("a failed health check", async || {
-        (!cluster.cli(&["health"]).status.success()).then_some(())
+        let health = cluster.cli(&["health"]);
+        let has_cause = String::from_utf8_lossy(&health.stderr).contains(MESSAGE);
+        (!health.status.success() && has_cause).then_some(())
     })
     .await;
+    let target = tempfile::tempdir().unwrap();
+    let backup = cluster.cli(&["backup", "now", "--to", target.path().to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&backup.stderr).contains(MESSAGE), "{backup:?}");
 
     let rejected = cluster.cli(&["put", "later", "value"]);
     assert_eq!(rejected.status.code(), Some(4), "{rejected:?}");
@@ -64,12 +71,38 @@ async fn a_sole_member_leaves_a_new_directory_alone_and_resumes_with_its_own(mod
     cluster.resume(0);
 
     let saved = cluster.cli(&["snapshot", "save", "late.snap"]);
-    assert!(String::from_utf8_lossy(&saved.stderr).contains("quicraft status"), "{saved:?}");
+    assert!(String::from_utf8_lossy(&saved.stderr).contains(MESSAGE), "{saved:?}");
     assert_eq!(cluster.term(0).await.code(), Some(1));
     assert!(content() == copied, "the node has changed the new directory");
 
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&former, &data).unwrap();
+    cluster.spawn(0);
+    cluster.until_status(&["--check"], |it| it.code == Some(0)).await;
+    assert!(cluster.cli(&["get", "key"]).status.success());
+}
+
+async fn a_sole_member_rejects_writes_after_its_wal_segments_were_deleted(mode: Bootstrap) {
+    let cluster = with_a_key(mode, 1).await;
+    files(&data_dir(&cluster, 0), "wal").iter().for_each(|path| fs::remove_file(path).unwrap());
+    cluster.until_status(&["--check"], |it| it.contains(MESSAGE)).await;
+    assert_eq!(cluster.cli(&["put", "later", "value"]).status.code(), Some(4));
+    assert!(cluster.cli(&["get", "key"]).status.success());
+}
+
+async fn a_sole_member_rewrites_a_deleted_snapshot_directory(mode: Bootstrap) {
+    let mut cluster = with_a_key(mode, 1).await;
+    let save = |file| cluster.cli(&["snapshot", "save", file, "--timeout", "30s"]);
+    assert!(save("first.snap").status.success());
+    let dir = cluster.node_path(0, "snapshots");
+    fs::remove_dir_all(&dir).unwrap();
+    until("a new snapshot", async || {
+        (dir.exists() && !files(&dir, "snap").is_empty()).then_some(())
+    })
+    .await;
+    assert!(save("second.snap").status.success());
+
+    cluster.kill9(0);
     cluster.spawn(0);
     cluster.until_status(&["--check"], |it| it.code == Some(0)).await;
     assert!(cluster.cli(&["get", "key"]).status.success());
