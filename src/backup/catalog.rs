@@ -164,7 +164,7 @@ impl Target {
         let objects = self.backup_objects(timeline)?;
         let mut listing = self.listing(timeline, &objects, &manifest_names(&objects))?;
         if listing.backups.is_empty()
-            && let Some(error) = listing.corrupt.pop_if(|error| error.is_wrong_key())
+            && let Some(error) = listing.corrupt.pop_if(|it| matches!(it, Error::WrongKey { .. }))
         {
             return Err(error);
         }

@@ -12,7 +12,9 @@ pub(super) enum Descent {
     Descendant,
     /// It was restored later, from an ancestor or from an unknown cluster with another name.
     Separate,
-    /// It is an ancestor, is older, or started empty.
+    /// The restored cluster descends from it.
+    Ancestor,
+    /// It is older, or started empty.
     None,
 }
 
@@ -59,9 +61,11 @@ impl History {
             parent => !own.is_scheduled && parent == own.parent && is_later(it),
         };
 
-        if self.lineage(all).any(is_child) {
+        if own.lineage(all).any(|it| it.timeline == self.timeline) {
+            Descent::Ancestor
+        } else if self.lineage(all).any(is_child) {
             Descent::Descendant
-        } else if !is_later(self) || own.lineage(all).any(|it| it.timeline == self.timeline) {
+        } else if !is_later(self) {
             Descent::None
         } else if self.family(all) == own.family(all) && !self.started_empty() {
             Descent::Separate

@@ -105,11 +105,8 @@ pub enum Error {
         descendants.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", ")
     )]
     Undeclared { descendants: Vec<Descendant>, missing: Vec<String> },
-    #[error(
-        "{0:?} is not the name of another cluster in this target, or is given as both a successor \
-         and a rehearsal"
-    )]
-    UnrelatedTimeline(String),
+    #[error("{0:?} {1}")]
+    UnrelatedTimeline(String, &'static str),
     #[error("the operation was cancelled")]
     Cancelled,
 }
@@ -126,10 +123,6 @@ pub struct Descendant {
 }
 
 impl Error {
-    pub fn is_cancelled(&self) -> bool {
-        matches!(self, Error::Cancelled)
-    }
-
     /// Whether the request is invalid regardless of what the target contains.
     pub fn is_usage(&self) -> bool {
         matches!(self, Error::Location(_) | Error::Future { .. })
@@ -143,7 +136,7 @@ impl Error {
                 | Error::NoBackups { .. }
                 | Error::BeforeFirstBackup { .. }
                 | Error::AfterArchive { .. }
-                | Error::UnrelatedTimeline(_)
+                | Error::UnrelatedTimeline(..)
         )
     }
 
@@ -155,10 +148,6 @@ impl Error {
     /// Whether the error concerns one object rather than the target, so that others can be used.
     pub fn affects_one_object(&self) -> bool {
         self.is_lost() || matches!(self, Error::Unreadable { .. } | Error::WrongKey { .. })
-    }
-
-    pub(super) fn is_wrong_key(&self) -> bool {
-        matches!(self, Error::WrongKey { .. })
     }
 
     /// Classifies a failure to read the object at `url`.

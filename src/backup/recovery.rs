@@ -135,7 +135,7 @@ impl Target {
             let requested = target.to_string();
             return Err(Error::BeforeFirstBackup { requested, url, time, revision });
         }
-        if corrupt.iter().all(Error::is_wrong_key) {
+        if corrupt.iter().all(|it| matches!(it, Error::WrongKey { .. })) {
             return Err(corrupt.remove(0));
         }
         let causes: Vec<_> = corrupt.iter().map(Error::to_string).collect();

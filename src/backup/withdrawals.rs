@@ -32,12 +32,15 @@ pub struct CarryOptions {
     pub rehearsals: Vec<String>,
     /// The names of the new cluster's members, unless they are the voters of the recovery point.
     pub members: Option<Vec<String>>,
+    /// Whether the new cluster gets a new CA, so that it trusts no dropped one.
+    pub creates_ca: bool,
 }
 
 impl CarryOptions {
     /// The command-line flags of these decisions, each after a space, for the record of a restore.
     pub fn flags(&self) -> String {
-        let CarryOptions { allows_missing, successors, rehearsals, members: _ } = self;
+        let CarryOptions { allows_missing, successors, rehearsals, members: _, creates_ca: _ } =
+            self;
         let mut flags = BTreeSet::new();
         flags.extend(allows_missing.then(|| " --allow-missing-withdrawals".to_owned()));
         flags.extend(successors.iter().map(|name| format!(" --successor {name}")));
@@ -136,7 +139,9 @@ impl Target {
         let mut undeclared = Vec::new();
         for other in others {
             let (name, is_declared) = (&other.timeline, is_named(other, &options.successors));
+            let reject = |reason| Err(Error::UnrelatedTimeline(name.to_string(), reason));
             match other.descent(own, &successors, all) {
+                Descent::Ancestor if is_declared => return reject(ANCESTOR),
                 _ if is_declared => {}
                 Descent::Descendant => {}
                 Descent::Separate => {
@@ -146,15 +151,20 @@ impl Target {
                     ));
                     continue;
                 }
-                Descent::None => continue,
+                Descent::Ancestor | Descent::None => continue,
             }
             match self.last_state(other)? {
                 // Only a salvage lowers the auth revision, so this is another empty cluster.
                 Some(MetadataReplay { metadata, .. })
-                    if !is_declared
-                        && other.started_empty()
+                    if other.started_empty()
                         && metadata.last_restore.is_none()
-                        && metadata.revision < latest.metadata.revision => {}
+                        && metadata.revision < latest.metadata.revision
+                        && (!is_declared || metadata.only_deletes_users_of(&carry.metadata)) =>
+                {
+                    if is_declared {
+                        return reject(EMPTY);
+                    }
+                }
                 Some(mut last) if is_declared || other.is_schedule_of(own) => {
                     salvages.iter().for_each(|it| it.repeat_withdrawals(&mut last.metadata));
                     carry.adopt(name, &last);
@@ -172,7 +182,8 @@ impl Target {
         for name in options.rehearsals.iter().chain(&options.successors) {
             let is_both = options.rehearsals.contains(name) && options.successors.contains(name);
             if is_both || !all.iter().any(|it| it != own && it.to_string() == *name) {
-                return Err(Error::UnrelatedTimeline(name.clone()));
+                let reason = if is_both { BOTH } else { UNKNOWN };
+                return Err(Error::UnrelatedTimeline(name.clone(), reason));
             }
         }
         Ok(())
@@ -210,6 +221,7 @@ impl Target {
                 if !carry.of_own_cluster.withdrawals_in(&last.metadata).is_empty() {
                     withdrawals = carry.metadata.withdrawals_in(&last.metadata);
                 }
+                withdrawals.retain(|it| !(options.creates_ca && it.is_of_ca()));
                 // A cluster that has only inherited its users merely lacks the later grants.
                 if withdrawals.iter().any(Withdrawal::is_of_user) && self.has_had(own, &last)? {
                     withdrawals.retain(|it| !it.is_of_user());
@@ -299,5 +311,9 @@ impl Listing {
     }
 }
 
+const UNKNOWN: &str = "is not the name of another cluster in this target";
+const BOTH: &str = "is given as both a successor and a rehearsal";
+const ANCESTOR: &str = "is an ancestor of the cluster that you are restoring: omit its --successor";
+const EMPTY: &str = "started empty, so it would only delete the etcd users: omit its --successor";
 const UNREADABLE: &str = "has no readable backup";
 const REPEAT: &str = "repeat any revocation or withdrawal of permissions that was recorded there";

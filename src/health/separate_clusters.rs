@@ -79,7 +79,7 @@ fn with_advice(
     } else if origin.is_restored {
         format!(
             "stop {list}, move the data of {list} away, and restore {list} with the same backup \
-             and members as {main}"
+             and members as {main}, and with the same --successor and --rehearsal flags, if any"
         )
     } else if origin.is_formed {
         format!(

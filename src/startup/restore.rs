@@ -149,6 +149,11 @@ impl NodeRestore {
         Ok(Some(NodeRestore { settings, limits, new_config, command, old_ca }))
     }
 
+    /// Whether the restore creates a CA, because it has no old one.
+    pub fn creates_ca(&self) -> bool {
+        self.old_ca.is_none()
+    }
+
     /// Fails if an existing node would be restored next to its running cluster.
     pub async fn check_stopped(&self, backup: &Backup) -> Result {
         if self.new_config.is_some() {

@@ -3,6 +3,7 @@
 //!
 //! A restore never grants access that a descendant has withdrawn, unless the operator has passed
 //! the flag that says so. Every refusal has a way out that keeps the restored cluster's own users.
+//! No ancestor is accepted as a successor.
 //!
 //! `BACKUP_SEEDS=N` tries more trees.
 
@@ -16,7 +17,7 @@ use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
 use quicraft::store::ClusterMetadata;
 
-use crate::fixture::{Cluster, HOUR_MS, LATER_MS, RECOVERY, Storage};
+use crate::fixture::{Cluster, HOUR_MS, LATER_MS, RECOVERY, Storage, assert_contains};
 
 const USERS: [&str; 3] = ["ann", "bob", "eve"];
 const CLIENTS: [&str; 3] = ["web", "job", "cron"];
@@ -282,7 +283,18 @@ impl Model {
         latest
     }
 
+    /// An ancestor would reinstate old passwords, and delete the users that were added since.
+    fn check_ancestors(&self, at: usize) {
+        let target = self.storage.open_timeline(&self.all[at].cluster);
+        for ancestor in self.ancestors(at).take_while(|it| !self.all[*it].is_deleted) {
+            let successors = vec![self.all[ancestor].name()];
+            let options = CarryOptions { successors, ..CarryOptions::default() };
+            assert_contains(target.check_descendants(&options).unwrap_err(), "is an ancestor");
+        }
+    }
+
     fn check(&mut self, at: usize) {
+        self.check_ancestors(at);
         let point = self.point(at);
         let own = self.own_access(at, point);
         let plain = self.restore(at, point, &CarryOptions::default());

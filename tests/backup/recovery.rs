@@ -366,7 +366,12 @@ fn a_later_cluster_passes_on_its_withdrawals_only_as_a_declared_successor() {
     cluster.back_up(&target).unwrap();
     let carry = |successors: &[String], rehearsals: &[String]| {
         let (successors, rehearsals) = (successors.to_vec(), rehearsals.to_vec());
-        let options = CarryOptions { allows_missing: true, successors, rehearsals, members: None };
+        let options = CarryOptions {
+            allows_missing: true,
+            successors,
+            rehearsals,
+            ..CarryOptions::default()
+        };
         target.carry_withdrawals(&mut target.recover(revision(2), &RECOVERY).unwrap(), &options)
     };
     let later = [cluster.timeline.to_string()];
@@ -374,6 +379,11 @@ fn a_later_cluster_passes_on_its_withdrawals_only_as_a_declared_successor() {
     assert_eq!(carry(&[], &later).unwrap(), []);
     assert_eq!(carry(&later, &[]).unwrap(), [store::Withdrawal::Authority("old".to_owned())]);
     assert_contains(carry(&later, &later).unwrap_err(), "given as both");
+
+    let options =
+        CarryOptions { allows_missing: true, creates_ca: true, ..CarryOptions::default() };
+    let mut recovered = target.recover(revision(2), &RECOVERY).unwrap();
+    assert_eq!(target.carry_withdrawals(&mut recovered, &options).unwrap(), []);
 }
 
 #[test]

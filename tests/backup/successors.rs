@@ -223,6 +223,24 @@ fn clusters_that_started_empty_are_ignored() {
 }
 
 #[test]
+fn an_empty_cluster_is_a_successor_only_if_it_has_users_or_revocations() {
+    let add_user = MetadataOp::AddUser { name: "bob".to_owned(), password: None };
+    for change in [add_user, revoke_client()] {
+        let backups = Backups::new();
+        let mut original = backups.bootstrap(FIRST, Some(0));
+        backups.apply(&mut original, set_password("second"));
+        let mut empty = Cluster::new(SECOND);
+        empty.parent = Some(0);
+        let mut empty = backups.start(empty);
+        let refusal = backups.restore(&original, &[&empty]).map(drop).unwrap_err();
+        assert_contains(refusal, "would only delete the etcd users");
+
+        backups.apply(&mut empty, change);
+        assert!(backups.restore(&original, &[&empty]).unwrap().store.metadata().users.is_empty());
+    }
+}
+
+#[test]
 fn an_empty_cluster_is_never_taken_for_the_schedule_of_a_cluster_with_users() {
     let backups = Backups::new();
     let single = backups.bootstrap(0, None);

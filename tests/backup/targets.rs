@@ -107,7 +107,7 @@ fn a_stalled_request_can_be_cancelled() {
             s3.wait_for_stalled_request();
             cancel.store(true, Ordering::Relaxed);
         });
-        assert!(cluster.back_up(&target).unwrap_err().is_cancelled());
+        assert!(matches!(cluster.back_up(&target), Err(Error::Cancelled)));
     });
 }
 
@@ -171,7 +171,7 @@ fn pruning_aborts_the_multipart_upload_of_a_killed_node() {
     let on_progress = Arc::new(move |it: Progress| flag.store(it.done > 0, Ordering::Relaxed));
     let killed = bucket_with(&s3, Options { cancel, on_progress, ..Options::default() });
     grow(&mut cluster);
-    assert!(cluster.back_up(&killed).unwrap_err().is_cancelled());
+    assert!(matches!(cluster.back_up(&killed), Err(Error::Cancelled)));
     target.prune(&cluster.timeline, Retention::default(), 0).unwrap();
     assert_eq!(s3.unfinished_uploads(), 1, "a recent upload may still be running");
     let pruned = target.prune(&cluster.timeline, Retention::default(), LATER_MS).unwrap();

@@ -102,7 +102,7 @@ impl Target {
     /// [`Error::WrongKey`], or if the target is unavailable.
     pub fn check_key(&self, timeline: &Timeline, marker: u64) -> Result<(), Error> {
         match self.backend.get(&marker_key(timeline, marker), MARKER_CONTENT.len() as u64) {
-            Err(error) if error.affects_one_object() && !error.is_wrong_key() => Ok(()),
+            Err(error) if error.is_lost() || matches!(error, Error::Unreadable { .. }) => Ok(()),
             found => found.map(drop),
         }
     }

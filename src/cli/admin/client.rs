@@ -291,14 +291,27 @@ async fn query_since<T: DeserializeOwned>(
     result
 }
 
-/// Reports a withdrawal that a restore has carried forward.
-pub(crate) fn print_withdrawal(withdrawal: &Withdrawal) {
+/// Reports a withdrawal that a restore has carried forward from its own cluster or from
+/// `successors`.
+pub(crate) fn print_withdrawal(withdrawal: &Withdrawal, successors: &[String]) {
     let text = match withdrawal {
         Withdrawal::Certificates(name) => format!("earlier certificates of {name} are revoked"),
         Withdrawal::Authority(id) => format!("CA {id} is dropped"),
         Withdrawal::Authentication => "etcd authentication is enabled".to_owned(),
         Withdrawal::User(name) => format!("the etcd user {name:?} is deleted"),
-        Withdrawal::Password(name) => format!("the etcd user {name:?} has its latest password"),
+        Withdrawal::Password(name) => {
+            let source = match successors {
+                [] => "the last state of the backup's cluster",
+                [only] => only,
+                _ => "the successor that was restored last",
+            };
+            format!("the etcd user {name:?} has the password that it has in {source}")
+        }
+        Withdrawal::AddedUser(name, ranges) => format!(
+            "any client certificate named {name:?} is limited to {}, because an etcd user with \
+             that name was added later",
+            describe(Some(ranges))
+        ),
         Withdrawal::Ranges(name, ranges) => {
             format!("{} is limited to {}", terminal_text(name.as_bytes()), describe(Some(ranges)))
         }

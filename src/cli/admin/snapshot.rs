@@ -361,7 +361,8 @@ pub(crate) fn restore_member(
     let owner = DirOwner::of(data);
     let reservation = reserve();
     let configured = (!args.members_from_backup).then_some(&*settings.members);
-    let opened = open(&args.file, &args.point, configured, settings, &reservation);
+    let new = NewCluster { members: configured, creates_ca: false };
+    let opened = open(&args.file, &args.point, new, settings, &reservation);
     let restored = opened.and_then(|backup| {
         let backup = Backup { flags: args.recorded(), ..backup };
         if !args.members_from_backup {
@@ -439,19 +440,26 @@ fn restore_failure(error: startup::Error, args: &RestoreArgs, settings: &Setting
     }
 }
 
+/// The properties of the new cluster that decide which withdrawals concern it.
+#[derive(Clone, Copy)]
+pub(crate) struct NewCluster<'a> {
+    /// The member list that replaces the backup's voters, if any.
+    pub(crate) members: Option<&'a [Member]>,
+    pub(crate) creates_ca: bool,
+}
+
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
-/// Long values wait on the file system of the new data directory. `members` is the member list
-/// that replaces the backup's voters, if any.
+/// Long values wait on the file system of the new data directory.
 pub(crate) fn open(
     source: &Path,
     flags: &PointFlags,
-    members: Option<&[Member]>,
+    new: NewCluster<'_>,
     limits: &Settings,
     reservation: &Reservation,
 ) -> Result<Backup> {
     let scratch = Scratch::Files(reservation.dir().to_owned());
     if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
-        return target::recover(source, flags, members, limits, scratch, reservation);
+        return target::recover(source, flags, new, limits, scratch, reservation);
     }
     let status = || format!("reading {}", source.display());
     let backup = with_progress(status, || Backup::open_local(source, flags, &scratch));

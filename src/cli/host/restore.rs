@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::forced::how_to_add_nodes;
-use crate::cli::admin::snapshot::{self, PointFlags, flag_text};
+use crate::cli::admin::snapshot::{self, NewCluster, PointFlags, flag_text};
 use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, with_progress};
 use crate::config::ConfigArgs;
@@ -56,9 +56,15 @@ impl RestoreFlags {
 
 impl Request<'_> {
     /// Opens the backup, and checks that it fits in the memory of a node with these settings.
-    pub(super) fn open(&self, limits: &Settings, reservation: &Reservation) -> Result<Backup> {
+    pub(super) fn open(
+        &self,
+        limits: &Settings,
+        creates_ca: bool,
+        reservation: &Reservation,
+    ) -> Result<Backup> {
         // The new cluster inherits none of the old members.
-        let backup = snapshot::open(self.source, self.point, Some(&[]), limits, reservation)?;
+        let new = NewCluster { members: Some(&[]), creates_ca };
+        let backup = snapshot::open(self.source, self.point, new, limits, reservation)?;
         let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
         if needed > available {
@@ -135,7 +141,7 @@ pub(super) async fn restore_node(
     };
 
     let reservation = Reservation::of_node(&restore.settings.data);
-    let backup = request.open(&restore.limits, &reservation)?;
+    let backup = request.open(&restore.limits, restore.creates_ca(), &reservation)?;
     restore.check_stopped(&backup).await.inspect_err(|error| reservation.on_error(error))?;
     if has_config {
         let members = std::slice::from_ref(own_member(&restore.settings)?);

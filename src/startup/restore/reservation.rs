@@ -55,6 +55,11 @@ impl Reservation {
         &self.dir
     }
 
+    /// Whether the directory is reserved, by this restore or by an earlier one.
+    pub fn is_held(&self) -> bool {
+        datadir::restore_record(&self.dir).ok().flatten().is_some_and(|it| !it.is_complete)
+    }
+
     /// Cancels the reservation if the restore has rejected its flags or certificates.
     pub fn on_error(&self, error: &Error) {
         use node::Error::TooManySkipped;

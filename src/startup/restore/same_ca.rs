@@ -2,12 +2,13 @@
 //!
 //! Clients trust such a member, so it must not become a second cluster by accident.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::members::BackupMembers;
 use crate::client::Error as ClientError;
 use crate::pki;
-use crate::proto::address::check_address;
+use crate::proto::address::{check_address, host_of};
 use crate::proto::users::revocation_of;
 use crate::server::{self, Member, Settings};
 use crate::startup::error::{Error, Result};
@@ -43,7 +44,7 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Fails if the backup's cluster has revoked the node's certificate.
+/// Fails if the restored state has revoked the node's certificate.
 pub(super) fn check_not_revoked(settings: &Settings, backup: &Preview) -> Result {
     let credentials = server::load_credentials(settings)?;
     if backup.cluster != pki::cluster_id(&credentials.identity().cluster) {
@@ -53,9 +54,14 @@ pub(super) fn check_not_revoked(settings: &Settings, backup: &Preview) -> Result
     let owner = credentials.identity().owner();
     let revocation = revocation_of(&backup.metadata.enrollment.revocations, &owner);
     if revocation.is_some_and(|it| it.covers(credentials.certificate().earliest_issue_ms())) {
+        // Unlike `cert renew`, this command needs no copy of the node's old certificate.
+        let own = server::own_member(settings)?;
+        let hosts = BTreeSet::from([&own.client_address, &own.peer_address].map(|it| host_of(it)));
+        let hosts = Vec::from_iter(hosts).join(" --host ");
         return Err(Error::Refused(format!(
-            "the backup's cluster has revoked this certificate of {name}: run `quicraft cert renew \
-             {name} --new-key` on the machine that has ca.key, and copy both files to {name}"
+            "the backup's cluster or a successor has revoked this certificate of {name}: run \
+             `quicraft cert node {name} --host {hosts} --overwrite` on the machine that has \
+             ca.key, and copy {name}.crt and {name}.key to {name}"
         )));
     }
     Ok(())

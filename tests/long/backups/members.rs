@@ -305,6 +305,12 @@ fn a_voter_that_a_successor_has_left_out_is_revoked_unless_that_was_a_rehearsal(
     assert_contains(&cluster.ok(2, &restore), &format!("restore with --successor {later}"));
     cluster.ok(2, &format!("{restore} --rehearsal {later}"));
     let restore = format!("{restore} --successor {later}");
-    assert_contains(&cluster.refused(2, &restore), "has revoked this certificate of n2");
+    let refusal = cluster.refused(2, &restore);
+    assert_contains(&refusal, "has revoked this certificate of n2");
     cluster.ok(1, &restore);
+
+    // With join tokens, the machine that has ca.key has no copy of the node's certificate.
+    let advice = refusal.rsplit('`').nth(1).unwrap();
+    cluster.ok(ADMIN, &format!("rm -f certs/n2.* && {advice} && cp certs/n2.* ../2/certs"));
+    cluster.ok(2, &restore);
 }

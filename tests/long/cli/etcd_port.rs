@@ -309,9 +309,20 @@ async fn a_restore_finds_the_withdrawals_of_a_restored_cluster_although_its_name
     member.call("auth/user/delete", json!({"name": "eve"})).await;
     let refusal = restore(&mut member, &original).await.unwrap_err();
 
+    for part in ["delete the users that it lacks", "stays reserved"] {
+        assert!(refusal.contains(part), "{part}: {refusal}");
+    }
+    assert_eq!(refusal.matches("\"eve\"").count(), 1, "{refusal}");
+
     let successor =
         refusal.split_once("--successor ").unwrap().1.split_whitespace().next().unwrap();
-    restore(&mut member, &format!("{original} --successor {successor}")).await.unwrap();
+    let renamed = "--data-dir other --name m1 --initial-cluster m1=http://127.0.0.1:2380";
+    let line = format!("snapshot restore {original} --rehearsal {successor} {renamed}");
+    let output = command(&member, "", &line).output().unwrap();
+    let has_list = String::from_utf8_lossy(&output.stderr).contains("list");
+    assert!(output.status.success() && !has_list, "{output:?}");
+
+    restore(&mut member, &format!("{original} --successor {target}/{successor}")).await.unwrap();
     member.start(binary());
     member.login("root").await;
     let users = member.list("auth/user/list", "users").await;

@@ -117,6 +117,7 @@ async fn members_with_no_restore_or_another_one_are_told_to_restore() {
             .until_status(&["--check"], |it| it.contains(finding) && it.contains("restore c with"))
             .await;
         assert!(status.code != Some(0) && !status.contains("not started"), "{status:?}");
+        assert!(status.contains("the same --successor"), "{status:?}");
     }
     c.wipe();
     restore(c, "");

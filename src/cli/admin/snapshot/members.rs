@@ -11,14 +11,22 @@ use crate::text::shell_quote;
 pub(super) fn print_differences(backup: &Backup, settings: &Settings) {
     let saved = backup.members(settings);
     let differences = saved.differences(settings);
-    if differences.is_empty() {
+    let mode = settings.mode();
+    // With etcd's flags, a backup has no addresses of initial members, so its list is not usable.
+    let has_list =
+        mode == Mode::Native || saved.voters.iter().all(|it| !it.peer_address.is_empty());
+    // Replacing every member is deliberate, and `members_note` lists the former members.
+    let keeps_any = settings.members.iter().any(|it| saved.voter(&it.name).is_some());
+    if differences.is_empty() || !(has_list || keeps_any) {
         return;
     }
     eprint_line("warning: the member list differs from the backup's members:");
     for difference in differences {
         eprint_line(format_args!("  {difference}"));
     }
-    let mode = settings.mode();
+    if !has_list {
+        return;
+    }
     let usage = match mode {
         Mode::Native => {
             "To restore the backup's members, add --members-from-backup on every node, or put this \

@@ -1,6 +1,7 @@
 //! Opens the local sources of a restore: a backup file of any version, an etcd snapshot, or the
 //! data directory of a stopped node.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -41,10 +42,10 @@ pub(crate) struct PointFlags {
     pub(crate) allow_missing_withdrawals: bool,
     /// Another cluster in the backup target that was in production later: access that it lacks is
     /// removed from the restored cluster; repeatable
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = timeline_name)]
     pub(crate) successor: Vec<String>,
     /// Another cluster in the backup target that was only a test, and is ignored; repeatable
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = timeline_name)]
     pub(crate) rehearsal: Vec<String>,
 }
 
@@ -54,6 +55,12 @@ fn checked_point(text: &str) -> Result<String, String> {
         HistoryPoint::Revision(_) => Err("a number is not a time: use --revision".to_owned()),
         HistoryPoint::Time(_) | HistoryPoint::Ago(_) => Ok(text.to_owned()),
     }
+}
+
+/// Accepts a cluster's name, or its URL from the list of a target's clusters.
+fn timeline_name(text: &str) -> Result<String, Infallible> {
+    let path = text.strip_prefix("s3://").and_then(|url| url.split('?').next()).unwrap_or(text);
+    Ok(path.rsplit('/').find(|part| !part.is_empty()).unwrap_or(text).to_owned())
 }
 
 impl PointFlags {
@@ -80,6 +87,7 @@ impl PointFlags {
             successors: self.successor.clone(),
             rehearsals: self.rehearsal.clone(),
             members: None,
+            creates_ca: false,
         }
     }
 
@@ -187,9 +195,13 @@ pub(super) fn dir_of(path: &Path, file: File) -> Dir {
 /// Loads the data directory of a stopped node.
 fn from_directory(path: &Path) -> Result<Backup> {
     if !datadir::wal_dir(path).exists() {
+        let entries = path.read_dir().into_iter().flatten().flatten().map(|it| it.path());
+        let advice = match entries.filter(|it| datadir::wal_dir(it).exists()).min() {
+            Some(node) => format!("specify the directory of one node, such as {}", node.display()),
+            None => "is the path correct, and is its disk mounted?".to_owned(),
+        };
         return Err(Failure::usage(format!(
-            "{} contains neither backups nor a node's data: is the path correct, and is its disk \
-             mounted?",
+            "{} contains neither backups nor a node's data: {advice}",
             path.display()
         )));
     }
@@ -208,4 +220,27 @@ fn from_directory(path: &Path) -> Result<Backup> {
     let mut backup = Backup::of_store(found.store, identity.cluster);
     backup.about.membership = node::known_membership(&disk, path, identity).unwrap_or_default();
     Ok(backup)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_named_by_its_name_or_its_url() {
+        for text in
+            ["a.1f", "/mnt/a?b/a.1f/", "s3://bucket/a.1f", "s3://b/p/a.1f?endpoint=http://h"]
+        {
+            assert_eq!(timeline_name(text).unwrap(), "a.1f");
+        }
+    }
+
+    #[test]
+    fn the_parent_of_a_data_directory_is_rejected_with_the_path_to_use() {
+        let root = tempfile::tempdir().unwrap();
+        let node = root.path().join("n1");
+        std::fs::create_dir_all(datadir::wal_dir(&node)).unwrap();
+        let Err(failure) = from_directory(root.path()) else { panic!("the parent was loaded") };
+        assert!(failure.to_string().ends_with(&format!("such as {}", node.display())), "{failure}");
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::PointFlags;
+use super::{NewCluster, PointFlags};
 use crate::backup::{
     self, CarryOptions, Descendant, Location, Progress, RecoveryOptions, RecoveryTarget, Target,
 };
@@ -13,7 +13,7 @@ use crate::cli::console::{
 };
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
-use crate::server::{Member, Settings};
+use crate::server::Settings;
 use crate::startup::{Backup, Reservation};
 use crate::store::{self, Scratch, Withdrawal, snapshot::Label};
 use crate::unix_time::unix_ms;
@@ -23,7 +23,7 @@ use crate::unix_time::unix_ms;
 pub(super) fn recover(
     source: &str,
     flags: &PointFlags,
-    members: Option<&[Member]>,
+    new: NewCluster<'_>,
     limits: &Settings,
     scratch: Scratch,
     reservation: &Reservation,
@@ -32,7 +32,7 @@ pub(super) fn recover(
         if error.is_usage() || error.is_mismatch() {
             reservation.cancel();
         }
-        failure(error)
+        failure(error, reservation)
     };
     let location = Location::parse(source).map_err(failure)?;
     let latest = Arc::new(Mutex::new(None));
@@ -68,8 +68,8 @@ pub(super) fn recover(
     let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
     let options =
         RecoveryOptions { store, scratch, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
-    let members = members.map(|all| all.iter().map(|member| member.name.clone()).collect());
-    let carry = CarryOptions { members, ..flags.carry_options() };
+    let members = new.members.map(|all| all.iter().map(|member| member.name.clone()).collect());
+    let carry = CarryOptions { members, creates_ca: new.creates_ca, ..flags.carry_options() };
     let recover = || {
         if wanted == RecoveryTarget::Latest {
             target.check_descendants(&carry)?;
@@ -79,7 +79,7 @@ pub(super) fn recover(
         Ok((recovered, withdrawals))
     };
     let (recovered, withdrawals) = with_progress(status, recover).map_err(failure)?;
-    withdrawals.iter().for_each(print_withdrawal);
+    withdrawals.iter().for_each(|it| print_withdrawal(it, &carry.successors));
     recovered.warnings.iter().for_each(|text| eprint_line(format_args!("warning: {text}")));
     let mut backup = Backup::of_store(recovered.store, recovered.meta.cluster);
     backup.about.membership = recovered.meta.decoded_membership().unwrap_or_default();
@@ -89,10 +89,11 @@ pub(super) fn recover(
 }
 
 /// Prints the lists in an error, because an error message is a single line.
-fn failure(error: backup::Error) -> Failure {
+fn failure(error: backup::Error, reservation: &Reservation) -> Failure {
     match &error {
         backup::Error::SeveralClusters { url, choices } => {
             eprint_line(format_args!("the target contains these clusters:{choices}"));
+            print_reservation(reservation);
             return Failure::refused(format!(
                 "{url} contains backups of several clusters: specify one of the URLs above instead"
             ));
@@ -102,10 +103,21 @@ fn failure(error: backup::Error) -> Failure {
             for cause in missing {
                 eprint_line(format_args!("{cause}: also add {ALLOW_MISSING}"));
             }
+            print_reservation(reservation);
         }
         _ => {}
     }
     error.into()
+}
+
+/// Reports the only change that a refused restore has made.
+fn print_reservation(reservation: &Reservation) {
+    if reservation.is_held() {
+        eprint_line(format_args!(
+            "{} stays reserved until a restore succeeds, so that no node starts empty in it.",
+            reservation.dir().display()
+        ));
+    }
 }
 
 /// Prints how a later cluster differs, and the two flags for it.
@@ -119,6 +131,9 @@ fn print_descendant(Descendant { name, withdrawals, gap }: &Descendant) {
             Withdrawal::User(name) => format!("lacks the user {name:?}"),
             Withdrawal::Password(name) => format!("has another password for {name:?}"),
             Withdrawal::Ranges(name, _) => format!("gives {name:?} fewer permissions"),
+            Withdrawal::AddedUser(name, _) => {
+                format!("has added the user {name:?}, which confines a certificate with that name")
+            }
         };
         eprint_line(format_args!("  - {text}"));
     }
@@ -128,8 +143,13 @@ fn print_descendant(Descendant { name, withdrawals, gap }: &Descendant) {
     gap.iter().for_each(|gap| eprint_line(format_args!("  - {gap}")));
 
     let also = if gap.is_some() { format!(" {ALLOW_MISSING}") } else { String::new() };
+    let action = if withdrawals.iter().any(|it| matches!(it, Withdrawal::User(_))) {
+        "delete the users that it lacks and adopt its other changes"
+    } else {
+        "adopt these changes"
+    };
     eprint_line(format_args!(
-        "  If it was in production, adopt these changes with --successor {name}{also}\n  \
+        "  If it was in production, {action} with --successor {name}{also}\n  \
          If it was a test or a mistake, ignore them with --rehearsal {name}"
     ));
 }

@@ -13,6 +13,7 @@ use super::ports::{self, BASE_PORT_DEFAULT, Listen, ReservedPorts};
 use crate::cli::console::{Failure, Result};
 use crate::cli::host::restore;
 use crate::config::Config;
+use crate::pki::CA_CERT_FILE;
 use crate::server::Member;
 use crate::startup::{self, Backup, Reservation};
 
@@ -68,7 +69,8 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         Some(request) if !request.is_complete(&args.data) => {
             let limits = Config::load(None, |_| None, &[], None)?.settings;
             let reservation = Reservation::of_local_cluster(&args.data, &members);
-            Some(request.open(&limits, &reservation)?)
+            let creates_ca = !args.certs.join(CA_CERT_FILE).exists();
+            Some(request.open(&limits, creates_ca, &reservation)?)
         }
         Some(_) | None => None,
     };

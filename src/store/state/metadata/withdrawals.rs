@@ -28,12 +28,20 @@ pub enum Withdrawal {
     Password(String),
     /// This client or etcd user is left with these ranges.
     Ranges(String, Vec<Permission>),
+    /// This etcd user was added later, which confines a certificate with its name to these ranges.
+    AddedUser(String, Vec<Permission>),
 }
 
 impl Withdrawal {
     /// Whether it is a change of the users or their roles.
     pub(crate) fn is_of_user(&self) -> bool {
-        matches!(self, Withdrawal::User(_) | Withdrawal::Password(_) | Withdrawal::Ranges(..))
+        use Withdrawal::{AddedUser, Password, Ranges, User};
+        matches!(self, User(_) | Password(_) | Ranges(..) | AddedUser(..))
+    }
+
+    /// Whether it is the removal of a CA.
+    pub(crate) fn is_of_ca(&self) -> bool {
+        matches!(self, Withdrawal::Authority(_))
     }
 }
 
@@ -97,6 +105,13 @@ impl ClusterMetadata {
         narrowed.carry_revocations(other);
         narrowed.carry_permissions(other);
         narrowed.withdrawals_since(self)
+    }
+
+    /// Whether this state has no users and restricts nobody, so that adopting its withdrawals would
+    /// do nothing but delete the users of `restored`.
+    pub(crate) fn only_deletes_users_of(&self, restored: &ClusterMetadata) -> bool {
+        let restricts_nobody = ClusterMetadata::default().withdrawals_in(self).is_empty();
+        self.users.is_empty() && restricts_nobody && !restored.users.is_empty()
     }
 
     /// Intersects the users and roles with the later ones.
@@ -186,8 +201,15 @@ impl ClusterMetadata {
             let [was_free, is_free] =
                 [before, self].map(|it| it.ranges_of_client(name, false).is_none());
             let has_less = before.is_root(name) || !Permission::subtract(&old, &new).is_empty();
-            if !self.is_root(name) && (has_less || (was_free && !is_free)) {
+            let was_user = before.users.contains_key(name);
+            let is_deleted = was_user && !self.users.contains_key(name);
+            if is_deleted || self.is_root(name) || !(has_less || (was_free && !is_free)) {
+                continue;
+            }
+            if was_user || self.confinements.contains(name) {
                 all.push(Withdrawal::Ranges(name.clone(), new));
+            } else {
+                all.push(Withdrawal::AddedUser(name.clone(), new));
             }
         }
         all
@@ -274,6 +296,21 @@ mod tests {
         let mut later = revoking(ALL_NODES, 7);
         later.carry_certificate_changes(&revoking("n1", 0));
         assert_eq!(revocation_of(&later.enrollment.revocations, &node("n1")).unwrap().before_ms, 7);
+    }
+
+    #[test]
+    fn a_deleted_user_is_listed_once_and_an_added_user_as_such() {
+        let with_user = |user| {
+            let mut state = ClusterMetadata::default();
+            state.users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
+            for (kind, name) in [(7, 0), (11, 0), (5, user), (9, user), (3, 0)] {
+                state.apply_at(Levels::OWN.highest, &operation((kind, name, 0, 0, true)));
+            }
+            state
+        };
+        let [deleted, added] = NAMES.map(str::to_owned);
+        let expected = [Withdrawal::User(deleted), Withdrawal::AddedUser(added, Vec::new())];
+        assert_eq!(with_user(0).withdrawals_in(&with_user(1)), expected);
     }
 
     proptest! {
