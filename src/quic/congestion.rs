@@ -157,6 +157,8 @@ impl Controller for PeerCubic {
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.mtu = new_mtu.into();
+        // A window of fewer packets would wait for delayed acknowledgments.
+        self.ceiling = self.ceiling.max(DRAIN_PACKETS * self.mtu);
         self.cubic.on_mtu_update(new_mtu);
     }
 
@@ -180,5 +182,20 @@ impl Controller for PeerCubic {
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_ceiling_grows_with_the_mtu() {
+        let controller = Arc::new(PeerCubicFactory).build(Instant::now(), 1200);
+        let mut controller = controller.into_any().downcast::<PeerCubic>().unwrap();
+        controller.reset_ceiling(Duration::ZERO);
+        assert_eq!(controller.window(), DRAIN_PACKETS * 1200);
+        controller.on_mtu_update(6500);
+        assert_eq!(controller.window(), DRAIN_PACKETS * 6500);
     }
 }
