@@ -125,12 +125,15 @@ fn supervise(lock: Pid, job_id: &str) {
     };
 
     // The watchdog has started before every process of the command.
-    let watchdog = Process::find(getpid());
+    let mut watchdog = Process::find(getpid());
     // Include the descendants of the `quicraft lock` process only while it is still our parent.
     // Once it has died, its PID may have been reused.
-    let find = |mut roots: Vec<Pid>| {
+    let mut find = |mut roots: Vec<Pid>| {
         roots.extend(getppid().filter(|&parent| parent == lock));
-        roots.extend(watchdog.iter().flat_map(|it| find_by_variable(it, JOB_VARIABLE, job_id)));
+        match watchdog.and_then(|oldest| find_job(oldest, job_id)) {
+            Some(members) => roots.extend(members),
+            None => watchdog = None,
+        }
         let mut found = tree(&roots);
         let running = unrelated.iter().filter(|process| process.is_running());
         let spared = tree(&Vec::from_iter(running.map(|process| process.pid)));
@@ -150,6 +153,16 @@ fn supervise(lock: Pid, job_id: &str) {
         sleep(POLL_INTERVAL);
         left = find(left);
     }
+}
+
+/// The processes that have the job's ID in their environment. Returns `None` if the search hangs,
+/// which any process that is stuck on a dead file system can cause.
+fn find_job(oldest: Process, job_id: &str) -> Option<Vec<Pid>> {
+    let (sender, found) = std::sync::mpsc::channel();
+    let job_id = job_id.to_owned();
+    let search = move || _ = sender.send(find_by_variable(&oldest, JOB_VARIABLE, &job_id));
+    std::thread::Builder::new().spawn(search).ok()?;
+    found.recv_timeout(SEARCH_TIMEOUT).ok()
 }
 
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
@@ -213,3 +226,4 @@ const DONE: u64 = 0;
 const ORPHAN: u64 = 1 << 63;
 const UNRELATED: u64 = 1 << 62;
 const NO_DEADLINE: u64 = UNRELATED - 1;
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
