@@ -313,7 +313,9 @@ impl Listing {
 
 const UNKNOWN: &str = "is not the name of another cluster in this target";
 const BOTH: &str = "is given as both a successor and a rehearsal";
-const ANCESTOR: &str = "is an ancestor of the cluster that you are restoring: omit its --successor";
-const EMPTY: &str = "started empty, so it would only delete the etcd users: omit its --successor";
+const ANCESTOR: &str =
+    "is an ancestor: omit its --successor, and repeat any later revocation made there";
+const EMPTY: &str =
+    "started empty, so it would only delete users: name only its descendants, if any";
 const UNREADABLE: &str = "has no readable backup";
 const REPEAT: &str = "repeat any revocation or withdrawal of permissions that was recorded there";

@@ -233,7 +233,7 @@ fn an_empty_cluster_is_a_successor_only_if_it_has_users_or_revocations() {
         empty.parent = Some(0);
         let mut empty = backups.start(empty);
         let refusal = backups.restore(&original, &[&empty]).map(drop).unwrap_err();
-        assert_contains(refusal, "would only delete the etcd users");
+        assert_contains(refusal, "would only delete users");
 
         backups.apply(&mut empty, change);
         assert!(backups.restore(&original, &[&empty]).unwrap().store.metadata().users.is_empty());
