@@ -288,7 +288,7 @@ impl Watcher {
         (next > revision).then(|| (found, Revision(next.0 - 1).min(at)))
     }
 
-    /// Whether the first read of a large revision has found no change, and the rest has none either.
+    /// Whether the first read of a large revision has found no change, and the rest has none.
     /// A range delete would otherwise make every watch visit all of the deleted keys.
     fn can_skip_revision(&self, reader: &Reader) -> bool {
         let WatchCursor { revision, consumed } = self.cursor;

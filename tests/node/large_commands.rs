@@ -1,5 +1,7 @@
 //! Commands whose work exceeds one turn of the event loop.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 use quicraft::node::{Node, RequestBody};
 use quicraft::proto::command::{Command, Op, Outcome};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};

@@ -1,9 +1,9 @@
 //! Checks liveness on machines that stay small or slow for the whole run.
 //!
 //! The other runs heal all faults before they expect progress. Here each node keeps its own store
-//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, applies commands
-//! that take longer than an election timeout, is filled until it rejects new data, and is emptied
-//! again. In addition to the checks after every turn:
+//! limit, disk size and fsync time, while the cluster bootstraps, loses its leader, applies
+//! commands that take longer than an election timeout, is filled until it rejects new data, and is
+//! emptied again. In addition to the checks after every turn:
 //!
 //! - With a quorum up, a put commits unless a store or the disks of a quorum are nearly full.
 //! - Deletes and history compaction always commit, and puts succeed again afterwards.

@@ -1,8 +1,8 @@
 //! Charges simulated time for the keys that a turn changes.
 //!
-//! A node takes no further turn during that time. With slices of a few keys, crashes, leader changes
-//! and finished jobs therefore fall inside a command, and a node that applied a large command in
-//! one turn would miss its heartbeats.
+//! A node takes no further turn during that time. With slices of a few keys, crashes, leader
+//! changes and finished jobs therefore fall inside a command, and a node that applied a large
+//! command in one turn would miss its heartbeats.
 
 use harness::rng::Rng;
 use quicraft::node::{self, Input, Node};

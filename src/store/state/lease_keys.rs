@@ -218,7 +218,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_keys_behave_as_an_ordered_set(steps in prop::collection::vec((0..5, 0..40_u8), 0..200)) {
+        fn the_keys_behave_as_an_ordered_set(
+            steps in prop::collection::vec((0..5, 0..40_u8), 0..200),
+        ) {
             let mut keys = Keys::default();
             let mut model = BTreeSet::<Key>::new();
             for (action, number) in steps {

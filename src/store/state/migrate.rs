@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use super::migration::Migration;
-use super::migration_batch::MigrationBatch;
+use super::progress::MigrationBatch;
 use super::slice::Unfinished;
 use super::write::WriteContext;
 use crate::proto::command::{Outcome, Revision};

@@ -10,7 +10,7 @@
 //! - A key's lease always exists: a put with an unknown lease creates an implicit one, which a
 //!   later [`Record::Lease`] replaces.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use serde_bytes::ByteBuf;
 
 use super::authors;
 use super::metadata::ClusterMetadata;
+use super::progress::{DeferredChange, MigrationBatch, Validation};
 use super::slice::Unfinished;
 use super::write::WriteContext;
 use crate::proto::author::Author;
@@ -29,41 +30,6 @@ use crate::proto::migration::{MigrationRefusal, Phase, Record};
 use crate::raft::INDEX_MAX;
 use crate::store::keys::stamps::RawStamp;
 use crate::store::keys::versions::VersionHeader;
-
-/// A batch, and how far each pass has processed it.
-#[derive(Default)]
-pub(super) struct MigrationBatch {
-    /// The parts that have not been appended to `joined` yet.
-    parts: VecDeque<Arc<ByteBuf>>,
-    joined: Vec<u8>,
-    /// The encoded records that have not been validated yet.
-    unchecked: Bytes,
-    validation: Validation,
-    /// The encoded records that have not been applied yet.
-    unapplied: Bytes,
-    deferred: Vec<DeferredChange>,
-}
-
-/// What the validated records will do.
-#[derive(Default)]
-struct Validation {
-    /// The number of records that the batch must still have.
-    records_left: u32,
-    /// The last revision that a record starts.
-    revision: Option<u64>,
-    /// Whether the last record belongs to that revision, so that another key may follow.
-    is_in_revision: bool,
-    /// The keys that the revision changes.
-    changed: BTreeSet<Bytes>,
-    new_leases: usize,
-}
-
-/// The effect of a record that readers would see.
-enum DeferredChange {
-    Compact(Revision),
-    Users(Bytes),
-    Phase(Phase),
-}
 
 impl MigrationBatch {
     /// The batch of `records` records that consists of the staged parts and `last`.

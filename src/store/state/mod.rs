@@ -22,6 +22,7 @@ pub(super) mod migration;
 mod migration_batch;
 pub(super) mod once;
 pub(super) mod prepare;
+pub(super) mod progress;
 pub(super) mod range_view;
 mod read_only;
 pub(super) mod select;

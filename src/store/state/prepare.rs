@@ -1,8 +1,8 @@
 //! Reads the existing values and ranges on which a write depends, before the write is applied.
 //!
 //! Reading a value may be slow or fail, and so may a comparison over a range, whereas applying may
-//! do neither. A [`PreparedWrite`] holds the results of the reads. It can be computed on any thread,
-//! and is valid until a key changes.
+//! do neither. A [`PreparedWrite`] holds the results of the reads. It can be computed on any
+//! thread, and is valid until a key changes.
 
 use std::collections::BTreeMap;
 

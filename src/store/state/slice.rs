@@ -2,7 +2,7 @@
 //!
 //! The size of a command does not bound its work: a few bytes can delete a range or revoke a lease
 //! with millions of keys. Execution therefore stops when its [`Slice`] is used up, and the store
-//! keeps its [`Progress`] until it is given the same command again.
+//! keeps its `Progress` until it is given the same command again.
 //!
 //! # Invariants
 //!
@@ -11,10 +11,6 @@
 //!   with the last slice, so a reader sees all of a command or none of it.
 //! - The lease table and the size statistics change with each slice. No checkpoint is taken, and no
 //!   memory compaction starts or ends, while a command is unfinished.
-
-use super::migration_batch::MigrationBatch;
-use super::txn::TxnPath;
-use crate::proto::command::Revision;
 
 /// The work that one slice may still do, in keys.
 #[derive(Clone, Copy, Debug)]
@@ -25,22 +21,6 @@ pub(crate) struct Slice {
 /// The slice is used up, and the command needs another one.
 #[derive(Debug)]
 pub(crate) struct Unfinished;
-
-/// How far a command has been executed.
-#[derive(Default)]
-pub(crate) struct Progress {
-    /// The newest revision that the command has completed. It is published with the last slice.
-    pub(crate) revision: Revision,
-    /// Whether a key has been changed at the next revision.
-    pub(super) has_changed: bool,
-    /// The number of completed transaction steps, or of expired leases.
-    pub(crate) position: usize,
-    /// The steps of a transaction, once they have been selected and checked.
-    pub(super) path: Option<TxnPath>,
-    /// The last key that the current range delete has visited.
-    pub(super) after: Option<Box<[u8]>>,
-    pub(super) batch: Option<Box<MigrationBatch>>,
-}
 
 impl Slice {
     pub(crate) const UNLIMITED: Slice = Slice::of(usize::MAX);
@@ -64,14 +44,6 @@ impl Slice {
     #[inline]
     pub(crate) fn check(self) -> Result<(), Unfinished> {
         if self.keys_left > 0 { Ok(()) } else { Err(Unfinished) }
-    }
-}
-
-impl Progress {
-    /// The state before the first slice of a command that is applied to `revision`.
-    #[inline]
-    pub(crate) fn new(revision: Revision) -> Progress {
-        Progress { revision, ..Progress::default() }
     }
 }
 
