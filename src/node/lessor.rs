@@ -9,6 +9,9 @@
 //! one. A renewal must therefore clear the checkpoint through the log first. Time without a leader
 //! does not count toward any TTL, nor does the time of a migration, when only the source expires
 //! leases.
+//!
+//! The timers also stop during a large command. Some keep-alives wait for the command, and the
+//! later keep-alives of the same etcd stream do not reach the leader in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,10 +34,12 @@ pub(super) struct Lessor {
     pub(super) is_leader: bool,
     /// The monotonic time, in milliseconds.
     clock_ms: u64,
-    /// The time of the timers, which is `clock_ms` unless they are paused.
+    /// The time of the timers, which never advances faster than `clock_ms`.
     now_ms: u64,
-    /// Whether a migration is in progress.
-    is_paused: bool,
+    /// How long the timers have stopped for large commands, less the time that they have run since.
+    /// At most [`STOPPED_MS_MAX`].
+    stopped_ms: u64,
+    is_migrating: bool,
     /// After a takeover, an old etcd leader may accept keep-alives until this time, so a renewed
     /// TTL starts no earlier. The takeover records it as a remaining time that exceeds the TTL.
     grace_end_ms: u64,
@@ -77,21 +82,31 @@ pub(super) enum Renewal {
 }
 
 impl Lessor {
-    /// Sets the monotonic time at the start of an event-loop iteration.
-    pub(super) fn set_now(&mut self, now_ms: u64) {
-        self.clock_ms = self.clock_ms.max(now_ms);
-        if !self.is_paused {
-            self.now_ms = self.clock_ms;
+    /// Sets the monotonic time at the start of an event-loop iteration. `is_inside_command`
+    /// is whether the previous iteration has left a large command unfinished.
+    pub(super) fn set_now(&mut self, clock_ms: u64, is_inside_command: bool) {
+        let elapsed_ms = clock_ms.saturating_sub(self.clock_ms);
+        self.clock_ms += elapsed_ms;
+        if self.is_migrating {
+            return;
         }
+
+        // Beyond the limit, each millisecond that the timers run lets them stop for another one, so
+        // leases still expire during a continuous series of large commands.
+        let stop_ms_max = (STOPPED_MS_MAX - self.stopped_ms).midpoint(elapsed_ms);
+        let may_stop = is_inside_command && self.is_leader;
+        let stop_ms = if may_stop { elapsed_ms.min(stop_ms_max) } else { 0 };
+        let run_ms = elapsed_ms - stop_ms;
+        self.stopped_ms = (self.stopped_ms + stop_ms).saturating_sub(run_ms);
+        self.now_ms += run_ms;
     }
 
     /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
     pub(super) fn follow(&mut self, is_leader: bool, store: &mut Store) {
         let changed = store.take_changed_leases();
-        if self.is_paused != store.metadata().is_migrating() {
-            let Lessor { clock_ms, is_paused, .. } = *self;
-            let is_paused = !is_paused;
-            *self = Lessor { clock_ms, now_ms: clock_ms, is_paused, ..Lessor::default() };
+        let is_migrating = store.metadata().is_migrating();
+        if self.is_migrating != is_migrating {
+            *self = Lessor { clock_ms: self.clock_ms, is_migrating, ..Lessor::default() };
         }
         if !is_leader {
             if std::mem::take(&mut self.is_leader) {
@@ -389,6 +404,9 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
 /// extends a lease by at most this much.
 const CHECKPOINT_EVERY_MS: u64 = 60_000;
+/// How long large commands can stop the timers before they run at half speed. A lease therefore
+/// expires after at most this time plus twice its TTL.
+const STOPPED_MS_MAX: u64 = 30_000;
 const CHECKS_PER_TURN_MAX: usize = 10_000;
 /// Maximum number of leases in one log entry.
 const BATCH_LEASES_MAX: usize = 1000;

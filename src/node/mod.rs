@@ -164,7 +164,7 @@ impl Node {
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
         self.log_time.set_now(input.clock_ms);
-        self.lessor.set_now(input.clock_ms);
+        self.lessor.set_now(input.clock_ms, self.is_inside_large_command());
         self.commit_demand.advance(input);
         self.is_displaced = input.is_displaced;
 

@@ -3,8 +3,8 @@
 //! Each read then gets a read view and accesses the store outside the event loop, so the node
 //! buffers neither keys nor values for reads.
 //!
-//! A keep-alive does not wait for the entries that leave its lease alone, so that a large command
-//! costs no client its lease.
+//! A keep-alive does not wait for the entries that leave its lease alone, because a client gives up
+//! its lease if a large command delays the response for longer than the TTL.
 //!
 //! Health checks, including `etcdctl endpoint health`, are linearizable reads. A node that was
 //! added as a voter therefore serves none before its promotion is committed: an operator who finds
@@ -161,6 +161,7 @@ impl Node {
         // The lease table may hold half of an unfinished command.
         let applied = self.store.applied_index();
         let is_between_commands = !self.store.has_unfinished_command();
+        let is_migrating = self.store.metadata().is_migrating();
         let mut ready = std::mem::take(&mut self.reads.ready);
         let changing = LazyCell::new(|| self.changing_leases());
         let mut due = Vec::new();
@@ -169,7 +170,9 @@ impl Node {
             due.extend(reads.extract_if(.., |read| match read.kind {
                 ReadKind::Lease(..) if is_applied && is_between_commands => true,
                 ReadKind::Lease(LeaseRequest::KeepAlive { id }, _) => {
-                    self.lessor.left_ms(id).is_some() && !changing.contains(&id)
+                    // `changing` lacks the leases that a batch of a migration grants.
+                    let may_be_imported = is_migrating && self.store.lease(id).is_none();
+                    self.lessor.is_leader && !may_be_imported && !changing.contains(&id)
                 }
                 ReadKind::Lease(..) => false,
                 _ => is_applied,

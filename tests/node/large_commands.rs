@@ -20,6 +20,11 @@ const LARGE: LeaseId = LeaseId(1);
 /// A lease without keys.
 const OTHER: LeaseId = LeaseId(2);
 const TTL_S: u64 = 30;
+/// A short lease without keys.
+const LOCK: LeaseId = LeaseId(3);
+const LOCK_TTL_S: u64 = 5;
+const LOCK_RENEWED: Response = Response::Outcome(Outcome::LeaseGranted { ttl_s: LOCK_TTL_S });
+const UNKNOWN: Response = Response::Outcome(Outcome::LeaseUnknown);
 
 /// Returns a cluster with both leases and the keys, and its leader.
 fn filled(size: usize) -> (Cluster, usize) {
@@ -76,6 +81,24 @@ impl Cluster {
 
     fn send_lease_request(&mut self, node: usize, request: LeaseRequest) -> u64 {
         self.send(node, RequestBody::Lease { request, client: None })
+    }
+
+    /// Grants the lease [`LOCK`].
+    fn grant_lock(&mut self, leader: usize) {
+        self.once(leader, Op::GrantLease { id: LOCK, ttl_s: LOCK_TTL_S });
+    }
+
+    fn keep_alive(&mut self, leader: usize, id: LeaseId) -> Response {
+        let request = self.send_lease_request(leader, LeaseRequest::KeepAlive { id });
+        self.wait(leader, request)
+    }
+
+    /// Lets each turn take `turn_ms`, until the request has a response.
+    fn wait_slowly(&mut self, leader: usize, request: u64, turn_ms: u64) {
+        while self.response(leader, request).is_none() {
+            self.now_ms += turn_ms;
+            (0..self.cells.len()).for_each(|node| self.turn(node));
+        }
     }
 }
 
@@ -169,7 +192,93 @@ fn only_the_keep_alives_of_other_leases_overtake_a_command() {
     for request in [revocation, revoked, listing] {
         assert_eq!(cluster.response(leader, request), None);
     }
-    assert_eq!(cluster.wait(leader, revoked), Response::Outcome(Outcome::LeaseUnknown));
+    assert_eq!(cluster.wait(leader, revoked), UNKNOWN);
+}
+
+#[test]
+fn the_keep_alives_of_unknown_and_expiring_leases_overtake_a_command() {
+    let (mut cluster, leader) = filled(3);
+    cluster.now_ms += (TTL_S + 1) * 1000;
+    cluster.turns_until(|cluster| cluster.running_node(leader).has_unfinished_command());
+
+    for id in [LeaseId(99), LARGE] {
+        let request = cluster.send_lease_request(leader, LeaseRequest::KeepAlive { id });
+        cluster.turns_until(|cluster| cluster.response(leader, request).is_some());
+        assert_eq!(cluster.response(leader, request), Some(UNKNOWN));
+        assert!(cluster.running_node(leader).has_unfinished_command(), "{id}");
+    }
+}
+
+/// As on an etcd stream, the second keep-alive is read only after the response to the first.
+#[test]
+fn a_lease_survives_while_its_keep_alive_is_queued_behind_a_waiting_one() {
+    let (mut cluster, leader) = filled(3);
+    cluster.grant_lock(leader);
+    let start_ms = cluster.now_ms;
+    cluster.start_applying(leader, Op::RevokeLease { id: LARGE });
+
+    let waiting = cluster.send_lease_request(leader, LeaseRequest::KeepAlive { id: LARGE });
+    cluster.wait_slowly(leader, waiting, 400);
+    assert!(cluster.now_ms - start_ms > LOCK_TTL_S * 1000);
+    assert_eq!(cluster.keep_alive(leader, LOCK), LOCK_RENEWED);
+}
+
+#[test]
+fn a_lease_survives_the_comparison_of_a_long_range() {
+    let (mut cluster, leader) = filled(1);
+    cluster.grant_lock(leader);
+    let operand = Operand::Version(1);
+    let compares = vec![Compare { keys: KeyRange::ALL, relation: Relation::Equal, operand }];
+    let steps = vec![
+        Step::If { compares, then: 1, otherwise: 0 },
+        Step::Delete { keys: KeyRange::key(b"k0"), previous: false },
+    ];
+    let request = cluster.send_once(leader, Op::Transact(Txn { steps }));
+
+    // The first job counts the range, and the second compares it.
+    for job_ms in [0, 2 * LOCK_TTL_S * 1000] {
+        cluster.delayed_reads = Some((leader, Vec::new()));
+        cluster.turns_until(|cluster| !cluster.delayed_reads.as_ref().unwrap().1.is_empty());
+        cluster.now_ms += job_ms;
+        let (_, jobs) = cluster.delayed_reads.take().unwrap();
+        cluster.cells[leader].input.value_reads.extend(jobs.into_iter().map(|job| job.run()));
+    }
+    cluster.wait(leader, request);
+    assert_eq!(cluster.keep_alive(leader, LOCK), LOCK_RENEWED);
+}
+
+#[test]
+fn a_lease_expires_during_a_continuous_series_of_large_commands() {
+    let (mut cluster, leader) = filled(1);
+    cluster.grant_lock(leader);
+    let keys: Vec<_> = (0..KEYS).map(|key| format!("n{key}").into_bytes()).collect();
+    let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
+
+    // No time passes between the commands.
+    let deadline_ms = cluster.now_ms + 2 * LOCK_TTL_S * 1000 + 30_000;
+    while cluster.now_ms <= deadline_ms {
+        let steps = keys.iter().map(|key| Step::Put { key, value, lease, previous: false });
+        let request = cluster.start_applying(leader, Op::Transact(Txn { steps: steps.collect() }));
+        cluster.wait_slowly(leader, request, 100);
+    }
+    assert_eq!(cluster.keep_alive(leader, LOCK), UNKNOWN);
+}
+
+#[test]
+fn a_backlog_of_small_commands_extends_no_lease() {
+    let (mut cluster, leader) = filled(1);
+    cluster.grant_lock(leader);
+    let since_index = cluster.status(leader).applied_index;
+    let mut last = 0;
+    for number in 0..KEYS {
+        let (id, op) = (1000 + number, Op::Put { key: b"small", value: b"v" });
+        last = cluster.send_write(leader, &Command::WriteOnce { id, since_index, op });
+    }
+    cluster.turns_until(|cluster| cluster.status(leader).applied_index > since_index);
+
+    cluster.now_ms += LOCK_TTL_S * 1000 + 1;
+    assert_eq!(cluster.response(leader, last), None);
+    assert_eq!(cluster.keep_alive(leader, LOCK), UNKNOWN);
 }
 
 #[test]

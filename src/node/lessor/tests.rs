@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     fn turn(&mut self) -> Vec<Command<'static>> {
-        self.lessor.set_now(self.now_ms);
+        self.lessor.set_now(self.now_ms, false);
         self.lessor.follow(true, &mut self.store);
         let due = self.lessor.due(&self.store, &BTreeSet::new());
         due.iter().for_each(|command| self.lessor.proposed(command, true));
@@ -111,6 +111,27 @@ fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
     assert_eq!(cluster.store.revision(), before.next(), "all keys are deleted in one revision");
     assert!(!cluster.renew(1));
     assert!(cluster.lessor.leases.is_empty() && cluster.lessor.checks.is_empty());
+}
+
+#[test]
+fn large_commands_stop_the_timers_up_to_a_limit_and_then_halve_their_speed() {
+    for step_ms in [1, 7, 40_000] {
+        let mut cluster = Cluster::new();
+        cluster.grant(1, 50, 0);
+        let mut pass_inside_command = |ms: u64| {
+            let end_ms = cluster.now_ms + ms;
+            while cluster.now_ms < end_ms {
+                cluster.now_ms = end_ms.min(cluster.now_ms + step_ms);
+                cluster.lessor.set_now(cluster.now_ms, true);
+            }
+            cluster.lessor.leases[&LeaseId(1)].expires_ms - cluster.lessor.now_ms
+        };
+        assert_eq!(pass_inside_command(STOPPED_MS_MAX), 50_000);
+        assert_eq!(pass_inside_command(20_000), 40_000);
+
+        cluster.pass(STOPPED_MS_MAX);
+        assert_eq!(cluster.lessor.stopped_ms, 0);
+    }
 }
 
 /// A lease holder's view of its lease, and how late the expiry may be.
@@ -217,7 +238,7 @@ fn leases_expire_in_batches() {
 fn a_rejected_command_is_retried() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.set_now(cluster.now_ms + 5001);
+    cluster.lessor.set_now(cluster.now_ms + 5001, false);
     for _ in 0..3 {
         let due = cluster.lessor.due(&cluster.store, &BTreeSet::new());
         assert_eq!(due, [Command::ExpireLeases { ids: vec![LeaseId(1)] }]);
@@ -231,7 +252,7 @@ fn a_rejected_command_is_retried() {
 fn an_expiry_does_not_hit_a_new_lease_with_the_same_id() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.set_now(cluster.now_ms + 5001);
+    cluster.lessor.set_now(cluster.now_ms + 5001, false);
     let granted = BTreeSet::from([LeaseId(1)]);
     assert!(cluster.lessor.due(&cluster.store, &granted).is_empty());
     cluster.write(Op::RevokeLease { id: LeaseId(1) });
@@ -249,7 +270,7 @@ fn a_follower_renews_nothing() {
     cluster.lessor.follow(false, &mut cluster.store);
     assert_eq!(cluster.lessor.renew(LeaseId(1), &cluster.store), Renewal::Unknown);
     cluster.now_ms += 100_000;
-    cluster.lessor.set_now(cluster.now_ms);
+    cluster.lessor.set_now(cluster.now_ms, false);
     assert!(cluster.lessor.due(&cluster.store, &BTreeSet::new()).is_empty());
 }
 
