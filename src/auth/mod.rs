@@ -134,6 +134,12 @@ impl Privileges {
     pub const NODE: Privileges =
         Privileges::of_role("node", &[Verb::Status, Verb::Monitor, Verb::Join]);
 
+    /// The first key after `key` for which [`authorize`] may decide differently on `verb`.
+    pub fn next_boundary(&self, verb: Verb, key: &[u8]) -> Option<&[u8]> {
+        let all = self.user.iter().chain(&self.confinement);
+        all.filter_map(|permissions| permissions.next_boundary(verb, key)).min()
+    }
+
     const fn of_role(role: &'static str, verbs: &'static [Verb]) -> Privileges {
         Privileges { role, verbs, user: None, confinement: None }
     }

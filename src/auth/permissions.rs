@@ -44,6 +44,15 @@ impl Permissions {
         })
     }
 
+    /// The first key after `key` at which a granted range of `verb` starts or ends.
+    pub(super) fn next_boundary(&self, verb: Verb, key: &[u8]) -> Option<&[u8]> {
+        match verb {
+            Verb::Read => self.reads.next_boundary(key),
+            Verb::Write => self.writes.next_boundary(key),
+            _ => None,
+        }
+    }
+
     pub(super) fn allow(&self, access: &Access<'_>) -> bool {
         match access.verb {
             _ if self.is_root => true,
@@ -89,6 +98,12 @@ impl Spans {
         let (from, to) = span(*range);
         let after = self.0.partition_point(|(first, _)| *first <= from);
         self.0[..after].last().is_some_and(|(_, end)| ends_by(to.as_ref(), end))
+    }
+
+    fn next_boundary(&self, key: &[u8]) -> Option<&[u8]> {
+        let ended = self.0.partition_point(|(_, end)| end.as_deref().is_some_and(|end| end <= key));
+        let (first, end) = self.0.get(ended)?;
+        if key < first.as_slice() { Some(first) } else { end.as_deref() }
     }
 }
 

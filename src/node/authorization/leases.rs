@@ -13,7 +13,6 @@ use crate::node::Node;
 use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Op, Principal};
 use crate::proto::lease::LeaseId;
-use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, Step};
 use crate::store::Lease;
 
@@ -39,7 +38,7 @@ impl LeaseAccess {
     /// another client's lease only if it may read one of its keys.
     pub(in crate::node) fn authorize_ttl(&self, lease: &Lease) -> Result<(), Refusal> {
         let reads = |key| auth::authorize(&self.ranges, &[Access::key(Verb::Read, key)]).is_ok();
-        if self.is_foreign(lease) && !lease.keys.iter().any(reads) {
+        if self.is_foreign(lease) && !deciding_keys(&self.ranges, Verb::Read, lease).any(reads) {
             return Err(Denial::Confined.into());
         }
         Ok(())
@@ -113,12 +112,74 @@ pub(super) fn attachments<'a>(op: &'a Op<'_>) -> impl Iterator<Item = (LeaseId, 
 
 /// Checks that the principal has this access to all keys of a lease.
 fn authorize_keys(privileges: &auth::Privileges, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
-    let Some((first, last)) = lease.keys.first_and_last() else { return Ok(()) };
-    // The keys usually lie within one granted range, and need not be visited then.
-    let span = [Access::range(verb, KeyRange::between(first, Some(last))), Access::key(verb, last)];
-    if auth::authorize(privileges, &span).is_ok() {
-        return Ok(());
-    }
     let authorize = |key| auth::authorize(privileges, &[Access::key(verb, key)]);
-    lease.keys.iter().try_for_each(authorize).map_err(Refusal::from)
+    deciding_keys(privileges, verb, lease).try_for_each(authorize).map_err(Refusal::from)
+}
+
+/// The first key of a lease in each granted range, and in each gap between them. The other keys get
+/// the same decisions, and visiting millions of them would hold the event loop.
+fn deciding_keys<'a>(
+    privileges: &'a auth::Privileges,
+    verb: Verb,
+    lease: &'a Lease,
+) -> impl Iterator<Item = &'a [u8]> {
+    let next = move |key: &&[u8]| lease.keys.seek(privileges.next_boundary(verb, key)?);
+    std::iter::successors(lease.keys.seek(&[]), next)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::auth::{Permissions, Privileges};
+    use crate::proto::range::KeyRange;
+    use crate::proto::users::Permission;
+
+    fn lease_of(keys: impl IntoIterator<Item = u8>) -> Lease {
+        let keys: Vec<_> = keys.into_iter().map(|key| vec![key]).collect();
+        postcard::from_bytes(&postcard::to_allocvec(&(5_u64, None::<u64>, keys)).unwrap()).unwrap()
+    }
+
+    /// Permissions to read these ranges, and to write every second one.
+    fn granted(ranges: &[(u8, Option<u8>)]) -> Arc<Permissions> {
+        let permissions = ranges.iter().enumerate().map(|(position, (from, to))| {
+            let (from, to) = (std::slice::from_ref(from), to.as_ref().map(std::slice::from_ref));
+            let keys = KeyRange::between(from, to).into();
+            Permission { reads: true, writes: position % 2 == 0, keys }
+        });
+        Arc::new(Permissions::of(permissions.collect::<Vec<_>>().iter()))
+    }
+
+    #[test]
+    fn one_key_is_checked_per_granted_range() {
+        let user = Some(granted(&[(0, Some(100)), (150, None)]));
+        let privileges = Privileges { user, ..Privileges::READ_WRITE };
+        let lease = lease_of((10..100).chain(160..250));
+        assert!(deciding_keys(&privileges, Verb::Read, &lease).eq([[10], [160]]));
+    }
+
+    proptest! {
+        #[test]
+        fn the_deciding_keys_get_the_same_decisions_as_all_keys(
+            keys in prop::collection::vec(0..20_u8, 0..20),
+            user in prop::collection::vec((0..20_u8, prop::option::of(0..20_u8)), 0..4),
+            confined in prop::collection::vec((0..20_u8, prop::option::of(0..20_u8)), 0..4),
+        ) {
+            let (user, confinement) = (Some(granted(&user)), Some(granted(&confined)));
+            let privileges = Privileges { user, confinement, ..Privileges::READ_WRITE };
+            let lease = lease_of(keys);
+            for verb in [Verb::Read, Verb::Write] {
+                let decide = |key| auth::authorize(&privileges, &[Access::key(verb, key)]);
+                let mut all: Vec<_> = lease.keys.iter().map(decide).collect();
+                let mut few: Vec<_> =
+                    deciding_keys(&privileges, verb, &lease).map(decide).collect();
+                all.dedup();
+                few.dedup();
+                prop_assert_eq!(all, few);
+            }
+        }
+    }
 }

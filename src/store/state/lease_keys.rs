@@ -54,12 +54,16 @@ impl Keys {
         self.after(&[])
     }
 
-    /// The smallest and the greatest key.
-    pub fn first_and_last(&self) -> Option<(&[u8], &[u8])> {
+    /// The smallest key that is not less than `key`.
+    pub fn seek(&self, key: &[u8]) -> Option<&[u8]> {
         match &self.0 {
             Repr::None => None,
-            Repr::One(one) => Some((one, one)),
-            Repr::Many(chunks) => Some((chunks.all.front()?.front()?, chunks.all.back()?.back()?)),
+            Repr::One(one) => (**one >= *key).then_some(one),
+            Repr::Many(chunks) => {
+                let mut rest = chunks.all.range(chunks.position(key)..);
+                let found = rest.find_map(|it| it.get(it.partition_point(|it| **it < *key)));
+                found.map(|it| &**it)
+            }
         }
     }
 
@@ -235,7 +239,7 @@ mod tests {
                 }
                 let all = || model.iter().map(|it| &**it);
                 prop_assert_eq!(keys.len(), model.len());
-                prop_assert_eq!(keys.first_and_last(), all().next().zip(all().next_back()));
+                prop_assert_eq!(keys.seek(key), all().find(|it| *it >= key));
                 prop_assert!(keys.after(key).eq(all().filter(|it| *it > key)));
             }
 
