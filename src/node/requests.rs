@@ -207,6 +207,11 @@ impl Node {
             RequestBody::Committed { after, bytes_max } => {
                 responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
             }
+            // The lease table may lack leases whose keys readers still see. Waiting for the
+            // command would not help, because the caller already has a read view.
+            RequestBody::LocalLeases { .. } if self.store.has_unfinished_command() => {
+                responder.refuse(Refusal::BUSY);
+            }
             RequestBody::LocalLeases { after } => responder.respond(self.local_leases(after)),
 
             RequestBody::Lease { .. } if self.remote_leader().is_some() => {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quicraft::node::{Node, RequestBody};
+use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::peer::FetchSnapshot;
@@ -176,6 +177,19 @@ fn a_stopping_node_finishes_its_command_before_the_last_snapshot() {
     node.last_checkpoint();
     assert!(!node.has_unfinished_command());
     assert_eq!(node.status().keys, 0);
+}
+
+#[test]
+fn the_local_leases_are_not_listed_inside_a_command() {
+    let (mut cluster, leader) = filled(1);
+    let list = || RequestBody::LocalLeases { after: LeaseId::NONE };
+    let revocation = cluster.start_applying(leader, Op::RevokeLease { id: LARGE });
+    let inside = cluster.send(leader, list());
+    assert_eq!(cluster.wait(leader, inside), Response::Refused(Refusal::BUSY));
+
+    cluster.wait(leader, revocation);
+    let after = cluster.send(leader, list());
+    assert_eq!(cluster.wait(leader, after), Response::Other);
 }
 
 #[test]
