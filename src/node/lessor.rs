@@ -44,6 +44,8 @@ pub(super) struct Lessor {
     /// TTL starts no earlier. The takeover records it as a remaining time that exceeds the TTL.
     grace_end_ms: u64,
     leases: BTreeMap<LeaseId, Timer>,
+    /// Leases with greater IDs may have no timer yet, because a new leader starts them in slices.
+    untimed_after: Option<LeaseId>,
     /// The leases ordered by when they are next checked for expiry or a TTL checkpoint. Each
     /// appears once, unless its expiry has been proposed. A renewal does not update this set: the
     /// lease is rescheduled when it is checked.
@@ -111,17 +113,12 @@ impl Lessor {
         if !is_leader {
             if std::mem::take(&mut self.is_leader) {
                 (self.leases, self.checks) = Default::default();
+                self.untimed_after = None;
             }
             return;
         }
         if !std::mem::replace(&mut self.is_leader, true) {
-            // Build all lease timers in bulk, which is faster and does not delay heartbeats.
-            let all = store.leases_after(LeaseId::NONE).inspect(|(_, lease)| {
-                let grace_ms = lease.left_ms().saturating_sub(lease.ttl_s * 1000);
-                self.grace_end_ms = self.grace_end_ms.max(self.now_ms.saturating_add(grace_ms));
-            });
-            self.leases = all.map(|(id, lease)| (id, Timer::new(lease, self.now_ms))).collect();
-            self.checks = self.leases.iter().map(|(&id, timer)| (timer.check_ms, id)).collect();
+            self.untimed_after = Some(LeaseId::NONE);
             return;
         }
         for id in changed {
@@ -130,6 +127,34 @@ impl Lessor {
                 None => self.forget(id),
             }
         }
+    }
+
+    /// Starts the timers of up to `leases_max` further leases from earlier terms.
+    pub(super) fn inherit_slice(&mut self, store: &Store, leases_max: usize) {
+        let Some(after) = self.untimed_after else { return };
+        let mut leases = store.leases_after(after);
+        for (id, lease) in leases.by_ref().take(leases_max) {
+            self.maybe_inherit(id, lease);
+            self.untimed_after = Some(id);
+        }
+        if leases.next().is_none() {
+            self.untimed_after = None;
+        }
+    }
+
+    /// Whether [`Lessor::inherit_slice`] has further work.
+    pub(super) fn is_inheriting(&self) -> bool {
+        self.untimed_after.is_some()
+    }
+
+    /// Starts the timer of a lease from an earlier term, unless the lease has one.
+    fn maybe_inherit(&mut self, id: LeaseId, lease: &Lease) {
+        if !self.is_inheriting() || self.leases.contains_key(&id) {
+            return;
+        }
+        let grace_ms = lease.left_ms().saturating_sub(lease.ttl_s * 1000);
+        self.grace_end_ms = self.grace_end_ms.max(self.now_ms.saturating_add(grace_ms));
+        self.start(id, lease);
     }
 
     /// Starts or restarts a lease's timer.
@@ -158,9 +183,11 @@ impl Lessor {
 
     /// Handles a keep-alive after leadership has been confirmed.
     pub(super) fn renew(&mut self, id: LeaseId, store: &Store) -> Renewal {
-        let found = self.leases.get_mut(&id).zip(store.lease(id));
-        let Some((timer, Lease { ttl_s, .. })) = found else { return Renewal::Unknown };
-        let ttl_s = *ttl_s;
+        let Some(lease) = store.lease(id) else { return Renewal::Unknown };
+        self.maybe_inherit(id, lease);
+        let Some(timer) = self.leases.get_mut(&id) else { return Renewal::Unknown };
+
+        let ttl_s = lease.ttl_s;
         let expires_ms = self.now_ms.saturating_add(ttl_s * 1000).max(timer.expires_ms);
         match timer.state {
             State::Fresh if !timer.is_expired(self.now_ms) => {
@@ -178,10 +205,13 @@ impl Lessor {
         }
     }
 
-    /// The remaining TTL of a lease in milliseconds.
-    pub(super) fn left_ms(&self, id: LeaseId) -> Option<u64> {
-        let timer = self.leases.get(&id).filter(|timer| timer.state != State::Expiring)?;
-        Some(timer.expires_ms.saturating_sub(self.now_ms))
+    /// The remaining TTL of a lease in milliseconds; `None` if its expiry has been proposed.
+    fn left_ms(&self, id: LeaseId, lease: &Lease) -> Option<u64> {
+        match self.leases.get(&id) {
+            Some(timer) if timer.state == State::Expiring => None,
+            Some(timer) => Some(timer.expires_ms.saturating_sub(self.now_ms)),
+            None => Some(lease.left_ms()),
+        }
     }
 
     /// Whether [`Lessor::due`] may return a command.
@@ -381,7 +411,7 @@ impl Node {
 
     /// The state of a lease; `None` if its expiry has been proposed.
     fn lease_info(&self, id: LeaseId, lease: &Lease) -> Option<LeaseInfo> {
-        let left_ms = self.lessor.left_ms(id)?;
+        let left_ms = self.lessor.left_ms(id, lease)?;
         Some(LeaseInfo { id, ttl_s: lease.ttl_s, left_ms, keys: lease.keys.len() as u64 })
     }
 }

@@ -264,9 +264,10 @@ impl Node {
             }
         }
         self.lessor.follow(self.leads_own_term(), &mut self.store);
+        self.lessor.inherit_slice(&self.store, self.settings.slice_keys);
         self.complete_changes(&mut output.responses);
         self.complete_reads(&mut output.responses);
-        output.has_more_work |= !self.renewals.is_empty();
+        output.has_more_work |= !self.renewals.is_empty() || self.lessor.is_inheriting();
         self.maintain(output);
         if output.failure.is_none() {
             self.check_invariants();

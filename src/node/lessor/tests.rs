@@ -13,6 +13,7 @@ struct Cluster {
     lessor: Lessor,
     now_ms: u64,
     entries: usize,
+    slice_leases: usize,
 }
 
 impl Cluster {
@@ -20,7 +21,8 @@ impl Cluster {
         let options = Options::new(64 << 20, 1);
         let store = Store::new(options).unwrap();
         let lessor = Lessor::default();
-        let mut cluster = Cluster { store, lessor, now_ms: 1000, entries: 0 };
+        let mut cluster =
+            Cluster { store, lessor, now_ms: 1000, entries: 0, slice_leases: usize::MAX };
         cluster.turn();
         cluster
     }
@@ -30,6 +32,7 @@ impl Cluster {
         let owner = Principal(u64::from(!command.is_internal()));
         let outcome = self.store.apply(self.store.applied_index().next(), owner, command);
         self.lessor.follow(true, &mut self.store);
+        self.lessor.inherit_slice(&self.store, self.slice_leases);
         outcome
     }
 
@@ -54,6 +57,7 @@ impl Cluster {
     fn turn(&mut self) -> Vec<Command<'static>> {
         self.lessor.set_now(self.now_ms, false);
         self.lessor.follow(true, &mut self.store);
+        self.lessor.inherit_slice(&self.store, self.slice_leases);
         let due = self.lessor.due(&self.store, &BTreeSet::new());
         due.iter().for_each(|command| self.lessor.proposed(command, true));
         due.iter().for_each(|command| _ = self.apply(command));
@@ -70,6 +74,10 @@ impl Cluster {
         self.now_ms += gap_ms;
         self.lessor = Lessor::default();
         self.turn();
+    }
+
+    fn left_ms(&self, id: u64) -> Option<u64> {
+        self.lessor.left_ms(LeaseId(id), self.store.lease(LeaseId(id))?)
     }
 
     /// Sends a keep-alive. Returns whether the lease was renewed.
@@ -94,7 +102,7 @@ fn a_keep_alive_does_not_shorten_the_grace_period_of_a_takeover() {
     for left_ms in [6200, 5400, 5000] {
         cluster.pass(800);
         assert!(cluster.renew(1));
-        assert_eq!(cluster.lessor.left_ms(LeaseId(1)), Some(left_ms));
+        assert_eq!(cluster.left_ms(1), Some(left_ms));
     }
 }
 
@@ -105,7 +113,7 @@ fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
     let before = cluster.store.revision();
     assert!(cluster.pass(5000).is_empty(), "clocks round down, so time may remain");
     assert!(cluster.renew(1) && cluster.pass(5000).is_empty());
-    assert_eq!(cluster.lessor.left_ms(LeaseId(1)), Some(0));
+    assert_eq!(cluster.left_ms(1), Some(0));
     cluster.pass(1);
     assert_eq!((cluster.store.leases(), cluster.store.keys()), (0, 0));
     assert_eq!(cluster.store.revision(), before.next(), "all keys are deleted in one revision");
@@ -212,6 +220,31 @@ fn the_remaining_ttl_survives_leader_changes() {
         assert!(passed_ms <= 2 * 3_600_000, "each leader restarts the full TTL");
     }
     assert!(passed_ms >= 3_600_000);
+}
+
+#[test]
+fn a_new_leader_starts_the_timers_in_slices_and_serves_all_leases_meanwhile() {
+    let mut cluster = Cluster::new();
+    (1..=20).for_each(|id| cluster.grant(id, 5, 0));
+    cluster.apply(&Command::CheckpointLeases { left_ms: vec![(LeaseId(19), 1000)] });
+    cluster.slice_leases = 2;
+    cluster.elect(0);
+    assert_eq!(cluster.lessor.leases.len(), 2);
+
+    assert_eq!((cluster.left_ms(19), cluster.left_ms(20)), (Some(1000), Some(5000)));
+    assert!(cluster.renew(19) && cluster.renew(20));
+    cluster.write(Op::RevokeLease { id: LeaseId(18) });
+    cluster.grant(21, 5, 0);
+    while cluster.lessor.is_inheriting() {
+        let before = cluster.lessor.leases.len();
+        cluster.turn();
+        assert!(cluster.lessor.leases.len() <= before + 2);
+    }
+    assert_eq!((cluster.lessor.leases.len(), cluster.lessor.checks.len()), (20, 20));
+
+    assert!(cluster.pass(5000).is_empty());
+    cluster.pass(1);
+    assert_eq!(cluster.store.leases(), 0);
 }
 
 #[test]
