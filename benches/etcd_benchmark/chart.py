@@ -1,4 +1,4 @@
-"""Draws the request rates of the native protocol, ZooKeeper and etcd as an SVG bar chart.
+"""Draws the request rates of the native protocol, ZooKeeper, NATS and etcd as an SVG bar chart.
 
 The chart has an opaque background, because an embedded image cannot detect the theme of its page.
 """
@@ -18,11 +18,15 @@ SCENARIOS = [
     "native-get-serial",
     "native-put-serial",
 ]
-STORES = ["Quicraft", "ZooKeeper", "etcd"]
+STORES = ["Quicraft", "ZooKeeper", "NATS", "etcd"]
+STORES_WITHOUT_SCANS = ["ZooKeeper", "NATS"]
 TITLE = "Requests per second on three nodes"
 SUBTITLE = "Medians at MTU {mtu}; longer is better. Each panel has its own scale."
-NOTE = "Quicraft uses its native protocol. ZooKeeper runs without TLS, and its reads may be stale."
-MARGIN, HEADER_HEIGHT, PANEL_WIDTH, PANEL_HEIGHT = 20, 86, 360, 112
+NOTE = (
+    "Quicraft uses its native protocol."
+    " ZooKeeper and NATS run without TLS, and their reads may be stale."
+)
+MARGIN, HEADER_HEIGHT, PANEL_WIDTH, PANEL_HEIGHT = 20, 86, 360, 135
 LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, LINE_HEIGHT = 80, 205, 17, 23
 STYLE = """
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
@@ -32,6 +36,7 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 .background { fill: #ffffff; stroke: #d1d9e0 }
 .Quicraft { fill: #2f81f7 }
 .ZooKeeper { fill: #c98a1b }
+.NATS { fill: #2da44e }
 .etcd { fill: #848d97 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 }
@@ -76,7 +81,7 @@ def panel(scenario: str, row: Row, x: int, y: int) -> list[str]:
             length = round(BAR_WIDTH * rates[store] / max(rates.values()), 1)
             elements.append(rectangle(left, baseline + 4 - BAR_HEIGHT, length, BAR_HEIGHT, store))
             elements.append(text(left + length + 6, baseline, number(rates[store])))
-        elif (scenario, store) == ("native-million-scan", "ZooKeeper"):
+        elif scenario == "native-million-scan" and store in STORES_WITHOUT_SCANS:
             elements.append(text(left, baseline, "has no range scans", "note"))
         else:
             elements.append(text(left, baseline, "not measured", "note"))

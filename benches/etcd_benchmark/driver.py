@@ -11,7 +11,7 @@ from .cluster import Cluster
 from .native import commands, comparison
 from .native.workloads import WORKLOADS
 from .options import Options, parse
-from .programs import build_etcd, build_generator, run, unpack_zookeeper
+from .programs import build_etcd, build_generator, build_nats, run, unpack_zookeeper
 from .report import Figures
 from .results import Results
 from .scenarios import SCENARIOS, THROUGHPUT, Scenario
@@ -58,7 +58,7 @@ def required_programs(options: Options) -> set[str]:
 
 def build_programs(options: Options) -> list[str]:
     """Adds the missing programs to the options, and returns the flags that select them."""
-    builders = {"generator": build_generator, "zookeeper": unpack_zookeeper}
+    builders = {"generator": build_generator, "zookeeper": unpack_zookeeper, "nats": build_nats}
     flags = []
     for name in sorted(required_programs(options)):
         if not getattr(options, name):

@@ -15,9 +15,9 @@ the members. The members inherit settings from the environment, such as QUICRAFT
 
 All traffic is on loopback, in a network namespace with Ethernet's MTU.
 
-The native-* scenarios add the native protocol and ZooKeeper. `--only native` selects all of them.
+The native-* scenarios add the native protocol, ZooKeeper and NATS. `--only native` selects them.
 """
-DEFAULT_SYSTEMS = ["native", "etcd-port", "zookeeper", "etcd"]
+DEFAULT_SYSTEMS = ["native", "etcd-port", "zookeeper", "nats", "etcd"]
 # QUIC's minimum, and the default of loopback.
 MTU_MIN, MTU_MAX = 1280, 65536
 
@@ -45,6 +45,7 @@ class Options(argparse.Namespace):
     benchmark: str
     generator: str
     zookeeper: str
+    nats: str
 
     no_etcd: bool
     rounds: int
@@ -72,7 +73,7 @@ class Options(argparse.Namespace):
         """The Quicraft binaries by the names of their columns."""
         builds = {"Quicraft": self.quicraft}
         for number, (name, path) in enumerate(self.old, 1):
-            is_taken = name in [*builds, "etcd", "ZooKeeper"]
+            is_taken = name in [*builds, "etcd", "ZooKeeper", "NATS"]
             builds[f"{name} {number}" if is_taken else name] = path
         return builds
 
@@ -108,7 +109,7 @@ def parse(summaries: dict[str, str], default: list[str], native: list[str]) -> O
         unsupported = [name for name in vars(Setup()) if name != "value_bytes"]
     elif set(options.only).isdisjoint(native):
         unsupported = ["systems", "seconds", "sorted_load"]
-        unsupported += "native_client", "generator", "etcdctl", "zookeeper"
+        unsupported += "native_client", "generator", "etcdctl", "zookeeper", "nats"
     else:
         parser.error("the native-* scenarios have different columns: run them separately")
     for name in unsupported:
@@ -171,4 +172,5 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--generator", type=program, help="quicraft-peers; by default, built with Cargo")
     add("--etcdctl", type=program, help="by default, built with Go")
     add("--zookeeper", metavar="CLASSPATH", help="by default, unpacked from Debian's packages")
+    add("--nats", type=program, help="nats-server; by default, built with Go")
     return parser

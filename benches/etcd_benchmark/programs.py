@@ -37,6 +37,10 @@ def build_etcd(name: str) -> str:
     return f"{run([ROOT / 'benches/build-etcd', name]).strip()}/{name}"
 
 
+def build_nats() -> str:
+    return run([ROOT / "benches/build-nats"]).strip()
+
+
 def unpack_zookeeper() -> str:
     return run([ROOT / "benches/unpack-zookeeper"]).strip()
 

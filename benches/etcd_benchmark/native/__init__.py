@@ -1,5 +1,5 @@
-"""Compares the native protocol with the etcd port, etcd and ZooKeeper.
+"""Compares the native protocol with the etcd port, etcd, ZooKeeper and NATS.
 
-`comparison` runs the `workloads` and `commands` on each `system`: `quicraft`, `etcd` or
-`zookeeper`.
+`comparison` runs the `workloads` and `commands` on each `system`: `quicraft`, `etcd`, `zookeeper`
+or `nats`.
 """

@@ -11,6 +11,7 @@ from ..report import Figures, print_progress
 from ..results import Results
 from . import commands
 from .etcd import EtcdPort
+from .nats import Nats
 from .quicraft import Quicraft
 from .system import System, check_ports
 from .workloads import WORKLOADS, Workload, large_store_keys
@@ -23,10 +24,10 @@ Recorder = Callable[[str, str, str, Figures], None]
 def required_programs(options: Options) -> set[str]:
     """Returns the names of the programs' flags."""
     systems = set(options.systems) - ({"etcd"} if options.no_etcd else set())
-    names = systems & {"etcd", "zookeeper"}
+    names = systems & {"etcd", "zookeeper", "nats"}
     if systems - {"native"} and any(it in WORKLOADS for it in options.only):
         names.add("generator")
-    if systems - {"native", "zookeeper"} and commands.SCENARIO in options.only:
+    if systems - {"native", "zookeeper", "nats"} and commands.SCENARIO in options.only:
         names.add("etcdctl")
     return names
 
@@ -43,6 +44,8 @@ def select_systems(
             systems[f"{name}, etcd port"] = EtcdPort(options, work, [program, "etcd"])
     if "zookeeper" in options.systems:
         systems["ZooKeeper"] = ZooKeeper(options, work, cleanup)
+    if "nats" in options.systems:
+        systems["NATS"] = Nats(options, work)
     if "etcd" in options.systems and not options.no_etcd:
         systems["etcd"] = EtcdPort(options, work, [options.etcd])
     return systems

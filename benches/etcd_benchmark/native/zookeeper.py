@@ -114,7 +114,7 @@ class ZooKeeper(System):
     def bench(self, workload: Workload) -> list[str]:
         self.wait_until(self.has_leader)
         leader = next(it for it in self.members if role(it) == "leader")
-        flags = f"--port={leader.port}", "--zookeeper"
+        flags = f"--port={leader.port}", "--protocol=zookeeper"
         return [self.options.generator, *workload.arguments(), *flags]
 
     def client_command(self, workload: Workload, duration_ms: int) -> list[str]:

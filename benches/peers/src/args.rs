@@ -133,7 +133,7 @@ pub struct LargeOptions {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Send a workload of `quicraft bench` to a running etcd port or ZooKeeper server
+    /// Send a workload of `quicraft bench` to a running etcd port, ZooKeeper or NATS server
     Bench(BenchOptions),
 }
 
@@ -144,11 +144,11 @@ pub struct BenchOptions {
     /// Port of the server on 127.0.0.1
     #[arg(long)]
     pub port: u16,
-    /// Use ZooKeeper's protocol instead of the etcd API
-    #[arg(long)]
-    pub zookeeper: bool,
+    /// Protocol of the server
+    #[arg(long, value_enum, default_value = "etcd")]
+    pub protocol: BenchProtocol,
     /// Use mutual TLS, with ca.crt, client.crt and client.key from this directory
-    #[arg(long, conflicts_with = "zookeeper")]
+    #[arg(long)]
     pub certs: Option<PathBuf>,
     /// Number of requests in flight
     #[arg(long)]
@@ -165,6 +165,15 @@ pub struct BenchOptions {
     /// Measurement time in milliseconds. Without it, the command only preloads the keys
     #[arg(long)]
     pub duration_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum BenchProtocol {
+    Etcd,
+    #[value(name = "zookeeper")]
+    ZooKeeper,
+    /// The JetStream key-value bucket `bench`, which must exist
+    Nats,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]

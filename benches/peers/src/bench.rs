@@ -1,4 +1,4 @@
-//! The `bench` subcommand: the workloads of `quicraft bench`, for etcd ports and ZooKeeper.
+//! The `bench` subcommand: the workloads of `quicraft bench`, for etcd ports, ZooKeeper and NATS.
 //!
 //! Like that program, it uses one thread, picks 16-byte keys uniformly, generates a new random
 //! value for each put, and reports in JSON.
@@ -8,27 +8,35 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::args::{BenchOptions, Operation};
+use crate::args::{BenchOptions, BenchProtocol, Operation};
 use crate::client::{self, Client, Endpoint, Protocol, RequestId, Response};
 use crate::load::{Tally, closed_loop};
 use crate::zookeeper::{self, Request};
-use crate::{etcd, protobuf};
+use crate::{etcd, nats, protobuf};
 
 pub fn run(options: &BenchOptions) -> Result<()> {
     ensure!(options.conns <= options.clients, "--conns must not exceed --clients");
-    ensure!(!(options.zookeeper && options.operation == Operation::Scan), "ZooKeeper has no scans");
+    if options.protocol != BenchProtocol::Etcd {
+        ensure!(options.operation != Operation::Scan, "scans need --protocol etcd");
+        ensure!(options.certs.is_none(), "--certs needs --protocol etcd");
+    }
     let endpoint = Endpoint {
         port: options.port,
         tls: options.certs.as_deref().map(client::tls_config).transpose()?,
-        protocol: if options.zookeeper { Protocol::ZooKeeper } else { Protocol::Http2 },
+        protocol: match options.protocol {
+            BenchProtocol::Etcd => Protocol::Http2,
+            BenchProtocol::ZooKeeper => Protocol::ZooKeeper,
+            BenchProtocol::Nats => Protocol::Nats,
+        },
     };
     let mut client = Client::connect(&endpoint, options.conns.get())?;
-    match options.duration_ms {
-        Some(ms) => measure(&mut client, options, Duration::from_millis(ms))?,
-        None if options.zookeeper => preload_zookeeper(&mut client, options)?,
-        None => preload_etcd(&mut client, options)?,
+    match (options.duration_ms, options.protocol) {
+        (Some(ms), _) => measure(&mut client, options, Duration::from_millis(ms))?,
+        (None, BenchProtocol::Etcd) => preload_etcd(&mut client, options)?,
+        (None, BenchProtocol::ZooKeeper) => preload_zookeeper(&mut client, options)?,
+        (None, BenchProtocol::Nats) => preload_nats(&mut client, options)?,
     }
-    if options.zookeeper {
+    if options.protocol == BenchProtocol::ZooKeeper {
         // Otherwise, the sessions would expire during a later measurement.
         for connection in (0..options.conns.get()).rev() {
             let id = client.send_zookeeper(connection, &Request::CloseSession);
@@ -51,6 +59,11 @@ fn measure(client: &mut Client, options: &BenchOptions, duration: Duration) -> R
     let Tally { mut latencies, errors } = closed_loop(client, options.clients.get(), send, check)?;
     let seconds = started.elapsed().as_secs_f64();
     ensure!(!latencies.is_empty(), "none of {errors} requests succeeded");
+    if options.protocol == BenchProtocol::Nats {
+        // NATS rejects requests immediately while it has no leader, which would distort the rate.
+        ensure!(errors == 0, "{errors} requests failed, or returned a value of the wrong size");
+    }
+
     latencies.sort_unstable();
     let ms = |percent: usize| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3;
     let report = json!({
@@ -71,17 +84,28 @@ fn send(
     values: &mut Values,
 ) -> RequestId {
     let path = &key(number);
-    match options.operation {
-        Operation::Put if options.zookeeper => {
+    match (options.operation, options.protocol) {
+        (Operation::Put, BenchProtocol::Etcd) => {
+            client.send(connection, &etcd::put(path, values.generate()))
+        }
+        (Operation::Put, BenchProtocol::ZooKeeper) => {
             client.send_zookeeper(connection, &Request::SetData { path, data: values.generate() })
         }
-        Operation::Get if options.zookeeper => {
+        (Operation::Put, BenchProtocol::Nats) => {
+            let request = nats::Request::Put { key: path, value: values.generate() };
+            client.send_nats(connection, &request)
+        }
+        (Operation::Get, BenchProtocol::Etcd) => client.send(connection, &etcd::get(path)),
+        (Operation::Get, BenchProtocol::ZooKeeper) => {
             client.send_zookeeper(connection, &Request::GetData { path })
         }
-        Operation::Put => client.send(connection, &etcd::put(path, values.generate())),
-        Operation::Get => client.send(connection, &etcd::get(path)),
+        (Operation::Get, BenchProtocol::Nats) => {
+            client.send_nats(connection, &nats::Request::Get { key: path })
+        }
         // With a limit instead of an end, etcd would count all remaining keys.
-        Operation::Scan => client.send(connection, &etcd::range(path, &key(number + SCAN_KEYS))),
+        (Operation::Scan, _) => {
+            client.send(connection, &etcd::range(path, &key(number + SCAN_KEYS)))
+        }
     }
 }
 
@@ -92,14 +116,19 @@ fn is_complete(options: &BenchOptions, number: u64, response: &Response) -> bool
         Operation::Get => 1,
         Operation::Scan => SCAN_KEYS.min(options.keys.get() - number),
     };
-    if options.zookeeper {
-        return zookeeper::error_code(&response.body) == Some(zookeeper::OK)
-            && (values == 0 || zookeeper::data_length(&response.body) == Some(options.value_size));
+    let body = &response.body;
+    match options.protocol {
+        BenchProtocol::Etcd => response.message().is_some_and(|message| {
+            protobuf::count(message, 2) == values
+                && message.len() >= values as usize * options.value_size
+        }),
+        BenchProtocol::ZooKeeper => {
+            zookeeper::error_code(body) == Some(zookeeper::OK)
+                && (values == 0 || zookeeper::data_length(body) == Some(options.value_size))
+        }
+        BenchProtocol::Nats if values == 0 => nats::is_acknowledgment(body),
+        BenchProtocol::Nats => nats::value(body).is_some_and(|it| it.len() == options.value_size),
     }
-    response.message().is_some_and(|message| {
-        protobuf::count(message, 2) == values
-            && message.len() >= values as usize * options.value_size
-    })
 }
 
 fn preload_etcd(client: &mut Client, options: &BenchOptions) -> Result<()> {
@@ -142,6 +171,20 @@ fn preload_zookeeper(client: &mut Client, options: &BenchOptions) -> Result<()> 
     })?;
     let errors = created.errors + overwritten.errors;
     ensure!(errors == 0, "{errors} writes of the preload failed");
+    Ok(())
+}
+
+fn preload_nats(client: &mut Client, options: &BenchOptions) -> Result<()> {
+    let mut values = Values::new(options.value_size);
+    let keys = shuffled_keys(options);
+    let put = |client: &mut Client, sequence, slot| {
+        let key = keys.get(sequence as usize)?;
+        let request = nats::Request::Put { key, value: values.generate() };
+        Some(client.send_nats(slot % options.conns, &request))
+    };
+    let check = |_, response: &Response| nats::is_acknowledgment(&response.body);
+    let tally = closed_loop(client, options.clients.get(), put, check)?;
+    ensure!(tally.errors == 0, "{} puts of the preload failed", tally.errors);
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::etcd::{self, Request};
 use crate::http2::{self, Delivery};
-use crate::{floor, zookeeper};
+use crate::{floor, nats, zookeeper};
 
 /// A server's port on the loopback interface, and its protocol.
 #[derive(Clone)]
@@ -28,6 +28,7 @@ pub struct Endpoint {
 pub enum Protocol {
     Http2,
     ZooKeeper,
+    Nats,
     Floor,
 }
 
@@ -66,6 +67,7 @@ struct Connection {
 enum Session {
     Http2(http2::Session),
     ZooKeeper(zookeeper::Session),
+    Nats(nats::Session),
     Floor { last_id: u32 },
 }
 
@@ -126,6 +128,14 @@ impl Client {
     pub fn send_zookeeper(&mut self, number: usize, request: &zookeeper::Request<'_>) -> RequestId {
         let Session::ZooKeeper(session) = &mut self.connections[number].session else {
             panic!("the server is not ZooKeeper")
+        };
+        (number, session.request(request))
+    }
+
+    /// Queues a NATS request.
+    pub fn send_nats(&mut self, number: usize, request: &nats::Request<'_>) -> RequestId {
+        let Session::Nats(session) = &mut self.connections[number].session else {
+            panic!("the server is not NATS")
         };
         (number, session.request(request))
     }
@@ -201,6 +211,7 @@ impl Connection {
         let session = match endpoint.protocol {
             Protocol::Http2 => Session::Http2(http2::Session::new()),
             Protocol::ZooKeeper => Session::ZooKeeper(zookeeper::Session::new()),
+            Protocol::Nats => Session::Nats(nats::Session::new(socket.local_addr()?.port())),
             Protocol::Floor => Session::Floor { last_id: 0 },
         };
         Ok(Connection { socket, tls, session, input: Vec::new(), output: Vec::new() })
@@ -210,6 +221,7 @@ impl Connection {
         match &self.session {
             Session::Http2(session) => session.is_ready,
             Session::ZooKeeper(session) => session.is_ready,
+            Session::Nats(session) => session.is_ready,
             Session::Floor { .. } => true,
         }
     }
@@ -225,6 +237,7 @@ impl Connection {
             }
             (Session::Http2(session), None) => self.output.append(&mut session.output),
             (Session::ZooKeeper(session), _) => self.output.append(&mut session.output),
+            (Session::Nats(session), _) => self.output.append(&mut session.output),
             (Session::Floor { .. }, _) => {}
         }
         if !self.output.is_empty() {
@@ -254,6 +267,7 @@ impl Connection {
         let used = match &mut self.session {
             Session::Http2(session) => session.receive(&self.input, deliver)?,
             Session::ZooKeeper(session) => session.receive(&self.input, deliver)?,
+            Session::Nats(session) => session.receive(&self.input, deliver)?,
             Session::Floor { .. } => {
                 floor::decode(&self.input, |_, id, body| deliver(id, body.to_vec()))
             }

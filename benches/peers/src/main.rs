@@ -19,6 +19,7 @@ mod http2;
 mod large;
 mod load;
 mod loopback;
+mod nats;
 mod ports;
 mod protobuf;
 mod report;
