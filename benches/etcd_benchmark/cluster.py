@@ -69,6 +69,8 @@ class Cluster(contextlib.ExitStack):
             f"--quota-backend-bytes={1 << 36}",
             *([] if options.no_tls else certificates.member_flags(self.work)),
         ]
+        timeouts = {"heartbeat-interval": setup.heartbeat_ms, "election-timeout": setup.election_ms}
+        flags += [f"--{flag}={ms}" for flag, ms in timeouts.items() if ms]
         log = (options.logs or directory) / f"{name}.log"
         environment = {"QUICRAFT_MEMORY_MAX": setup.memory} if setup.memory else {}
         member = Member(url, directory / name, log, flags, environment)
@@ -93,6 +95,11 @@ class Cluster(contextlib.ExitStack):
             else:
                 self.post(member, "kv/range", {"key": "AA=="})
         return time.monotonic() - start
+
+    def read(self, member: Member, key: bytes, is_serializable: bool = False) -> Any:
+        """Returns the response for one key, without its value."""
+        request = {"key": base64.b64encode(key).decode(), "serializable": is_serializable}
+        return self.post(member, "kv/range", request | {"keys_only": True})
 
     def post(self, member: Member, path: str, body: object) -> Any:
         return self.request(member, f"v3/{path}", json.dumps(body).encode())
@@ -123,6 +130,15 @@ class Cluster(contextlib.ExitStack):
         connection = await client.connect(member.url, self.grpc_tls)
         self.callback(connection.close)
         return connection
+
+    def etcdctl(self, members: list[Member], arguments: list[str]) -> list[str]:
+        """The command line of etcdctl with the endpoints of `members`."""
+        endpoints = ",".join(member.url for member in members)
+        flags = [f"--endpoints={endpoints}", f"--command-timeout={client.TIMEOUT_S}s"]
+        if not self.options.no_tls:
+            files = {"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"}
+            flags += [f"--{flag}={self.work / name}" for flag, name in files.items()]
+        return [self.options.etcdctl, *arguments, *flags]
 
     def cpu_seconds(self) -> float:
         return sum(member.cpu_seconds() for member in self.members)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from .client import TIMEOUT_S, Connection
 from .cluster import Cluster
+from .member import Member
 from .protobuf import encode, repeated
 from .requests import each, prefix, revision
 
@@ -17,10 +18,11 @@ from .requests import each, prefix, revision
 OFFSETS = 67_108_859
 # Below etcd's default limits for a transaction.
 BATCH_KEYS, BATCH_BYTES = 100, 512_000
+PREFIX = b"data/"
 
 
 def key(number: int) -> bytes:
-    return b"data/%011d" % number
+    return b"%s%011d" % (PREFIX, number)
 
 
 def batch_keys(value_bytes: int) -> int:
@@ -43,7 +45,7 @@ class Dataset:
     def shuffled(self) -> list[int]:
         return random.Random(1).sample(self.keys, len(self.keys))
 
-    async def write(self, keys: Sequence[int], version: int = 0) -> None:
+    async def write(self, keys: Sequence[int], version: int = 0, writers: int = 0) -> None:
         # All puts have the same lengths, so their tags are encoded only once.
         template = encode({2: {2: {1: key(0), 2: bytes(self.size)}}})
         before, _, after = template[: -self.size].partition(key(0))
@@ -54,7 +56,8 @@ class Dataset:
                 parts += before, key(number), after, self.value(number, version)
             await self.commit(b"".join(parts))
 
-        await each(write_batch, range(0, len(keys), self.batch), self.cluster.options.clients or 8)
+        writers = writers or self.cluster.options.clients or 8
+        await each(write_batch, range(0, len(keys), self.batch), writers)
 
     async def commit(self, transaction: bytes) -> None:
         """Counts each failure, and retries."""
@@ -74,9 +77,12 @@ class Dataset:
                 return
         raise RuntimeError(f"a write has failed for {TIMEOUT_S} s")
 
-    async def check_count(self) -> None:
-        connection = await self.cluster.connect(self.cluster.member("leader"))
-        count = (await connection.call("KV/Range", prefix(b"data/") | {9: True}))[4]
+    async def count(self, member: Member) -> int:
+        connection = await self.cluster.connect(member)
+        return int((await connection.call("KV/Range", prefix(PREFIX) | {9: True}))[4])
+
+    async def check_count(self, member: Member | None = None) -> None:
+        count = await self.count(member or self.cluster.member("leader"))
         if count != len(self.keys):
             raise RuntimeError(f"only {count} of {len(self.keys)} keys exist")
 

@@ -12,17 +12,19 @@ from .native import commands, comparison
 from .native.workloads import WORKLOADS
 from .options import Options, parse
 from .programs import build_etcd, build_generator, build_nats, run, unpack_zookeeper
-from .report import Figures
+from .report import Step
 from .results import Results
-from .scenarios import SCENARIOS, THROUGHPUT, Scenario
+from .scenarios import SCENARIOS, THROUGHPUT, big_operations
 
 NATIVE = {name: it.title for name, it in WORKLOADS.items()} | {commands.SCENARIO: commands.SUMMARY}
 
 
-async def measure(options: Options, scenario: Scenario, command: list[str], work: Path) -> Figures:
+async def measure(options: Options, name: str, command: list[str], work: Path) -> list[Step]:
+    scenario = SCENARIOS[name]
     with Cluster(options, options.override(scenario.setup), command, work) as cluster:
         cluster.launch([options.etcd] if scenario.starts_on_etcd else command)
-        return await scenario.run(cluster)
+        outcome = await scenario.run(cluster)
+    return outcome if isinstance(outcome, list) else [Step(name, f"`{name}`", outcome)]
 
 
 def run_scenarios(options: Options, work: Path) -> None:
@@ -37,11 +39,13 @@ def run_scenarios(options: Options, work: Path) -> None:
         order.extend(reversed(stores) if number % 2 else stores)
     for name in options.only:
         for store in order:
-            figures = asyncio.run(measure(options, SCENARIOS[name], stores[store], work))
-            report.print_progress(f"{name}, {store}", figures)
-            results.add(name, f"`{name}`", store, figures)
+            steps = asyncio.run(measure(options, name, stores[store], work))
+            for step in steps:
+                report.print_progress(f"{step.name}, {store}", step.figures)
+                results.add(step.name, step.title, store, step.figures)
             results.save(options.save)
-        report.print_rows(name, results.rows[name].rounds)
+        for step in steps:
+            report.print_rows(step.title, results.rows[step.name].rounds)
 
 
 def required_programs(options: Options) -> set[str]:
@@ -53,6 +57,8 @@ def required_programs(options: Options) -> set[str]:
         names.add("etcd")
     if any(it in THROUGHPUT for it in options.only):
         names.add("benchmark")
+    if big_operations.SCENARIO in options.only:
+        names.add("etcdctl")
     return names
 
 

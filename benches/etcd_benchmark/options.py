@@ -29,6 +29,9 @@ class Setup:
     members: int = 3
     peer_rtt: float = 0
     fsync_ms: int = 0
+    # With 0, the stores use etcd's defaults.
+    heartbeat_ms: int = 0
+    election_ms: int = 0
     memory: str = ""
     cgroup_mib: int = 0
     megabytes: int = 1000
@@ -109,7 +112,7 @@ def parse(summaries: dict[str, str], default: list[str], native: list[str]) -> O
         unsupported = [name for name in vars(Setup()) if name != "value_bytes"]
     elif set(options.only).isdisjoint(native):
         unsupported = ["systems", "seconds", "sorted_load"]
-        unsupported += "native_client", "generator", "etcdctl", "zookeeper", "nats"
+        unsupported += "native_client", "generator", "zookeeper", "nats"
     else:
         parser.error("the native-* scenarios have different columns: run them separately")
     for name in unsupported:
@@ -132,6 +135,7 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     old = "another Quicraft binary to compare; may be repeated"
     add("--old", type=named_program, action="append", default=[], metavar="[NAME=]PATH", help=old)
     add("--etcd", type=program, help="by default, built with Go")
+    add("--etcdctl", type=program, help="by default, built with Go")
     add("--benchmark", type=program, help="by default, built with Go")
     add("--no-etcd", action="store_true", help="do not measure etcd")
     add("--rounds", type=int, default=5)
@@ -147,6 +151,8 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--no-tls", action="store_true", help="use http:// URLs instead of mutual TLS")
     add("--peer-rtt", type=float, metavar="MS", help="adds this round-trip time between members")
     add("--fsync-ms", type=int, help="adds this delay to each fsync; needs cc and Linux 5.19")
+    add("--heartbeat-ms", type=int, help="the members' --heartbeat-interval, or 0 for its default")
+    add("--election-ms", type=int, help="the members' --election-timeout, or 0 for its default")
     add("--memory", metavar="SIZE", help="Quicraft's memory_max; the kernel does not enforce it")
     add("--cgroup-mib", type=int, help="each member's memory limit, or 0 for none; needs root")
 
@@ -154,7 +160,7 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--scale", type=float, default=1, help="multiplies the size of each workload")
     add("--clients", type=int, help="replaces a workload's number of clients")
     add("--conns", type=int, help="the number of connections, for etcd's tool and native-*")
-    keys = "for restart, crash-points, native-million-* and native-commands"
+    keys = "for restart, crash-points, big-operations, native-million-* and native-commands"
     add("--keys", type=int, default=1_000_000, help=keys)
     add("--megabytes", type=int, help="for slow-disk, large-store and takeover")
     add("--value-bytes", type=int, help="for native-*, and wherever --keys or --megabytes applies")
@@ -170,7 +176,6 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--sorted-load", action="store_true", help="load native-commands' keys in key order")
     add("--native-client", type=program, help="the client of all Quicraft builds")
     add("--generator", type=program, help="quicraft-peers; by default, built with Cargo")
-    add("--etcdctl", type=program, help="by default, built with Go")
     add("--zookeeper", metavar="CLASSPATH", help="by default, unpacked from Debian's packages")
     add("--nats", type=program, help="nats-server; by default, built with Go")
     return parser

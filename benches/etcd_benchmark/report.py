@@ -1,11 +1,24 @@
 """Prints the table of medians to standard output, and single rounds to standard error."""
 
+import dataclasses
 import statistics
 import sys
 
 # A measurement's results by name. Lower is better, except for rates, whose names end in "/s".
 Figures = dict[str, float]
 RATE, FAILURES, SNAPSHOTS = "requests/s", "failed requests", "snapshots per member"
+SMALL_FAILURES, ELECTIONS = "failed small requests", "elections"
+# These figures are summed over the rounds, because a median would hide a single bad round.
+TOTALS = [FAILURES, SMALL_FAILURES, ELECTIONS]
+
+
+@dataclasses.dataclass(frozen=True)
+class Step:
+    """A part of a scenario that has a separate row in the results."""
+
+    name: str
+    title: str
+    figures: Figures
 
 
 def lead(figure: str, own: float, other: float | None) -> float | None:
@@ -31,10 +44,16 @@ def print_header(versions: dict[str, str], mtu: int) -> None:
     print("|---|---|" + "--:|" * (len(versions) + 1), flush=True)
 
 
-def print_rows(scenario: str, rounds: dict[str, list[Figures]]) -> None:
+def print_rows(title: str, rounds: dict[str, list[Figures]]) -> None:
     for row, figure in enumerate(rounds["Quicraft"][0]):
-        medians = {name: statistics.median(it[figure] for it in rounds[name]) for name in rounds}
-        factor = lead(figure, medians["Quicraft"], medians.get("etcd"))
-        cells = ["" if row else f"`{scenario}`", figure, *map(number, medians.values())]
+        values = {store: [it[figure] for it in rounds[store]] for store in rounds}
+        if figure in TOTALS:
+            texts = [f"{number(sum(it))} in total" for it in values.values()]
+            factor = None
+        else:
+            medians = {store: statistics.median(it) for store, it in values.items()}
+            texts = [number(it) for it in medians.values()]
+            factor = lead(figure, medians["Quicraft"], medians.get("etcd"))
+        cells = ["" if row else title, figure, *texts]
         cells.append(f"{factor:.1f}×" if factor else "")
         print(f"| {' | '.join(cells)} |", flush=True)

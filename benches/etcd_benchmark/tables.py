@@ -2,7 +2,7 @@
 
 from statistics import median
 
-from .report import FAILURES, SNAPSHOTS, lead, number
+from .report import FAILURES, SNAPSHOTS, TOTALS, lead, number
 from .results import Results, Row
 
 
@@ -25,8 +25,7 @@ def markdown(results: Results, stores: list[str], has_ranges: bool = False) -> s
 def cell(row: Row, figure: str, store: str, first_store: str, has_range: bool) -> str:
     if not (values := row.values(store, figure)):
         return ""
-    # A median would hide the failures of a single round.
-    if figure == FAILURES:
+    if figure in TOTALS:
         return f"{number(sum(values))} in total"
     text = number(median(values))
     if has_range:

@@ -6,7 +6,6 @@ import itertools
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..client import TIMEOUT_S
 from ..cluster import Cluster
 from ..dataset import batch_keys
 from ..member import Member
@@ -77,12 +76,7 @@ class EtcdPort(CommandLineSystem):
         return [*self.bench(workload), f"--duration-ms={duration_ms}"]
 
     def command_line(self, command: Command) -> list[str]:
-        endpoints = ",".join(member.url for member in self.members)
-        flags = [f"--endpoints={endpoints}", f"--command-timeout={TIMEOUT_S}s"]
-        if not self.options.no_tls:
-            files = {"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"}
-            flags += [f"--{flag}={self.work / name}" for flag, name in files.items()]
-        return [self.options.etcdctl, *command.etcdctl, *flags]
+        return self.cluster.etcdctl(self.members, command.etcdctl)
 
     def metrics(self, member: Member) -> bytes:
         return bytes(self.cluster.http.open(f"{member.url}/metrics", timeout=60).read())

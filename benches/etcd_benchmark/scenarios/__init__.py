@@ -6,14 +6,14 @@ from functools import partial
 
 from ..cluster import Cluster
 from ..options import Setup
-from ..report import Figures
-from . import clients, crash_points, leader, reads, storage, takeover, throughput
+from ..report import Figures, Step
+from . import big_operations, clients, crash_points, leader, reads, storage, takeover, throughput
 
 
 @dataclasses.dataclass(frozen=True)
 class Scenario:
     summary: str
-    run: Callable[[Cluster], Awaitable[Figures]]
+    run: Callable[[Cluster], Awaitable[Figures | list[Step]]]
     setup: Setup = Setup()
     starts_on_etcd: bool = False
 
@@ -54,6 +54,12 @@ SCENARIOS = THROUGHPUT | {
         "one member loads, updates and reads 20 GB in 1 GiB of memory",
         storage.large_store,
         Setup(members=1, cgroup_mib=1024, megabytes=20_000),
+    ),
+    big_operations.SCENARIO: Scenario(
+        "load, overwrite, compact, back up, catch up, replace and delete, next to small requests",
+        big_operations.measure,
+        # The default timeouts of `quicraft node`, with which a short stall causes an election.
+        Setup(heartbeat_ms=50, election_ms=300, value_bytes=256),
     ),
     "killed-leader": Scenario("the write pause after SIGKILL", leader.killed),
     "stopped-leader": Scenario("the write pause after SIGTERM", leader.stopped),
