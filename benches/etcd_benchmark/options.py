@@ -111,8 +111,9 @@ def parse(summaries: dict[str, str], default: list[str], native: list[str]) -> O
     if set(options.only).issubset(native):
         unsupported = [name for name in vars(Setup()) if name != "value_bytes"]
     elif set(options.only).isdisjoint(native):
-        unsupported = ["systems", "seconds", "sorted_load"]
-        unsupported += "native_client", "generator", "zookeeper", "nats"
+        unsupported = ["systems", "seconds", "native_client", "generator", "zookeeper", "nats"]
+        if "restart" not in options.only:
+            unsupported.append("sorted_load")
     else:
         parser.error("the native-* scenarios have different columns: run them separately")
     for name in unsupported:
@@ -162,6 +163,8 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     add("--conns", type=int, help="the number of connections, for etcd's tool and native-*")
     keys = "for restart, crash-points, big-operations, native-million-* and native-commands"
     add("--keys", type=int, default=1_000_000, help=keys)
+    sorted_load = "load in key order, for restart and native-commands"
+    add("--sorted-load", action="store_true", help=sorted_load)
     add("--megabytes", type=int, help="for slow-disk, large-store and takeover")
     add("--value-bytes", type=int, help="for native-*, and wherever --keys or --megabytes applies")
     add("--rate", type=int, default=500, help="writes per second for takeover and *-leader")
@@ -173,7 +176,6 @@ def create_parser(summaries: dict[str, str], default: list[str]) -> argparse.Arg
     systems = f"any of {', '.join(DEFAULT_SYSTEMS)} (the default) and old-etcd-port"
     add("--systems", nargs="+", choices=names, default=DEFAULT_SYSTEMS, metavar="ID", help=systems)
     add("--seconds", type=float, help="replaces the length of each measured period")
-    add("--sorted-load", action="store_true", help="load native-commands' keys in key order")
     add("--native-client", type=program, help="the client of all Quicraft builds")
     add("--generator", type=program, help="quicraft-peers; by default, built with Cargo")
     add("--zookeeper", metavar="CLASSPATH", help="by default, unpacked from Debian's packages")

@@ -82,10 +82,10 @@ async def footprint(cluster: Cluster, is_random: bool = False) -> Figures:
 
 
 async def restart(cluster: Cluster) -> Figures:
-    """Kills the members immediately after a load in random order, and again after the restart.
-    The page cache stays warm."""
+    """Kills the members immediately after a load, and again after the restart. The page cache
+    stays warm."""
     data = Dataset(cluster, await cluster.connect(cluster.member("leader")), cluster.options.keys)
-    await data.write(data.shuffled())
+    await data.write(data.keys if cluster.options.sorted_load else data.shuffled())
     figures = {"restart, s": cluster.restart()} | cluster.usage()
     figures["second restart, s"] = cluster.restart()
     await data.check_count()
