@@ -4,11 +4,15 @@
 
 use std::pin::Pin;
 #[cfg(feature = "storage")]
-use std::{io, thread, time::Duration};
+use std::{convert::Infallible, io, sync::mpsc, thread, time::Duration};
 
 #[cfg(feature = "storage")]
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
+
+/// How long a thread for blocking work stays idle before it exits.
+#[cfg(feature = "storage")]
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A boxed future. Its code is compiled once, where the box is created, whereas the code of an
 /// `async` function is compiled again in each crate that calls it.
@@ -20,27 +24,44 @@ pub(crate) type LocalBoxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Starts a runtime for a node. Without `workers`, its tasks run on the thread that drives it.
 ///
-/// Tokio panics if it cannot start a thread for blocking work while the pool is empty, and
-/// otherwise queues the work. The pool therefore starts with one thread, and keeps its threads.
-///
 /// # Errors
 /// If the process has reached its limit on threads or file descriptors.
 #[cfg(feature = "storage")]
 pub(crate) fn start_runtime(name: &str, workers: usize) -> io::Result<Runtime> {
     // One thread is a margin, because the kernel still counts a thread briefly after it is joined.
-    probe_threads(workers + 2)?;
+    probe_threads(workers + 3)?;
 
     let mut builder = Builder::new_current_thread();
     if workers > 0 {
         builder = Builder::new_multi_thread();
         builder.worker_threads(workers);
     }
-    let runtime =
-        builder.thread_name(name).thread_keep_alive(Duration::MAX).enable_all().build()?;
-    let context = runtime.enter();
-    spawn_blocking(|| ());
-    drop(context);
+    let runtime = builder.thread_name(name).thread_keep_alive(IDLE_TIMEOUT).enable_all().build()?;
+    reserve_blocking_thread(&runtime);
     Ok(runtime)
+}
+
+/// Keeps one thread available for blocking work, until the runtime shuts down.
+///
+/// Tokio panics if it cannot start a thread while its pool is empty, and otherwise queues the work.
+/// One thread of the pool therefore never exits, and gives another one an empty job before that
+/// thread's idle timeout. Keeping all threads instead would let one burst use up a process limit.
+#[cfg(feature = "storage")]
+fn reserve_blocking_thread(runtime: &Runtime) {
+    let _context = runtime.enter();
+    let (running, shutdown) = mpsc::channel::<Infallible>();
+    // A runtime drops its tasks before it waits for its threads.
+    spawn(async move {
+        let _running = running;
+        std::future::pending::<()>().await;
+    });
+    spawn_blocking(move || {
+        // Idle threads take jobs in turn, so half of the timeout or less would keep several.
+        while shutdown.recv_timeout(IDLE_TIMEOUT * 3 / 5) == Err(mpsc::RecvTimeoutError::Timeout) {
+            spawn_blocking(|| ());
+        }
+    });
+    spawn_blocking(|| ());
 }
 
 /// Checks that this many more threads can run at once.
@@ -98,5 +119,37 @@ pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
+    }
+}
+
+#[cfg(all(test, feature = "storage"))]
+mod tests {
+    use std::sync::{Arc, Barrier};
+
+    use super::*;
+
+    fn count_threads(name: &str) -> usize {
+        let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let names = threads.flat_map(|it| std::fs::read_to_string(it.path().join("comm")));
+        names.filter(|it| it.trim_end() == name).count()
+    }
+
+    #[test]
+    fn the_threads_of_a_burst_exit() {
+        const BURST: usize = 20;
+        let runtime = start_runtime("burst", 0).unwrap();
+        let barrier = Arc::new(Barrier::new(BURST + 1));
+        for _ in 0..BURST {
+            let barrier = Arc::clone(&barrier);
+            runtime.spawn_blocking(move || barrier.wait());
+        }
+        barrier.wait();
+        assert!(count_threads("burst") >= BURST);
+
+        let deadline = std::time::Instant::now() + 12 * IDLE_TIMEOUT;
+        while count_threads("burst") != 2 {
+            assert!(std::time::Instant::now() < deadline, "exactly two threads must remain");
+            thread::sleep(Duration::from_millis(50));
+        }
     }
 }
