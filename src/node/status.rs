@@ -27,6 +27,8 @@ pub struct Stats {
     pub writes_open: u64,
     /// The number of open client sessions.
     pub sessions: u64,
+    /// The live keys, plus the deleted keys that no memory compaction has removed yet.
+    pub retained_keys: u64,
     /// Bytes of the store that are unused or needed only by older revisions.
     pub dead_bytes: u64,
     /// The store's memory beyond its counted size: unevicted values, and replaced shards.
@@ -80,6 +82,7 @@ impl Node {
             operations: self.store.operations(),
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
+            retained_keys: self.store.nodes(),
             dead_bytes: usage.store.cheap_superseded,
             read_cache_bytes: self.store.read_cache().bytes(),
             transient_bytes: self.store.unevicted_bytes() + self.store.retired_bytes(),

@@ -269,8 +269,9 @@ async fn send_snapshot(
     call.authorize(Verb::Snapshot)?;
     let pool = &call.service().limits.slow_work;
     let permit = pool.try_acquire(WorkClass::Transfer).ok_or(errors::TOO_MANY_REQUESTS)?;
-    let status = call.service().status();
-    let bytes = Snapshot::memory_bytes(status.keys, status.leases);
+    // The export sorts the keys of the oldest revision, which may have been deleted since.
+    let keys = call.service().stats().retained_keys;
+    let bytes = Snapshot::memory_bytes(keys, call.service().status().leases);
     let mut reservation = Reservation::default();
     // A backup is never rejected for its size.
     let bytes = bytes.min(call.service().limits.working.bytes_max());
