@@ -15,13 +15,17 @@ pub(super) struct History {
     pub(super) newest: Revision,
 }
 
-/// The revision that wrote a key's version, and the key.
-type Position<'s> = (Revision, &'s [u8]);
+/// The revision that wrote a key's version, and the number of keys before it. The number sorts like
+/// the key, but comparing it causes no cache miss.
+type Position = (Revision, usize);
+
+/// A version that was live at the oldest readable revision, and its key.
+type BaseVersion<'s> = (Position, &'s [u8]);
 
 impl History {
     /// The memory that [`History::each`] needs for a store with this many keys.
     pub(super) fn memory_bytes(keys: u64) -> usize {
-        candidates_max(base_batch(keys)) * size_of::<Position<'_>>()
+        candidates_max(base_batch(keys)) * size_of::<BaseVersion<'_>>()
     }
 
     /// Calls `visit` with each change's revision, key and new value (`None` for a delete).
@@ -36,11 +40,11 @@ impl History {
             let next = self.base_versions(last, batch);
             for group in next.chunks(PREFETCH_KEYS) {
                 self.reader.warm_up(group.iter().map(|&(_, key)| key));
-                for &(revision, key) in group {
+                for &((revision, _), key) in group {
                     visit(revision, key, self.reader.get(key, self.oldest))?;
                 }
             }
-            last = next.last().copied();
+            last = next.last().map(|&(position, _)| position);
             has_more = next.len() == batch;
         }
 
@@ -68,24 +72,21 @@ impl History {
 
     /// The next `max` live versions written before the oldest readable revision, in revision order
     /// after `last`. The store is ordered by key, so each call scans all keys.
-    pub(super) fn base_versions<'s>(
-        &'s self,
-        last: Option<Position<'_>>,
-        max: usize,
-    ) -> Vec<Position<'s>> {
+    pub(super) fn base_versions(&self, last: Option<Position>, max: usize) -> Vec<BaseVersion<'_>> {
         let mut next = Vec::with_capacity(candidates_max(max));
-        let mut end: Position<'s> = (self.oldest, &[]);
-        for row in self.reader.scan(Range::ALL, self.oldest) {
-            let position = (row.revision, row.key);
+        let mut end: Position = (self.oldest, 0);
+        for (number, row) in self.reader.scan(Range::ALL, self.oldest).enumerate() {
+            let position = (row.revision, number);
             if position < end && last.is_none_or(|last| position > last) {
-                next.push(position);
+                next.push((position, row.key));
             }
             if next.len() == candidates_max(max) {
-                end = *next.select_nth_unstable(max).1;
+                let (_, first_excluded, _) = next.select_nth_unstable_by_key(max, |it| it.0);
+                end = first_excluded.0;
                 next.truncate(max);
             }
         }
-        next.sort_unstable();
+        next.sort_unstable_by_key(|it| it.0);
         next.truncate(max);
         next
     }
@@ -101,6 +102,6 @@ fn candidates_max(max: usize) -> usize {
     max + max / 4 + 1
 }
 
-/// The most key versions sorted per scan of the store. They take 30 MiB.
+/// The most key versions sorted per scan of the store. They take 40 MiB.
 const BASE_BATCH_MAX: usize = 1 << 20;
 const PREFETCH_KEYS: usize = 64;

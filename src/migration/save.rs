@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::error::Error;
 use super::history::History;
@@ -247,22 +248,27 @@ impl Snapshot {
 
         let mut encoded = Vec::new();
         for (position, key, now) in changes {
-            let mut record = KeyValue { key: key.to_vec().into(), ..KeyValue::default() };
-            if let Some(now) = now {
-                record.create_revision = self.revisions.get(now.create_revision).0.cast_signed();
-                record.mod_revision = position.revision.0.cast_signed();
-                record.version = now.version.cast_signed();
-                record.lease = now.lease.cast_signed();
-                record.value = match values {
-                    Values::Zeroed => vec![0; now.value.len()].into(),
-                    Values::Read => {
-                        let value = loaded.read(now.value).map_err(io::Error::other)?;
-                        value.into_cow().into_owned().into()
-                    }
-                };
-            }
             encoded.clear();
-            record.encode(&mut encoded)?;
+            start_field(KEY_FIELD, key.len(), &mut encoded);
+            encoded.extend_from_slice(key);
+            if let Some(now) = now {
+                let revisions = KeyValue {
+                    create_revision: self.revisions.get(now.create_revision).0.cast_signed(),
+                    mod_revision: position.revision.0.cast_signed(),
+                    version: now.version.cast_signed(),
+                    ..KeyValue::default()
+                };
+                revisions.encode_raw(&mut encoded);
+
+                start_field(VALUE_FIELD, now.value.len(), &mut encoded);
+                match values {
+                    Values::Zeroed => encoded.resize(encoded.len() + now.value.len(), 0),
+                    Values::Read => encoded
+                        .extend_from_slice(&loaded.read(now.value).map_err(io::Error::other)?),
+                }
+                let lease = KeyValue { lease: now.lease.cast_signed(), ..KeyValue::default() };
+                lease.encode_raw(&mut encoded);
+            }
             file.put(&position.encode(), &encoded)?;
         }
         Ok(())
@@ -297,6 +303,15 @@ pub(super) fn compaction_rows(revision: Revision) -> Rows {
 enum Values {
     Zeroed,
     Read,
+}
+
+/// Encodes what precedes the contents of a protobuf `bytes` field, so that they need not be copied
+/// into a message first. An empty field is omitted.
+fn start_field(tag: u32, length: usize, into: &mut Vec<u8>) {
+    if length > 0 {
+        encode_key(tag, WireType::LengthDelimited, into);
+        encode_varint(length as u64, into);
+    }
 }
 
 /// Whether a value is worth reading ahead. A value in memory would keep its whole extent allocated.
@@ -359,6 +374,9 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for ChunkWriter<F> {
     }
 }
 
+/// The protobuf field numbers of `KeyValue.key` and `KeyValue.value`.
+const KEY_FIELD: u32 = 1;
+const VALUE_FIELD: u32 = 5;
 /// The maximum length of a bbolt key.
 const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.

@@ -211,9 +211,9 @@ fn earlier_versions_are_listed_in_ordered_batches() {
     loop {
         let next = history.base_versions(last, 3);
         assert!(next.len() <= 3);
-        revisions.extend(next.iter().map(|position| position.0.0));
+        revisions.extend(next.iter().map(|((revision, _), _)| revision.0));
         match next.last() {
-            Some(&position) => last = Some(position),
+            Some(&(position, _)) => last = Some(position),
             None => break,
         }
     }
