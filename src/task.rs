@@ -49,7 +49,7 @@ pub(crate) fn start_runtime(name: &str, workers: usize) -> io::Result<Runtime> {
 #[cfg(feature = "storage")]
 fn reserve_blocking_thread(runtime: &Runtime) {
     let _context = runtime.enter();
-    let (running, shutdown) = mpsc::channel::<Infallible>();
+    let (running, shutdown) = mpsc::sync_channel::<Infallible>(0);
     // A runtime drops its tasks before it waits for its threads.
     spawn(async move {
         let _running = running;
@@ -124,31 +124,31 @@ pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
 
 #[cfg(all(test, feature = "storage"))]
 mod tests {
+    use std::cell::Cell;
     use std::sync::{Arc, Barrier};
 
     use super::*;
 
-    fn count_threads(name: &str) -> usize {
-        let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-        let names = threads.flat_map(|it| std::fs::read_to_string(it.path().join("comm")));
-        names.filter(|it| it.trim_end() == name).count()
-    }
-
     #[test]
-    fn the_threads_of_a_burst_exit() {
+    fn the_threads_of_a_burst_exit_except_one() {
         const BURST: usize = 20;
+        thread_local!(static HELD: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) });
+
+        // Each thread holds the barrier until it exits.
         let runtime = start_runtime("burst", 0).unwrap();
         let barrier = Arc::new(Barrier::new(BURST + 1));
         for _ in 0..BURST {
             let barrier = Arc::clone(&barrier);
-            runtime.spawn_blocking(move || barrier.wait());
+            runtime.spawn_blocking(move || {
+                barrier.wait();
+                HELD.set(Some(barrier));
+            });
         }
         barrier.wait();
-        assert!(count_threads("burst") >= BURST);
 
         let deadline = std::time::Instant::now() + 12 * IDLE_TIMEOUT;
-        while count_threads("burst") != 2 {
-            assert!(std::time::Instant::now() < deadline, "exactly two threads must remain");
+        while Arc::strong_count(&barrier) - 1 != 1 {
+            assert!(std::time::Instant::now() < deadline, "exactly one thread must remain");
             thread::sleep(Duration::from_millis(50));
         }
     }

@@ -92,7 +92,7 @@ impl Node {
         is_waiting && ticks >= if is_local { STALL_TICKS } else { LONG_RANGE_STALL_TICKS }
     }
 
-    /// Whether the next entry has been applied in part, or waits for the comparison of a long range.
+    /// Whether the next entry is partly applied, or waits for the comparison of a long range.
     pub(super) fn is_inside_large_command(&self) -> bool {
         let is_comparing = self.value_reads.cause == WouldBlock::LongRange
             && self.value_reads.is_paused_at(self.store.applied_index().next());

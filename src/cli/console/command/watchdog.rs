@@ -158,7 +158,7 @@ fn supervise(lock: Pid, job_id: &str) {
 /// The processes that have the job's ID in their environment. Returns `None` if the search hangs,
 /// which any process that is stuck on a dead file system can cause.
 fn find_job(oldest: Process, job_id: &str) -> Option<Vec<Pid>> {
-    let (sender, found) = std::sync::mpsc::channel();
+    let (sender, found) = std::sync::mpsc::sync_channel(1);
     let job_id = job_id.to_owned();
     let search = move || _ = sender.send(find_by_variable(&oldest, JOB_VARIABLE, &job_id));
     std::thread::Builder::new().spawn(search).ok()?;
