@@ -323,6 +323,11 @@ impl World {
         for (to, response) in responses {
             self.respond(at, to, response);
         }
+        self.end_turn(at, &output)
+    }
+
+    /// Stops, upgrades or crashes the node, if its output or the fault schedule requires it.
+    fn end_turn(&mut self, at: usize, output: &Output) -> Result<(), Violation> {
         if let Some(index) = output.unknown {
             return Err(format!("n{}: entry {index} is not a valid command", at + 1));
         }
