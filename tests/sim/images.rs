@@ -79,6 +79,21 @@ impl Host {
         .map_err(|error| error.to_string())?;
         Ok(found)
     }
+
+    /// Whether a later record attests that an entry is durable. Otherwise the entry is in the last
+    /// batch, where corruption can look like a torn write, however long that batch is.
+    fn is_attested(&self, wanted: Index) -> Result<bool, Violation> {
+        let (mut found, mut attested) = (None, 0);
+        wal::dump(&self.image(), &self.dir.join("wal"), &mut |item| {
+            let Item::Record { ordinal, durable, content, .. } = item else { return };
+            attested = durable.max(attested);
+            if matches!(content, RecordContent::Entry { index, .. } if index == wanted) {
+                found = Some(ordinal);
+            }
+        })
+        .map_err(|error| error.to_string())?;
+        Ok(found.is_some_and(|ordinal| ordinal <= attested))
+    }
 }
 
 impl World {
@@ -232,7 +247,7 @@ impl World {
         let host = &self.hosts[node];
         let Some(running) = host.idle_node() else { return Ok(()) };
         let chosen = Index(running.core().last_index().0.saturating_sub(TAIL_ENTRIES));
-        if chosen <= Index(1) {
+        if chosen <= Index(1) || !host.is_attested(chosen)? {
             return Ok(());
         }
         let Some((path, offset)) = host.locate_entry(chosen)? else { return Ok(()) };
