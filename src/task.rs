@@ -122,33 +122,36 @@ pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-#[cfg(all(test, feature = "storage"))]
+#[cfg(all(test, feature = "storage", target_os = "linux"))]
 mod tests {
-    use std::cell::Cell;
+    use std::fs;
     use std::sync::{Arc, Barrier};
+    use std::time::Instant;
 
     use super::*;
 
-    #[test]
-    fn the_threads_of_a_burst_exit_except_one() {
-        const BURST: usize = 20;
-        thread_local!(static HELD: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) });
+    fn threads_named(name: &str) -> usize {
+        let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+        let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+        names.filter(|it| it.trim_end() == name).count()
+    }
 
-        // Each thread holds the barrier until it exits.
+    #[test]
+    fn the_threads_of_a_burst_exit() {
+        const BURST: usize = 20;
         let runtime = start_runtime("burst", 0).unwrap();
         let barrier = Arc::new(Barrier::new(BURST + 1));
         for _ in 0..BURST {
             let barrier = Arc::clone(&barrier);
-            runtime.spawn_blocking(move || {
-                barrier.wait();
-                HELD.set(Some(barrier));
-            });
+            runtime.spawn_blocking(move || barrier.wait());
         }
         barrier.wait();
+        assert!(threads_named("burst") >= BURST);
 
-        let deadline = std::time::Instant::now() + 12 * IDLE_TIMEOUT;
-        while Arc::strong_count(&barrier) - 1 != 1 {
-            assert!(std::time::Instant::now() < deadline, "exactly one thread must remain");
+        // One thread is available for work, and the other one keeps it from exiting.
+        let deadline = Instant::now() + 12 * IDLE_TIMEOUT;
+        while threads_named("burst") != 2 {
+            assert!(Instant::now() < deadline, "{} threads remain", threads_named("burst"));
             thread::sleep(Duration::from_millis(50));
         }
     }
