@@ -114,8 +114,14 @@ impl Node {
         let mut group = Vec::with_capacity(group_entries);
         let mut keys = 0;
         while entries.peek().is_some() {
-            let next = entries.by_ref().take(group_entries);
-            group.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
+            let mut group_bytes = 0;
+            for (meta, body) in entries.by_ref().take(group_entries) {
+                group.push(decode_for_store(meta, body, &levels));
+                group_bytes += body.len();
+                if group_bytes >= PREFETCH_BYTES {
+                    break;
+                }
+            }
             self.store.warm_up(group.iter().filter_map(|(_, decoded)| decoded.command()));
 
             for (index, decoded) in group.drain(..) {
@@ -237,5 +243,8 @@ pub(super) fn decode_for_store<'a>(
 
 /// The number of entries whose keys are prefetched into the CPU cache together.
 const PREFETCH_ENTRIES: usize = 64;
+/// The size at which such a group ends early. If a slice ends inside a group, the next iteration
+/// decodes the rest of it again.
+const PREFETCH_BYTES: usize = 32 << 10;
 /// Maximum number of entries applied per event-loop iteration.
 const APPLY_ENTRIES_MAX: u64 = 8192;
