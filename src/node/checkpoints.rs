@@ -25,6 +25,7 @@ impl Node {
             exempt_bytes: self.exempt_bytes(),
             quota: self.settings.quota_bytes,
             applied,
+            is_between_slices: self.value_reads.resumes_next_turn(),
             log_base: self.log.base().0,
             backlog_bytes: backlog_max.map_or(0, |it| self.raft.committed_bytes_after(applied, it)),
             newest_frees_wal: self.log.is_freed_by(self.maintenance.newest_index()),

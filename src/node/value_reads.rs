@@ -57,6 +57,10 @@ impl ValueReads {
         self.pause = Some(Pause { index, backlog, ticks: Some(0) });
     }
 
+    pub(super) fn resumes_next_turn(&self) -> bool {
+        self.pause.as_ref().is_some_and(|it| it.ticks == Some(0))
+    }
+
     /// Ends the pause. Returns its entries, unless a snapshot has been installed in the meantime.
     pub(super) fn resume(&mut self, next: Index) -> Option<Backlog> {
         self.pause.take().filter(|it| it.index == next).map(|it| it.backlog)

@@ -87,6 +87,9 @@ const ROWS: &[(Option<Reason>, bool, Change)] = &[
         planner.advance(300);
     }),
     (Some(Reason::Resharding), false, |_, usage| usage.store.needs_resharding = true),
+    (None, false, |_, usage| {
+        (usage.store.needs_resharding, usage.is_between_slices) = (true, true)
+    }),
     (Some(Reason::Memory), false, |_, usage| {
         usage.store_bytes_max = 110 * MIB;
         compact_history(usage, 30 * MIB);

@@ -12,6 +12,8 @@ pub(crate) struct Usage {
     pub(crate) exempt_bytes: u64,
     pub(crate) quota: Option<PlainBytes>,
     pub(crate) applied: Index,
+    /// Whether the next turn continues to apply the entries that this one has read from the log.
+    pub(crate) is_between_slices: bool,
     /// The last entry that has been purged from the WAL.
     pub(crate) log_base: Index,
     /// The size of the committed entries that are not applied; 0 if the disk has ample space.
