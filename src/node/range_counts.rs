@@ -96,7 +96,7 @@ fn count_keys(reader: &Reader, keys: &KeyRange<'_>, visits_left: &mut usize) -> 
     // Deleted keys that the scan passes also count as visits.
     let mut scan = reader.scan(Range::of(keys), reader.revision());
     let mut found = 0;
-    while *visits_left > 0 && matches!(scan.next_within(visits_left), Ok(Some(_))) {
+    while *visits_left > 0 && matches!(scan.next_live_within(visits_left), Ok(Some(_))) {
         found += 1;
     }
     (*visits_left > 0).then_some(found)

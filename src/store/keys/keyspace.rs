@@ -16,6 +16,7 @@ use super::extents::{Extent, ExtentRef};
 use super::frozen::FrozenKeys;
 use super::read_cache::ReadCache;
 use super::reader::Reader;
+use super::records::Node;
 use super::shard_writer::ShardWriter;
 use super::shards::{Shard, Shards};
 use super::stamps::StampWriter;
@@ -220,6 +221,14 @@ impl Keyspace {
     pub(crate) fn delete(&mut self, revision: u64, key: &[u8]) -> Option<LeaseId> {
         let at = self.last.next(revision);
         let old = self.change(key, |writer| writer.delete(at, key))?;
+        self.last = at;
+        Some(old)
+    }
+
+    /// Like [`Keyspace::delete`], for a node that a scan of the current shards has found.
+    pub(crate) fn delete_node(&mut self, revision: u64, node: Node<'_>) -> Option<LeaseId> {
+        let at = self.last.next(revision);
+        let old = self.change(node.key(), |writer| writer.delete_node(at, node))?;
         self.last = at;
         Some(old)
     }

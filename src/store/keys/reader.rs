@@ -291,10 +291,19 @@ impl<'a> Scan<'a, '_> {
     /// # Errors
     /// If the steps run out, the last visited key, after which a new scan can resume.
     pub fn next_within(&mut self, steps: &mut usize) -> Result<Option<Row<'a>>, &'a [u8]> {
+        Ok(self.next_live_within(steps)?.map(|(node, version)| Row::of(node, version)))
+    }
+
+    /// Like [`Scan::next_within`], but does not decode the row.
+    #[inline]
+    pub(crate) fn next_live_within(
+        &mut self,
+        steps: &mut usize,
+    ) -> Result<Option<(Node<'a>, Version<'a>)>, &'a [u8]> {
         while let Some(node) = self.step() {
             *steps = steps.saturating_sub(1);
             if let Some(version) = node.live_at(self.at) {
-                return Ok(Some(Row::of(node, version)));
+                return Ok(Some((node, version)));
             }
             if *steps == 0 {
                 return Err(node.key());

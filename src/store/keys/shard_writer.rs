@@ -74,6 +74,15 @@ struct LiveVersion {
 }
 
 impl PrevState {
+    fn of(node: Node<'_>) -> PrevState {
+        let live = node.live_at(u64::MAX).map(|live| {
+            let VersionHeader { create_revision, version, lease, .. } = live.header();
+            let value_bytes = live.value_bytes();
+            LiveVersion { create_revision, version, lease: LeaseId(lease), value_bytes }
+        });
+        PrevState::Node { node: node.at, live }
+    }
+
     fn live(&self) -> Option<LiveVersion> {
         match *self {
             PrevState::Node { live, .. } => live,
@@ -273,7 +282,16 @@ impl ShardWriter {
     /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
     pub(crate) fn delete(&mut self, at: ChangeId, key: &[u8]) -> Option<LeaseId> {
         let key = self.key(key);
-        let before = self.before(key);
+        self.add_tombstone(self.before(key), at, key)
+    }
+
+    /// Like [`Self::delete`], for a node that a scan has found, which saves the index lookup.
+    pub(crate) fn delete_node(&mut self, at: ChangeId, node: Node<'_>) -> Option<LeaseId> {
+        assert!(std::ptr::eq(node.arena, &**self.arena()), "the node belongs to another arena");
+        self.add_tombstone(PrevState::of(node), at, self.key(node.key()))
+    }
+
+    fn add_tombstone(&mut self, before: PrevState, at: ChangeId, key: Key<'_>) -> Option<LeaseId> {
         let old = before.live()?;
         self.change(before, key, at.sub, VersionHeader::of_deletion(at.revision), [&[], &[]]);
         Some(old.lease)
@@ -384,12 +402,7 @@ impl ShardWriter {
         let Lookup::Node(node) = index::find(self.arena(), key) else {
             return PrevState::Missing { belongs_last: false };
         };
-        let live = node.live_at(u64::MAX).map(|live| {
-            let VersionHeader { create_revision, version, lease, .. } = live.header();
-            let value_bytes = live.value_bytes();
-            LiveVersion { create_revision, version, lease: LeaseId(lease), value_bytes }
-        });
-        PrevState::Node { node: node.at, live }
+        PrevState::of(node)
     }
 
     fn insert(&mut self, key: Key<'_>, belongs_last: bool) -> Offset {

@@ -220,11 +220,16 @@ impl WriteContext<'_> {
     /// Deletes a key at the next revision and returns whether the key existed.
     fn delete(&mut self, key: &[u8]) -> bool {
         let old = self.space.delete(self.progress.revision.next().0, key);
+        self.on_deleted(key, old);
+        old.is_some()
+    }
+
+    /// Accounts for a delete. `old` is the key's lease, or `None` if the key did not exist.
+    fn on_deleted(&mut self, key: &[u8], old: Option<LeaseId>) {
         self.slice.charge(key.len());
         self.progress.has_changed |= old.is_some();
         self.leases.move_key(key, old.unwrap_or_default(), LeaseId::NONE);
         self.counts.deletes += u64::from(old.is_some());
-        old.is_some()
     }
 
     fn finish(&mut self) {
@@ -317,10 +322,11 @@ impl WriteContext<'_> {
         let from = after.as_deref().map_or(Bound::Included(keys.from), Bound::Excluded);
         let mut scan = reader.scan(Range { from, ..Range::of(keys) }, self.progress.revision);
         loop {
-            let visited = match scan.next_within(&mut self.slice.keys_left) {
-                Ok(Some(row)) => {
-                    self.delete(row.key);
-                    row.key
+            let visited = match scan.next_live_within(&mut self.slice.keys_left) {
+                Ok(Some((node, _))) => {
+                    let old = self.space.delete_node(self.progress.revision.next().0, node);
+                    self.on_deleted(node.key(), old);
+                    node.key()
                 }
                 Ok(None) => return Ok(()),
                 Err(deleted_key) => deleted_key,
