@@ -292,6 +292,7 @@ impl Node {
         let effects = self.step(event, None, output);
         if effects.install_snapshot {
             self.store.replace(store);
+            self.value_reads.discard_backlog();
             self.log_time.set(self.store.time_ms());
             self.comparison.forget();
             self.abandon_proposals();

@@ -61,6 +61,11 @@ impl ValueReads {
         self.pause.as_ref().is_some_and(|it| it.ticks == Some(0))
     }
 
+    /// Forgets the entries of a pause, which an installed snapshot includes.
+    pub(super) fn discard_backlog(&mut self) {
+        self.pause = None;
+    }
+
     /// Ends the pause. Returns its entries, unless a snapshot has been installed in the meantime.
     pub(super) fn resume(&mut self, next: Index) -> Option<Backlog> {
         self.pause.take().filter(|it| it.index == next).map(|it| it.backlog)
