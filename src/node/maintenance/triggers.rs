@@ -34,7 +34,7 @@ impl Maintenance {
         let reason = first([
             (Reason::Garbage, has_garbage && self.wants_disk_space()),
             (Reason::Memory, self.must_compact(usage) || may_compact && self.should_compact(usage)),
-            // Resharding can wait, and would slow the replay at startup.
+            // Resharding would slow the remaining slices. It waits for at most one read of the log.
             (Reason::Resharding, usage.store.needs_resharding && !usage.is_between_slices),
             (Reason::Tombstones, may_compact && self.slows_scans(usage)),
             (Reason::Garbage, has_garbage),
