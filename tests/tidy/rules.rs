@@ -365,6 +365,8 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
             "pki",
             "startup",
             "tls/external.rs",
+            // Its test lists the threads in `/proc`.
+            "task.rs",
         ],
     },
 ];
