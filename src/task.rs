@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     fn threads_named(name: &str) -> usize {
-        let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+        let threads = fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten();
         let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
         names.filter(|it| it.trim_end() == name).count()
     }
