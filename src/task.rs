@@ -124,17 +124,11 @@ pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
 
 #[cfg(all(test, feature = "storage", target_os = "linux"))]
 mod tests {
-    use std::fs;
     use std::sync::{Arc, Barrier};
     use std::time::Instant;
 
     use super::*;
-
-    fn threads_named(name: &str) -> usize {
-        let threads = fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten();
-        let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
-        names.filter(|it| it.trim_end() == name).count()
-    }
+    use crate::disk::threads_named;
 
     #[test]
     fn the_threads_of_a_burst_exit() {

@@ -51,6 +51,8 @@ pub use guard::DirGuard;
 pub use memory::{MemDisk, SectorFate};
 pub use new_file::{NewFile, PacedWriter, parent, resolve_links, write_new};
 pub use os::OsDisk;
+#[cfg(test)]
+pub(crate) use process::threads_named;
 pub use process::{
     ProcessLoad, ProcessUsage, Space, disk_bytes, is_read_only, process_load, process_usage,
 };

@@ -88,6 +88,14 @@ pub(super) fn files_max() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
+/// The number of this process's threads that have this name.
+#[cfg(test)]
+pub(crate) fn threads_named(name: &str) -> usize {
+    let threads = fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten();
+    let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+    names.filter(|it| it.trim_end() == name).count()
+}
+
 /// The space of the file system that contains `path`. A reported size of 0 means no known limit.
 pub(super) fn space(path: &Path) -> io::Result<Space> {
     let found = rustix::fs::statvfs(path)?;

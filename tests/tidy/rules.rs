@@ -365,8 +365,6 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
             "pki",
             "startup",
             "tls/external.rs",
-            // Its test lists the threads in `/proc`.
-            "task.rs",
         ],
     },
 ];
