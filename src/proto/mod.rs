@@ -96,6 +96,10 @@ pub fn encode<T: Serialize>(value: &T, buffer: &mut Vec<u8>) {
 /// Appends whole slices, which `postcard::to_extend` would copy byte by byte.
 struct Appender<'a>(&'a mut Vec<u8>);
 
+/// Spare capacity for the fields that follow a slice. Without it, the first byte after a large
+/// value would double the buffer, and copy that value again.
+const TRAILER_BYTES: usize = 64;
+
 impl postcard::ser_flavors::Flavor for Appender<'_> {
     type Output = ();
 
@@ -107,6 +111,9 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        if bytes.len() > self.0.capacity() {
+            self.0.reserve(bytes.len() + TRAILER_BYTES);
+        }
         self.0.extend_from_slice(bytes);
         Ok(())
     }

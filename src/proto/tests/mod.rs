@@ -180,3 +180,11 @@ fn a_hello_accepts_any_tail_of_the_declared_length() {
         assert_eq!(decode::<Hello>(&greeting(tail), "hello"), Err(Malformed("hello")));
     }
 }
+
+#[test]
+fn the_fields_after_a_large_value_do_not_double_the_buffer() {
+    let value = "v".repeat(500_000);
+    let mut buffer = Vec::new();
+    encode(&("key", &value, u64::MAX, true), &mut buffer);
+    assert!(buffer.capacity() < value.len() + 1000, "{} bytes", buffer.capacity());
+}
