@@ -137,6 +137,8 @@ pub enum RequestBody {
     Probe,
     /// Lists one page of the leases in the local store, which needs no leader.
     LocalLeases { after: LeaseId },
+    /// Like `Read`, but requests all keys that are attached to a lease.
+    LeaseKeys(LeaseId),
     /// Requests a snapshot that includes every write acknowledged so far.
     Snapshot,
     /// Frees the disk space of this node's compacted revisions. Needs no leader.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::{ClientIdentity, Node, ReadView, Responder, Response, Responses};
 use crate::proto::command::Outcome;
-use crate::proto::lease::LeaseRequest;
+use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::raft::{Event, Index, ReadId};
 use crate::store::{ClusterMetadata, ReadCache};
 
@@ -38,6 +38,8 @@ pub(super) enum ReadKind {
     Snapshot,
     /// A lease query or keep-alive, which the leader handles once its leadership is confirmed.
     Lease(LeaseRequest, Option<Arc<ClientIdentity>>),
+    /// A read of all keys that are attached to a lease, which any node serves.
+    LeaseKeys(LeaseId),
     /// A check that the client has not been revoked.
     Authorize(Arc<ClientIdentity>),
 }
@@ -147,6 +149,10 @@ impl Node {
                     self.handle_lease_request(responder, request, access.as_ref(), responses);
                     continue;
                 }
+                ReadKind::LeaseKeys(id) => {
+                    let keys = self.store.lease(id).map(|lease| lease.keys.clone());
+                    Response::LeaseKeys(view.at, keys)
+                }
                 ReadKind::Authorize(client) => match self.confirm_access(&client) {
                     Ok(()) => Response::Applied(Outcome::Done),
                     Err(refusal) => Response::Refused(refusal),
@@ -175,6 +181,7 @@ impl Node {
                     self.lessor.is_leader && !may_be_imported && !changing.contains(&id)
                 }
                 ReadKind::Lease(..) => false,
+                ReadKind::LeaseKeys(_) => is_applied && is_between_commands,
                 _ => is_applied,
             }));
             *index = applied.next().max(*index);

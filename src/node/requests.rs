@@ -223,6 +223,7 @@ impl Node {
             RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
             RequestBody::Read => read(responder, ReadKind::ReadView),
             RequestBody::Probe => read(responder, ReadKind::Probe),
+            RequestBody::LeaseKeys(id) => read(responder, ReadKind::LeaseKeys(id)),
             RequestBody::Snapshot if self.is_displaced => responder.refuse(self.snapshot_refusal()),
             RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
 

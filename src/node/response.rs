@@ -16,7 +16,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseReply;
 use crate::raft::{Index, NodeId};
-use crate::store::{ClusterMetadata, Export, Reader, Store};
+use crate::store::{ClusterMetadata, Export, Keys, Reader, Store};
 use crate::wal::Batch;
 
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub enum Response {
     Committed(CommittedEntries),
     /// The response to a lease query. A keep-alive gets `Applied` instead.
     Lease(LeaseReply),
+    /// The keys of a lease at this revision, or `None` if the lease does not exist.
+    LeaseKeys(Revision, Option<Keys>),
     /// The request was rejected.
     Refused(Refusal),
 }

@@ -6,6 +6,7 @@ use harness::etcd_server::Server;
 use harness::rpc::{Connection, ResponseStream, text};
 use harness::until;
 use http_body_util::BodyExt;
+use quicraft::proto::limits::LEASE_PAGE_MAX;
 use tokio::time::timeout;
 
 /// A timeout far longer than any of these calls takes.
@@ -218,6 +219,38 @@ async fn the_remaining_ttl_of_a_new_lease_is_below_its_granted_ttl() {
         call(&mut client, "Lease/LeaseGrant", &format!("ID: {id} TTL: 90")).await;
         let left = call(&mut client, "Lease/LeaseTimeToLive", &format!("ID: {id}")).await;
         assert!(left.contains(",TTL:8"), "{left}");
+    }
+}
+
+#[tokio::test]
+async fn the_keys_of_a_lease_are_listed_at_one_revision() {
+    let server = Server::start().await;
+    let mut client = Connection::open(server.address).await;
+    call(&mut client, "Lease/LeaseGrant", "ID: 1 TTL: 600").await;
+    let put = |key: &str| format!("success {{ request_put {{ key: \"{key}\" lease: 1 }} }} ");
+    let keys: Vec<_> = (0..2 * LEASE_PAGE_MAX).map(|number| format!("k{number}")).collect();
+    for keys in keys.chunks(KEYS_PER_TXN) {
+        call(&mut client, "KV/Txn", &keys.iter().map(|key| put(key)).collect::<String>()).await;
+    }
+    call(&mut client, "KV/Txn", &put("first")).await;
+
+    // At every revision, the lease has exactly one of the two keys at the ends of its list.
+    let mut writer = Connection::open(server.address).await;
+    let moves = async {
+        for (from, to) in [("first", "last"), ("last", "first")].into_iter().cycle() {
+            let delete = format!("success {{ request_delete_range {{ key: \"{from}\" }} }}");
+            call(&mut writer, "KV/Txn", &(put(to) + &delete)).await;
+        }
+    };
+    let listings = async {
+        for _ in 0..50 {
+            let lease = call(&mut client, "Lease/LeaseTimeToLive", "ID: 1 keys: true").await;
+            assert_ne!(lease.contains("\"first\""), lease.contains("\"last\""));
+        }
+    };
+    tokio::select! {
+        () = moves => unreachable!("the moves never end"),
+        () = listings => {}
     }
 }
 

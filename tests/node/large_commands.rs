@@ -193,6 +193,25 @@ fn the_local_leases_are_not_listed_inside_a_command() {
 }
 
 #[test]
+fn the_keys_of_a_lease_are_not_listed_inside_a_command() {
+    let (mut cluster, leader) = filled(3);
+    cluster.send_once(leader, delete_all());
+    let mut listings = Vec::new();
+    for _ in 0..KEYS {
+        for node in 0..3 {
+            listings.push((node, cluster.send(node, RequestBody::LeaseKeys(LARGE))));
+            cluster.turn(node);
+        }
+    }
+
+    let whole = [Response::LeaseKeys(Some(KEYS as usize)), Response::LeaseKeys(Some(0))];
+    for (node, listing) in listings {
+        let response = cluster.wait(node, listing);
+        assert!(whole.contains(&response), "{response:?}");
+    }
+}
+
+#[test]
 fn only_the_keep_alives_of_other_leases_overtake_a_command() {
     let (mut cluster, leader) = filled(3);
     let revocation = cluster.start_applying(leader, Op::RevokeLease { id: LARGE });

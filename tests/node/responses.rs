@@ -13,6 +13,8 @@ pub(crate) enum Response {
     Outcome(Outcome),
     Value(Vec<u8>),
     NotFound,
+    /// The number of a lease's keys, if the lease exists.
+    LeaseKeys(Option<usize>),
     Refused(Refusal),
     Other,
 }
@@ -52,6 +54,7 @@ impl Responses {
                 node::Response::Applied(outcome) => Response::Outcome(outcome),
                 node::Response::Refused(refusal) => Response::Refused(refusal),
                 node::Response::ReadView(view) => self.read(number, &view),
+                node::Response::LeaseKeys(_, keys) => Response::LeaseKeys(keys.map(|it| it.len())),
                 _ => Response::Other,
             };
             let doubled = self.given.insert(number, response);

@@ -518,7 +518,8 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
             | Response::Managed(_)
             | Response::Fetched(_)
             | Response::Exported(_)
-            | Response::Committed(_) => {}
+            | Response::Committed(_)
+            | Response::LeaseKeys(..) => {}
             Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
             Response::ReadView(view) => match stream.take_waiting(number) {
                 Some(gets) => {

@@ -147,7 +147,8 @@ impl Leases<'_> {
         self.query(LeaseRequest::Show { id }, info).await
     }
 
-    /// Lists the keys attached to a lease, in order.
+    /// Lists the keys attached to a lease, in order. A long list takes several requests, and can
+    /// reflect only a part of a concurrent write.
     ///
     /// ```no_run
     /// # use quicraft::client::{Client, Error};

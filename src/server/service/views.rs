@@ -21,8 +21,9 @@ use crate::auth::Access;
 use crate::node::{ReadView, RequestBody, Response};
 use crate::proto::client::{Consistency, Refusal};
 use crate::proto::command::Revision;
+use crate::proto::lease::LeaseId;
 use crate::proto::mode::Mode;
-use crate::store::Reader;
+use crate::store::{Keys, Reader};
 
 const UNAVAILABLE: Refusal = Refusal::NotLeader { leader: None };
 
@@ -91,6 +92,23 @@ impl Service {
         let view = self.local_view()?;
         caller.authorize_at(&view, accesses)?;
         Ok(view)
+    }
+
+    /// Reads all keys of a lease linearizably, and returns them with their revision. It authorizes
+    /// no access to these keys.
+    ///
+    /// # Errors
+    /// The refusal, if the read cannot be served.
+    pub async fn lease_keys(
+        &self,
+        caller: &Caller,
+        id: LeaseId,
+    ) -> Result<(Revision, Option<Keys>), Refusal> {
+        match self.request(caller, &[], RequestBody::LeaseKeys(id)).await {
+            Response::LeaseKeys(revision, keys) => Ok((revision, keys)),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        }
     }
 
     /// Returns a new reader to continue a read that was authorized at revision `at` or later.

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tokio::task::coop::consume_budget;
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
@@ -13,7 +14,7 @@ use crate::api::etcd::call::StreamCatchUp;
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
-use crate::proto::command::{Op, Outcome};
+use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::level;
 use crate::proto::limits::LEASE_TTL_S_MAX;
@@ -66,15 +67,20 @@ pub(crate) async fn time_to_live(
     let show = query(&call, LeaseRequest::Show { id });
     let reply = call.with_catch_up(show, || call.catch_up_all()).await?;
     call.recheck_auth()?;
-    let header = Some(call.shared.current_header());
-    let LeaseReply::Lease(lease) = reply else {
+
+    let mut reservation = Reservation::default();
+    let (header, keys) = if request.keys && matches!(reply, LeaseReply::Lease(_)) {
+        let (revision, keys) = list_keys(&call, id, &mut reservation).await?;
+        (Some(call.shared.header(revision)), keys)
+    } else {
+        (Some(call.shared.current_header()), Some(Vec::new()))
+    };
+    let (LeaseReply::Lease(lease), Some(keys)) = (reply, keys) else {
         let unknown =
             pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
         return responses::frame(&unknown).map(UnaryResponse::Whole);
     };
-    let mut reservation = Reservation::default();
-    let keys =
-        if request.keys { list_keys(&call, id, &mut reservation).await? } else { Vec::new() };
+
     let frame = responses::frame(&pb::LeaseTimeToLiveResponse {
         header,
         id: request.id,
@@ -113,7 +119,7 @@ pub(crate) async fn leases(call: Call, _: pb::LeaseLeasesRequest) -> Result<Unar
         let readable = if leader_checks_keys(&call) { all(&call).await? } else { Vec::new() };
         for lease in found.iter().filter(|lease| lease.keys > 0) {
             if readable.binary_search_by_key(&lease.id, |it| it.id).is_err() {
-                visit_keys(&call, lease.id, Verb::Read, drop).await?;
+                check_keys(&call, lease.id, Verb::Read).await?;
             }
         }
         found
@@ -205,26 +211,39 @@ pub(crate) async fn query(call: &Call, request: LeaseRequest) -> Result<LeaseRep
     }
 }
 
-/// Returns all keys attached to a lease. A long list is measured first, and read again once
-/// `reservation` covers it.
+/// Returns a revision and the keys that were attached to a lease at that revision, or `None` if it
+/// did not exist. A long list is measured first, and read again once `reservation` covers it.
 ///
 /// # Errors
 /// If the caller lacks read permission for any of the keys, or the list does not fit in memory.
-async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> Result<Vec<Bytes>> {
+async fn list_keys(
+    call: &Call,
+    id: LeaseId,
+    reservation: &mut Reservation,
+) -> Result<(Revision, Option<Vec<Bytes>>)> {
     loop {
+        let read = retry_until(call.deadline, || call.service().lease_keys(&call.caller, id));
+        let (revision, attached) = read.await.map_err(errors::of_read)?;
+        // The caller may have lost its access before these keys were attached.
+        call.read_now(&[])?;
+        let Some(attached) = attached else { return Ok((revision, None)) };
+
         let mut keys = Vec::new();
         let mut bytes = 0;
-        let bytes_max = reservation.bytes();
-        let collect = |key: Vec<u8>| {
+        for key in attached.iter() {
+            call.caller.authorize(&[Access::key(Verb::Read, key)]).map_err(errors::of_read)?;
             bytes += LISTED_BYTES + 2 * key.len() + large_responses::json_bytes(call, key.len(), 0);
-            if bytes <= bytes_max {
-                keys.push(Bytes::from(key));
+            if bytes <= reservation.bytes() {
+                keys.push(Bytes::copy_from_slice(key));
             }
-        };
-        visit_keys(call, id, Verb::Read, collect).await?;
-        if bytes <= bytes_max {
+            consume_budget().await;
+        }
+        // While this call waits for memory, it must not retain keys that have been deleted.
+        drop(attached);
+
+        if bytes <= reservation.bytes() {
             large_responses::wait_for_space(call, bytes, reservation.is_held()).await?;
-            return Ok(keys);
+            return Ok((revision, Some(keys)));
         }
         drop(keys);
         *reservation = Reservation::default();
@@ -238,7 +257,7 @@ async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> R
 /// If the caller lacks write permission for any key attached to the lease.
 async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
     if must_check_keys(call) {
-        Box::pin(visit_keys(call, id, Verb::Write, drop)).await?;
+        Box::pin(check_keys(call, id, Verb::Write)).await?;
     }
     Ok(())
 }
@@ -262,16 +281,8 @@ pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Passes each key attached to a lease to `visit`, page by page.
-///
-/// # Errors
-/// If the caller lacks the given permission for any of the keys.
-async fn visit_keys(
-    call: &Call,
-    id: LeaseId,
-    verb: Verb,
-    mut visit: impl FnMut(Vec<u8>),
-) -> Result<()> {
+/// Checks that the caller has a permission for all keys attached to a lease, page by page.
+async fn check_keys(call: &Call, id: LeaseId, verb: Verb) -> Result<()> {
     let frontend = call.as_frontend();
     let mut after = Vec::new();
     while let LeaseReply::Keys { keys, more } =
@@ -280,7 +291,6 @@ async fn visit_keys(
         let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
         call.caller.authorize(&accesses).map_err(errors::of_read)?;
         after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
-        keys.into_iter().for_each(|key| visit(key.into_vec()));
         if !more {
             break;
         }
