@@ -132,7 +132,9 @@ impl Node {
         let awaits_promotion = self.awaits_promotion();
         for WaitingRead { responder, kind } in due {
             let response = match kind {
-                ReadKind::ReadView | ReadKind::Probe if awaits_promotion => {
+                ReadKind::ReadView | ReadKind::Probe | ReadKind::LeaseKeys(_)
+                    if awaits_promotion =>
+                {
                     Response::Refused(self.not_leader())
                 }
                 ReadKind::ReadView => {

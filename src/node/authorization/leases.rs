@@ -1,4 +1,4 @@
-//! Authorizes access to keys through their leases. Only the leader knows a lease's current keys.
+//! Authorizes access to keys through their leases, against the leader's current state.
 //!
 //! Revoking a lease deletes its keys, and a keep-alive extends their lifetime, so both require
 //! write permission for all of them. So does attaching a key, which would otherwise prevent the

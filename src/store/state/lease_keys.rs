@@ -1,9 +1,9 @@
 //! The ordered set of keys attached to a lease.
 //!
 //! Most leases have exactly one key, which is stored directly, so that 100,000 leases for locks and
-//! service registrations use little memory. A larger set is divided into chunks, which its clones
-//! share. A checkpoint holds such a clone, so a write during the checkpoint copies one chunk
-//! instead of all keys.
+//! service registrations use little memory. A larger set is divided into chunks, and is cloned in
+//! constant time. While a checkpoint or a read holds a clone, a write copies the list of chunks and
+//! one chunk instead of all keys.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ enum Repr {
     None,
     One(Key),
     /// Two or more keys.
-    Many(Box<Chunks>),
+    Many(Arc<Chunks>),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -89,10 +89,10 @@ impl Keys {
             Repr::One(one) if one == key => Repr::One(one),
             Repr::One(one) => {
                 let pair = if one < key { [one, key] } else { [key, one] };
-                Repr::Many(Box::new(Chunks { all: [Arc::new(pair.into())].into(), keys: 2 }))
+                Repr::Many(Arc::new(Chunks { all: [Arc::new(pair.into())].into(), keys: 2 }))
             }
             Repr::Many(mut chunks) => {
-                chunks.insert(key);
+                Arc::make_mut(&mut chunks).insert(key);
                 Repr::Many(chunks)
             }
         };
@@ -120,11 +120,12 @@ impl Keys {
         match std::mem::take(&mut self.0) {
             Repr::None => None,
             Repr::One(one) => Some(one),
-            Repr::Many(mut chunks) => {
+            Repr::Many(mut shared) => {
+                let chunks = Arc::make_mut(&mut shared);
                 let key = chunks.remove(position, offset);
                 let is_single = chunks.keys == 1;
                 self.0 =
-                    if is_single { Repr::One(chunks.remove(0, 0)) } else { Repr::Many(chunks) };
+                    if is_single { Repr::One(chunks.remove(0, 0)) } else { Repr::Many(shared) };
                 Some(key)
             }
         }
