@@ -137,6 +137,16 @@ impl Lease {
 
     /// Revokes the lease and deletes its keys. Other clones see the lease as lost.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, Lease};
+    /// # async fn example(lease: Lease) -> Result<(), Error> {
+    /// let clone = lease.clone();
+    /// lease.close().await?;
+    /// assert!(!clone.is_alive());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::put`]. It is not an error if the lease has already expired.
     pub async fn close(self) -> Result<(), Error> {

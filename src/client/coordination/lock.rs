@@ -230,6 +230,15 @@ impl Lock {
 
     /// Releases the lock to the next waiter.
     ///
+    /// ```no_run
+    /// # use quicraft::client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let lock = client.lock("reports").await?;
+    /// lock.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::put`]. Even after an error, the lock is released when its TTL expires.
     pub async fn release(self) -> Result<(), Error> {
@@ -277,6 +286,14 @@ impl Leadership {
     }
 
     /// Gives up the leadership, so that the next candidate is elected.
+    ///
+    /// ```no_run
+    /// # use quicraft::client::{Error, Leadership};
+    /// # async fn example(leadership: Leadership) -> Result<(), Error> {
+    /// leadership.resign().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Lock::release`].

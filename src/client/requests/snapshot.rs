@@ -51,7 +51,8 @@ impl SnapshotStream {
         }
     }
 
-    /// Returns the next chunk, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end. See the example of
+    /// [`Client::snapshot`](crate::client::Client::snapshot).
     ///
     /// # Errors
     /// [`Error::ScanBroken`] if the node is lost mid-transfer, or sends nothing within the client's
