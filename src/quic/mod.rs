@@ -14,6 +14,9 @@
 //!
 //! In TLS 1.3 the dialer's handshake completes before the server has verified its certificate, so a
 //! rejection surfaces as an error on the first read.
+//!
+//! The connection and stream types are those of `quinn` 0.11. A later `quinn` would break programs
+//! that use them, so it requires an incompatible version number for this crate.
 
 #![warn(missing_docs)]
 

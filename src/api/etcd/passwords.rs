@@ -59,6 +59,7 @@ impl Passwords {
         let verify = move || {
             let digest = digest(&password, &hash);
             let is_remembered = verified.lock().contains(&digest);
+            // `is_known` comes last, so that an unknown user takes as long as a wrong password.
             let is_correct = is_remembered
                 || bcrypt::non_truncating_verify(password, &hash).unwrap_or(false) && is_known;
             verified.lock().extend(is_correct.then_some(digest));
