@@ -63,8 +63,8 @@ pub enum Error {
     )]
     BeforeFirstBackup { requested: String, url: String, time: String, revision: Revision },
     #[error(
-        "{requested} is not in {url}, whose archive ends at {time}: the latest possible recovery \
-         is --revision {revision}"
+        "{requested} is not in {url}, whose archive ends at {time}. If the cluster is running, \
+         retry in a few seconds; otherwise, the latest possible recovery is --revision {revision}"
     )]
     AfterArchive { requested: String, url: String, time: String, revision: Revision },
     #[error("the archive in {url} has a gap: log entries {first} to {last} are missing")]

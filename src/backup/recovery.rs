@@ -180,7 +180,11 @@ impl Target {
         if let Some(resume) = end.resume.into_iter().chain(after_backup).min() {
             let gap = Error::Gap { url, first: end.next, last: Index(resume.0 - 1) };
             let errors = end.corrupt.iter().chain([&gap]).map(Error::to_string);
-            let causes = warnings.drain(..).chain(errors).collect::<Vec<_>>().join("; ");
+            let mut causes = warnings.drain(..).chain(errors).collect::<Vec<_>>().join("; ");
+            // A full backup can reach the target before the entries that precede it.
+            if end.resume.is_none() && end.corrupt.is_empty() {
+                causes += "; if the cluster is running, retry in a few seconds";
+            }
             // The backups between the loaded backup and the target have been found corrupt.
             let is_untried = |name: &&BackupName| history.before(target).all(|it| it != *name);
             let next_backup = later.find(is_untried).map(|name| name.revision);

@@ -160,7 +160,7 @@ fn a_gap_is_refused_by_name() {
             damage(&storage, &storage.find(".seg")[1]);
             for point in [Latest, Time(before_gap), Time(cluster.now_ms), revision(5)] {
                 let message = refusal(&target, point);
-                assert_contains(&message, "log entries 6 to 7 are missing");
+                assert_contains(&message, "log entries 6 to 7 are missing. The last state");
                 assert!(
                     message.ends_with("restore it with --revision 4 --allow-missing-withdrawals"),
                     "{message}"
@@ -188,7 +188,8 @@ fn a_point_outside_the_archive_names_the_nearest_one() {
         assert_contains(refusal(&target, point), "--at 2026-01-01T00:00:00.030Z or --revision 2");
     }
     assert_contains(refusal(&target, Time(LATER_MS + 1)), "is in the future");
-    assert_contains(refusal(&target, revision(5)), "the latest possible recovery is --revision 4");
+    let advice = "retry in a few seconds; otherwise, the latest possible recovery is --revision 4";
+    assert_contains(refusal(&target, revision(5)), advice);
     let idle = target.recover(Time(START_MS + HOUR_MS), &RECOVERY).unwrap();
     assert_contains(&idle.warnings[0], "the archive ends at 2026-01-01T00:00:00.050Z");
 }
@@ -482,6 +483,7 @@ fn an_archive_that_is_catching_up_with_a_new_backup_has_no_gap() {
     let verified = target.verify(&cluster.timeline, None, cluster.now_ms).unwrap();
     assert!(verified.closed_gaps.is_empty() && verified.problems.is_empty());
     assert_eq!(verified.pending, Some(Index(4)..=newest));
+    assert_contains(refusal(&target, revision(3)), "retry in a few seconds");
 
     // The entries are lost if the cluster has already archived them.
     let verified = target.verify(&cluster.timeline, Some(newest), cluster.now_ms).unwrap();
