@@ -32,20 +32,17 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 #[test]
 fn the_opening_example_of_the_readme_works_as_printed() {
     let example = &blocks(README, "console")[0];
-    let [enable, changes @ .., restore] = &example[..] else { panic!("{example:?}") };
+    let [changes @ .., restore] = &example[..] else { panic!("{example:?}") };
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     let _supervisor = Supervisor::start(dir);
     // The example's revisions are those of a new cluster, so this must not write a key.
     run_until(dir, "quicraft status --check", |_| true);
 
-    // Backups are asynchronous, and take less time than a reader needs for the next command.
-    run_transcript(dir, &[enable]);
-    run_until(dir, "quicraft backup list", |list| list.contains("restorable: "));
     run_transcript(dir, changes);
     assert_eq!(run_until(dir, "quicraft get config/db", |_| true), "primary");
     run_until(dir, "quicraft put config/db later", |_| true);
-    // This returns once all writes are archived.
+    // This returns once all writes are archived, even if that outlasts the example's pause.
     run_until(dir, "quicraft backup disable", |_| true);
 
     // The last command runs the restored cluster until Ctrl-C.
