@@ -45,7 +45,7 @@ power_on() {
     ip link set "tap$1" master lan up
   fi
   local kernel_flags=(
-    root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1
+    root=/dev/vda rootwait rw console=ttyS0 quiet panic=-1
     "systemd.hostname=n$1" "systemd.setenv=ADDRESS=10.0.0.$1"
     # The kernel's timer checks fail on a busy host.
     no_timer_check tsc=reliable
@@ -54,8 +54,8 @@ power_on() {
   )
   # Without a higher priority, a busy host delays heartbeats beyond the default election timeout.
   nice -n -5 qemu-system-x86_64 -accel tcg -m 1536 -nodefaults -display none -no-reboot \
-    -kernel "$image/kernel" -append "${kernel_flags[*]}" -serial "file:$logs/n$1.console" \
-    -drive "id=root,if=none,cache=unsafe,file=$disk" -device nvme,drive=root,serial=root \
+    -kernel "$image/kernel" -initrd "$image/initramfs" -append "${kernel_flags[*]}" \
+    -serial "file:$logs/n$1.console" -drive "if=virtio,cache=unsafe,file=$disk" \
     -nic "tap,ifname=tap$1,script=no,downscript=no,model=virtio-net-pci,mac=52:54:00:00:00:0$1" \
     >"$logs/n$1.qemu" 2>&1 &
   machine_pids[$1]=$!
