@@ -11,6 +11,7 @@ mod large;
 mod memory;
 mod metrics;
 mod move_leader;
+mod outage;
 mod pauses;
 mod permissions;
 mod restart;
