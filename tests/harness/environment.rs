@@ -1,5 +1,6 @@
 //! The environment of the test runner: what it selects, and what child processes must not inherit.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{LazyLock, Once};
 use std::{env, fs};
@@ -8,13 +9,16 @@ use std::{env, fs};
 /// `TEST_BINARY`, whose file name must be `quicraft`.
 pub fn binary() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| {
-        env::var("TEST_BINARY").unwrap_or_else(|_| {
-            // The path of a test program is TARGET/PROFILE/deps/NAME-HASH.
-            let program = env::current_exe().unwrap();
-            format!("{}/quicraft", program.ancestors().nth(2).unwrap().display())
-        })
+        env::var("TEST_BINARY")
+            .unwrap_or_else(|_| format!("{}/quicraft", profile_directory().display()))
     });
     &PATH
+}
+
+/// The directory in which Cargo built this test program, such as `target/debug`.
+pub(crate) fn profile_directory() -> PathBuf {
+    // The path of a test program is TARGET/PROFILE/build/PACKAGE/HASH/out/NAME-HASH.
+    env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned()
 }
 
 /// The binary of a real etcd.

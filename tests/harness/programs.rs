@@ -1,12 +1,14 @@
 //! Builds and runs the Cargo examples.
 
-use std::env::{current_exe, var_os, vars_os};
+use std::env::{var_os, vars_os};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
+
+use crate::environment::profile_directory;
 
 /// A child process that is killed on drop.
 pub struct ChildGuard(pub Child);
@@ -35,9 +37,8 @@ pub fn first_line(child: &mut ChildGuard) -> String {
 /// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
 /// The examples of earlier releases are binaries of the package in `tests/released`.
 pub fn example_command(example: &str, dir: &Path) -> Command {
-    // The path of the test binary is TARGET/PROFILE/deps/NAME-HASH.
-    let exe = current_exe().unwrap();
-    let target = exe.ancestors().nth(3).unwrap();
+    let profile = profile_directory();
+    let target = profile.parent().unwrap();
     let is_current = Path::new(&format!("examples/{example}.rs")).exists();
     let (package, kind) =
         if is_current { ("quicraft", "--example") } else { ("quicraft-released", "--bin") };
