@@ -62,6 +62,8 @@ pub mod txn;
 pub mod usage;
 pub mod users;
 
+use std::convert::Infallible;
+
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer};
 use serde::{Deserialize, Serialize};
@@ -102,15 +104,17 @@ const TRAILER_BYTES: usize = 64;
 
 impl postcard::ser_flavors::Flavor for Appender<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         if bytes.len() > self.0.capacity() {
             self.0.reserve(bytes.len() + TRAILER_BYTES);
         }
@@ -118,7 +122,7 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -128,10 +132,7 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
 /// # Errors
 /// [`Malformed`] if the bytes are not a valid `T`, or if there are trailing bytes.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Result<T, Malformed> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(Malformed(what)),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_| Malformed(what))
 }
 
 /// The variant with this zero-based index in a fieldless enum.

@@ -234,7 +234,7 @@ impl Membership {
 
     /// Encodes the membership as the body of a log entry.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("postcard encodes every value of these types")
+        postcard::to_vec(self).expect("postcard encodes every value of these types")
     }
 
     /// Validates a membership from untrusted input.

@@ -99,7 +99,7 @@ impl Cluster {
         self.now_ms += 10;
         let owner = if command.is_internal() { Principal::CLUSTER } else { Principal(7) };
         let mut body = owner.to_bytes().to_vec();
-        body.append(&mut postcard::to_allocvec(command).unwrap());
+        body.append(&mut postcard::to_vec(command).unwrap());
         let mut author = Vec::new();
         let name = format!("client-{}", self.index() % 3);
         quicraft::proto::encode(&Author::of_client(&name, true, None), &mut author);

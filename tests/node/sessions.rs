@@ -23,7 +23,7 @@ impl Cluster {
         owner: Principal,
         command: &Command<'_>,
     ) -> u64 {
-        let bytes = postcard::to_allocvec(command).unwrap();
+        let bytes = postcard::to_vec(command).unwrap();
         self.send(
             node,
             RequestBody::Write {

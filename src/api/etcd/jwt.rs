@@ -196,7 +196,7 @@ fn is_hmac(algorithm: Algorithm) -> bool {
 /// Parses an HMAC secret, or a private key in PKCS#1, PKCS#8 or SEC1 format.
 fn key_pair(file: &[u8], algorithm: Algorithm) -> Option<(EncodingKey, DecodingKey)> {
     if is_hmac(algorithm) {
-        return Some((EncodingKey::from_secret(file), DecodingKey::from_secret(file)));
+        return EncodingKey::from_secret(file).ok().zip(DecodingKey::from_secret(file).ok());
     }
     let key = PrivateKeyDer::from_pem_slice(file).ok()?;
     let der = key.secret_der();

@@ -4,30 +4,23 @@
 //! it frees within that delay. The delay therefore follows the memory budget. A shorter one costs
 //! page faults, mostly for large values: see `internals/resources.md`.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 
-// This links the C library, whose Rust wrapper does not expose the options.
-use mimalloc as _;
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 
 use crate::server::MemoryBudget;
-
-unsafe extern "C" {
-    fn mi_option_set_default(option: c_int, value: c_long);
-}
 
 /// Adapts the allocator to the budget, unless `MIMALLOC_PURGE_DELAY` is set.
 pub(super) fn configure(budget: MemoryBudget) {
     // SAFETY: the function checks the option's number, and stores one word. Another thread may read
     // that word meanwhile, and both the old and the new delay are valid.
-    unsafe { mi_option_set_default(OPTION_PURGE_DELAY, purge_delay_ms(budget)) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, purge_delay_ms(budget)) };
 }
 
 fn purge_delay_ms(budget: MemoryBudget) -> c_long {
     (budget.total() / BYTES_PER_MS).min(PURGE_DELAY_MS_MAX) as c_long
 }
 
-/// `mi_option_purge_delay` in `mimalloc.h`.
-const OPTION_PURGE_DELAY: c_int = 15;
 /// A node that frees 1 GiB per second keeps about 1/16 of its budget.
 const BYTES_PER_MS: u64 = 16 << 20;
 /// The default of mimalloc.
@@ -37,15 +30,10 @@ const PURGE_DELAY_MS_MAX: u64 = 1000;
 mod tests {
     use super::*;
 
-    unsafe extern "C" {
-        fn mi_option_get(option: c_int) -> c_long;
-    }
-
     #[test]
     fn a_small_budget_shortens_the_default_purge_delay() {
-        // SAFETY: the function checks the option's number.
-        let delay_ms = || unsafe { mi_option_get(OPTION_PURGE_DELAY) };
-        assert_eq!(delay_ms(), PURGE_DELAY_MS_MAX as c_long, "mimalloc's options have changed");
+        let delay_ms = || mimalloc::option_get(mi_option_purge_delay);
+        assert_eq!(delay_ms(), PURGE_DELAY_MS_MAX as c_long, "mimalloc's default has changed");
 
         for (mib, expected_ms) in [(256, 16), (65_536, 1000)] {
             configure(MemoryBudget::new(mib << 20, 1));

@@ -140,7 +140,7 @@ mod tests {
 
     fn lease_of(keys: impl IntoIterator<Item = u8>) -> Lease {
         let keys: Vec<_> = keys.into_iter().map(|key| vec![key]).collect();
-        postcard::from_bytes(&postcard::to_allocvec(&(5_u64, None::<u64>, keys)).unwrap()).unwrap()
+        postcard::from_bytes(&postcard::to_vec(&(5_u64, None::<u64>, keys)).unwrap()).unwrap()
     }
 
     /// Permissions to read these ranges, and to write every second one.

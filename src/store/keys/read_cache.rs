@@ -248,7 +248,7 @@ impl Charge {
     fn try_add(&mut self, bytes: usize) -> bool {
         let bytes_max = self.cache.bytes_max.load(Ordering::Relaxed);
         let add = |used: u64| Some(used + bytes as u64).filter(|sum| *sum <= bytes_max);
-        if self.cache.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if self.cache.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             self.cache.was_full.store(true, Ordering::Relaxed);
             return false;
         }

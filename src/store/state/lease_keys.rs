@@ -244,9 +244,9 @@ mod tests {
                 prop_assert!(keys.after(key).eq(all().filter(|it| *it > key)));
             }
 
-            let encoded = postcard::to_allocvec(&keys).unwrap();
+            let encoded = postcard::to_vec(&keys).unwrap();
             let list: Vec<_> = model.iter().map(|key| Bytes::new(key)).collect();
-            prop_assert_eq!(&encoded, &postcard::to_allocvec(&list).unwrap());
+            prop_assert_eq!(&encoded, &postcard::to_vec(&list).unwrap());
             prop_assert_eq!(postcard::from_bytes::<Keys>(&encoded).unwrap(), keys);
         }
     }

@@ -236,22 +236,21 @@ impl Leases {
     /// Encodes the leases for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let all: Vec<(LeaseId, &Lease)> = self.after(LeaseId::NONE).collect();
-        postcard::to_allocvec(&all).expect("serializing to memory cannot fail")
+        postcard::to_vec(&all).expect("serializing to memory cannot fail")
     }
 
     /// Encodes the IDs of the implicit leases for their snapshot section; `None` if there are none.
     pub(crate) fn encode_implicit(&self) -> Option<Vec<u8>> {
         let implicit = self.after(LeaseId::NONE).filter(|(_, lease)| lease.is_implicit);
         let implicit: Vec<LeaseId> = implicit.map(|(id, _)| id).collect();
-        let encode =
-            || postcard::to_allocvec(&implicit).expect("serializing to memory cannot fail");
+        let encode = || postcard::to_vec(&implicit).expect("serializing to memory cannot fail");
         (!implicit.is_empty()).then(encode)
     }
 
     /// Encodes the owner of each lease, in ID order; `None` if no lease has an owner.
     pub(crate) fn encode_owners(&self) -> Option<Vec<u8>> {
         let owners: Vec<_> = self.all.values().map(|lease| lease.owner).collect();
-        let encode = || postcard::to_allocvec(&owners).expect("serializing to memory cannot fail");
+        let encode = || postcard::to_vec(&owners).expect("serializing to memory cannot fail");
         owners.iter().any(Option::is_some).then(encode)
     }
 

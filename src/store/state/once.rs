@@ -108,7 +108,7 @@ impl DedupTable {
         let outcome = |write: &CachedWrite| self.outcomes[&(write.owner, write.id)];
         let all: Vec<(CachedWrite, Outcome)> =
             self.writes.iter().map(|write| (*write, outcome(write))).collect();
-        postcard::to_allocvec(&(self.horizon, all)).expect("serializing to memory cannot fail")
+        postcard::to_vec(&(self.horizon, all)).expect("serializing to memory cannot fail")
     }
 
     /// Decodes the output of [`DedupTable::encode`] from a snapshot at `index`. Returns `None` if

@@ -201,7 +201,7 @@ impl Sessions {
                 outcomes: &session.outcomes,
             })
             .collect();
-        postcard::to_allocvec(&(self.time_ms, encoded)).expect("serializing to memory cannot fail")
+        postcard::to_vec(&(self.time_ms, encoded)).expect("serializing to memory cannot fail")
     }
 
     /// Decodes the output of [`Sessions::encode`] from a snapshot at `index`. Returns `None` if the

@@ -130,7 +130,7 @@ async fn only_unexpired_tokens_of_the_configured_issuer_are_accepted() {
     machine.assert_refuses("--auth-token jwt,sign-method=HS256,pub-key=ROOT/key", "priv-key");
     machine.run("--auth-token jwt,sign-method=ES256,pub-key=ROOT/key").await;
     machine.enable_auth().await;
-    let secret = EncodingKey::from_secret(issuer.public_key_pem().as_bytes());
+    let secret = EncodingKey::from_secret(issuer.public_key_pem().as_bytes()).unwrap();
     let [issuer, other] = [issuer, other].map(|key| EncodingKey::from_ec_der(key.serialized_der()));
     let now = jsonwebtoken::get_current_timestamp();
     for (key, algorithm, revision, exp, expected) in [

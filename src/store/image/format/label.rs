@@ -24,7 +24,7 @@ impl Label {
     /// The bytes to append to a snapshot file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(postcard::to_allocvec(self).expect("serializing to memory cannot fail"));
+        bytes.extend(postcard::to_vec(self).expect("serializing to memory cannot fail"));
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         bytes
     }

@@ -228,7 +228,7 @@ impl ShardStats {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("serializing to memory cannot fail")
+    postcard::to_vec(value).expect("serializing to memory cannot fail")
 }
 
 /// The size of the checksummed blocks into which a section is divided.

@@ -111,7 +111,7 @@ fn sessions(state: &[u8], version: u32, index: u64) -> Option<Sessions> {
         }
         _ => postcard::take_from_bytes(state).ok()?.0,
     };
-    let bytes = postcard::to_allocvec(&(time_ms, sessions)).ok()?;
+    let bytes = postcard::to_vec(&(time_ms, sessions)).ok()?;
     Sessions::decode(&bytes, index)
 }
 
