@@ -36,7 +36,7 @@ impl ConfigArgs {
     /// Loads the configuration from the file, environment variables and flags.
     pub(crate) fn load(&self) -> Result<Config, Error> {
         let (file, exists) = self.file();
-        let file = Some(&*file).filter(|_| exists || self.config.is_some());
+        let file = (exists || self.config.is_some()).then_some(&*file);
         let variable = |name: &str| std::env::var_os(name);
         let mut config = Config::load(file, variable, &self.flags, self.members_from.as_deref())?;
         if file.is_none() {

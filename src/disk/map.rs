@@ -160,8 +160,8 @@ impl Map for OsMap {
             std::ptr::copy_nonoverlapping(rest.as_ptr(), target, rest.len());
         }
         // The release stores follow the copy, so an interrupted append has no first header.
-        for (word, chunk) in head.chunks_exact(8).enumerate().rev() {
-            let value = u64::from_ne_bytes(chunk.try_into().expect("chunks_exact gives 8 bytes"));
+        for (word, chunk) in head.as_chunks().0.iter().enumerate().rev() {
+            let value = u64::from_ne_bytes(*chunk);
             // SAFETY: offset + 8 * word + 8 <= len (checked); the mapping is page-aligned and
             // offset a multiple of 8 (asserted), so the word is aligned; it is writable (asserted).
             // Stores are atomic, readers copy.

@@ -50,7 +50,7 @@ impl Node {
             _ if self.metadata().backup_schedule().is_none() => None,
             ArchiveHold::Everything => Some(base),
             // Once the next entry is purged, the later ones cannot close the gap.
-            ArchiveHold::After(archived) => Some(archived).filter(|_| archived >= base),
+            ArchiveHold::After(archived) => (archived >= base).then_some(archived),
             ArchiveHold::Nothing => None,
         }
     }

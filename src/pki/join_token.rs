@@ -82,7 +82,8 @@ impl FromStr for JoinToken {
             let digits = text.trim().strip_prefix(JoinToken::prefix(kind))?.as_bytes();
             let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|digit| digit as u8);
             let digits: Vec<u8> = digits.iter().map(digit).collect::<Option<_>>()?;
-            let bytes: Vec<u8> = digits.chunks_exact(2).map(|it| it[0] << 4 | it[1]).collect();
+            let (pairs, _) = digits.as_chunks();
+            let bytes: Vec<u8> = pairs.iter().map(|[high, low]| high << 4 | low).collect();
             let (secret, pin) = bytes.split_first_chunk()?;
             let is_complete = digits.len() == 4 * PART_BYTES;
             is_complete.then_some(JoinToken { kind, secret: *secret, pin: pin.try_into().ok()? })

@@ -96,8 +96,8 @@ pub(super) struct Codec {
 impl Codec {
     pub(super) fn new(salt: u64) -> Codec {
         let mut pad = [0; BLOCK_BYTES];
-        for (i, chunk) in pad.chunks_exact_mut(8).enumerate() {
-            chunk.copy_from_slice(&mix(salt ^ (i as u64 + 1)).to_le_bytes());
+        for (i, chunk) in pad.as_chunks_mut().0.iter_mut().enumerate() {
+            *chunk = mix(salt ^ (i as u64 + 1)).to_le_bytes();
         }
         pad.iter_mut().for_each(|byte| *byte = (*byte).max(1));
         Codec { salt, pad }

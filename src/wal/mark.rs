@@ -130,8 +130,8 @@ impl Mark {
             self.voted_for.map_or(0, |node| node.0),
             self.identity.data.0,
         ];
-        for (chunk, number) in slot[32..].chunks_exact_mut(8).zip(numbers) {
-            chunk.copy_from_slice(&number.to_le_bytes());
+        for (chunk, number) in slot[32..].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *chunk = number.to_le_bytes();
         }
         let sum = crc(0, &[&slot[..CRC_OFFSET]]);
         slot[CRC_OFFSET..].copy_from_slice(&sum.to_le_bytes());

@@ -93,10 +93,10 @@ impl SegmentHeader {
 
     /// Decodes the first 4 KiB of a file. One valid copy is enough.
     pub(super) fn decode(block: &[u8]) -> DecodedHeader {
-        let is_valid = |copy: &&[u8]| {
-            copy[0..8] == *MAGIC && crc(0, &[&copy[..CRC_OFFSET]]) == u32_at(copy, CRC_OFFSET)
+        let is_valid = |copy: &&[u8; COPY_BYTES]| {
+            copy[0..8] == *MAGIC && crc(0, &[&copy[..CRC_OFFSET]]) == u32_at(*copy, CRC_OFFSET)
         };
-        let Some(copy) = block.chunks_exact(COPY_BYTES).find(is_valid) else {
+        let Some(copy) = block.as_chunks().0.iter().find(is_valid) else {
             return DecodedHeader::Bad;
         };
         let version = u16::from_le_bytes([copy[8], copy[9]]);

@@ -78,7 +78,7 @@ pub(crate) fn database(version: &str, applied: u64) -> Vec<u8> {
 /// Overwrites bytes of a real database: each 3 bytes of `input` are an offset and a value.
 pub(crate) fn fuzz_database(input: &[u8]) {
     let mut file = include_bytes!("../golden/etcd-3.5.db").to_vec();
-    for edit in input.chunks_exact(3) {
+    for edit in input.as_chunks::<3>().0 {
         let offset = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % file.len();
         file[offset] = edit[2];
     }

@@ -94,7 +94,7 @@ async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response<Rep
     server.wakers.lock().push(waker);
     let mut held = Held(server, 0);
     held.set(STREAM_BYTES);
-    let mut request = Some(request.into_body()).filter(|_| kind != 2);
+    let mut request = (kind != 2).then_some(request.into_body());
     if let Some(mut body) = request.take_if(|_| kind == 0) {
         let mut bytes = 0;
         while let Some(Ok(frame)) = body.frame().await {

@@ -149,7 +149,6 @@ impl NodeArgs {
 }
 
 /// Runs `quicraft node` and returns the exit code.
-#[must_use]
 pub(crate) fn run(args: NodeArgs) -> ExitCode {
     finish(serve(args))
 }

@@ -42,8 +42,8 @@ impl Notices {
             // Do not log a recovery of only the first entry, which lists the initial members.
             recovering: Some(last).filter(|last| *last > Index(1)),
             lost_lines: (0, started),
-            configured: Some((settings.name.clone(), settings.members.clone()))
-                .filter(|_| settings.mode() == Mode::Native),
+            configured: (settings.mode() == Mode::Native)
+                .then(|| (settings.name.clone(), settings.members.clone())),
             mode: settings.mode(),
             store_bytes_max: settings.store_bytes_max,
             is_too_small: false,

@@ -74,7 +74,7 @@ impl LinkContext {
     /// Builds the hello, which is the first message on a peer connection.
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
         // A member with peer URLs advertises no address.
-        let advertised = Some(&self.advertised).filter(|_| self.etcd_peers.is_none());
+        let advertised = self.etcd_peers.is_none().then_some(&self.advertised);
         let admission = self.service.membership.admission.borrow();
         PeerHello {
             versions: VERSIONS,

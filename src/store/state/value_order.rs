@@ -31,7 +31,7 @@ struct Entry {
 
 impl Summary {
     fn of(value: &[u8], pivot: &[u8]) -> Summary {
-        let blocks = value.chunks_exact(64).zip(pivot.chunks_exact(64));
+        let blocks = value.as_chunks::<64>().0.iter().zip(pivot.as_chunks::<64>().0);
         let mut common = 64 * blocks.take_while(|(a, b)| a == b).count();
         common += value[common..].iter().zip(&pivot[common..]).take_while(|(a, b)| a == b).count();
         let len = EXCERPT_BYTES.min(value.len() - common);

@@ -221,7 +221,8 @@ pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     });
     match if args.keep { Ok(()) } else { fixture.clean_up() } {
         Err(left) if measured.is_err() => {
-            left.report();
+            // The exit code is that of the first failure.
+            let _ = left.report();
             measured
         }
         cleared => measured.and(cleared),

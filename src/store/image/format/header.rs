@@ -90,8 +90,10 @@ impl Header {
                 live_bytes: number(content, 88, 8),
             },
             sections: content[table_at..]
-                .chunks_exact(SECTION_BYTES)
-                .map(Section::decode)
+                .as_chunks::<SECTION_BYTES>()
+                .0
+                .iter()
+                .map(|it| Section::decode(it))
                 .collect(),
             has_shared_files: number(content, 8, 4) == u64::from(FILES_VERSION),
         }
