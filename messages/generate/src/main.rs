@@ -47,7 +47,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let all = protos.iter().chain(&generator).chain(&code);
     let mut list = String::new();
     for path in all.chain([&output.join("descriptors.bin")]) {
-        writeln!(list, "{:x}  {}", Sha256::digest(fs::read(path)?), path.display())?;
+        for byte in Sha256::digest(fs::read(path)?) {
+            write!(list, "{byte:02x}")?;
+        }
+        writeln!(list, "  {}", path.display())?;
     }
     fs::write(output.join("made.txt"), list)?;
     Ok(())
