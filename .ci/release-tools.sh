@@ -86,11 +86,14 @@ is_at_least() {
     printf '%s\n' "$1" "$version" | sort --version-sort --check=quiet
 }
 
-# Debian's Go and Node.js are too old.
-install_go() { is_at_least 1.26 go version || from_conda go-nocgo=1.26 go; }
-install_node() { is_at_least 20 node --version || from_conda nodejs=22 node npm; }
+# Debian's Go, Node.js and Java are too old.
+install_go() { is_at_least 1.27 go version || from_conda go-nocgo=1.27 go; }
+install_node() { is_at_least 26 node --version || from_conda nodejs=26 node npm; }
 
-install_java() { hash javac mvn || from_debian default-jdk-headless maven; }
+install_java() {
+    is_at_least 25 javac --version || from_conda openjdk=25 java javac
+    is_at_least 3.10 mvn --version || from_conda maven=3.10 mvn
+}
 
 install_kubernetes() {
     from_conda kubernetes-server=1.34 kube-apiserver kubeadm
@@ -116,7 +119,7 @@ install_fuzz_tools() {
 install_build_tools() {
     from_debian binutils
     # Without it, packaging/release would omit the profile-guided optimization.
-    from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')" llvm-profdata
+    rustup component add llvm-tools || cannot "install llvm-tools with rustup"
 }
 
 install_image_tools() {
