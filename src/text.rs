@@ -6,6 +6,8 @@
 //!
 //! All log and error output passes through here; see `diagnostics` and the CLI's `stderr` module.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// The maximum length of an untrusted fragment of a message, such as a name or an address.
 const FRAGMENT_CHARS_MAX: usize = 256;
 /// The maximum length of a log or error line, large enough for a line that lists all members.
@@ -35,12 +37,8 @@ pub fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // A character is printable if `escape_debug` leaves it unchanged. Test it after a letter,
-    // because `escape_debug` always escapes a combining mark at the start of a string.
-    let mut letter_and_mark = [b'a'; 5];
-    let end = 1 + c.encode_utf8(&mut letter_and_mark[1..]).len();
-    let pair = std::str::from_utf8(&letter_and_mark[..end]);
-    pair.is_ok_and(|pair| pair.escape_debug().count() == 2)
+    let group = c.general_category_group();
+    !matches!(group, GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator)
 }
 
 /// Escapes the text and truncates it to `chars_max` characters.
@@ -116,6 +114,13 @@ mod tests {
             ("n\u{200b}1\u{feff}\u{2028}", r"n\u{200b}1\u{feff}\u{2028}"),
         ] {
             assert_eq!(sanitize_line(text), safe);
+        }
+    }
+
+    #[test]
+    fn no_invisible_character_survives_escaping() {
+        for c in (char::MIN..=char::MAX).filter(|c| !is_plain(*c)) {
+            assert!(c.escape_debug().all(is_plain), "U+{:04X}", u32::from(c));
         }
     }
 
