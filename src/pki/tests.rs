@@ -92,7 +92,7 @@ fn as_openssl(key: &rcgen::KeyPair) -> String {
 
 #[test]
 fn an_openssl_key_can_issue_certificates() {
-    let pem = as_openssl(&rcgen::KeyPair::generate().unwrap());
+    let pem = as_openssl(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let dir = tempfile::tempdir().unwrap();
     let key = super::authority::parse_key(pem.as_bytes()).unwrap();
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();

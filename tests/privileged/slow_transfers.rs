@@ -108,7 +108,7 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
     let term = client.local_status().await.unwrap().term;
     cluster.spawn(2);
     let writes = async {
-        for seed in 2 * STORED_KEYS.. {
+        for seed in 2 * STORED_KEYS..usize::MAX {
             client.put("temporary", seeded(seed, VALUE_BYTES)).await.unwrap();
             client.compact(client.delete("temporary").await.unwrap().revision).await.unwrap();
             sleep(Duration::from_millis(200)).await;

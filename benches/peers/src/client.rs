@@ -283,6 +283,7 @@ pub fn tls_config(dir: &Path) -> Result<Arc<ClientConfig>> {
     roots.add(CertificateDer::from_pem_file(dir.join("ca.crt"))?)?;
     let chain = CertificateDer::pem_file_iter(dir.join("client.crt"))?.collect::<Result<_, _>>()?;
     let key = PrivateKeyDer::from_pem_file(dir.join("client.key"))?;
+    #[expect(deprecated, reason = "a load generator needs no post-quantum key exchange")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

@@ -10,6 +10,7 @@ use harness::{WAIT_TIMEOUT, until};
 use quicraft::pki::{Credentials, node_dns_name};
 use quicraft::quic::{Error, PortKind, client_endpoint, dial};
 use quinn::ConnectionError;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -71,7 +72,9 @@ impl KeyCopy {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(parse(&self.authorities));
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots);
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let config = builder.with_root_certificates(roots);
         let config = config.with_client_auth_cert(parse(&self.certificate), key).unwrap();
         let tls = ClientConnection::new(Arc::new(config), server_name.try_into().unwrap()).unwrap();
         let socket = TcpStream::connect(address).unwrap();

@@ -9,6 +9,7 @@ use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, StatusCode};
 use prost::Message;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -35,7 +36,8 @@ impl Identity {
         roots.add(CertificateDer::from_pem_file(dir.join("ca.crt"))?)?;
         let chain = CertificateDer::pem_file_iter(dir.join(format!("{name}.crt")))?;
         let key = PrivateKeyDer::from_pem_file(dir.join(format!("{name}.key")))?;
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
         let mut config = builder.with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Identity(Arc::new(config).into()))
