@@ -226,7 +226,7 @@ async fn call(client: &mut Connection, method: &str, request: &str) -> String {
     until(method, async || {
         let response = client.call(method, request).await.unwrap();
         let is_transient = response.starts_with("error 14") || response.contains("timed out");
-        Some(response).filter(|_| !is_transient)
+        (!is_transient).then_some(response)
     })
     .await
 }
@@ -270,7 +270,7 @@ impl Native {
                 reply.decoded(),
                 Reply::Refused(Refusal::Busy { .. } | Refusal::NotLeader { .. } | Refusal::Unknown)
             );
-            Some(reply).filter(|_| !is_transient)
+            (!is_transient).then_some(reply)
         });
         let reply = reply.await;
         let text = String::from_utf8_lossy(&reply.0).into_owned();
