@@ -24,8 +24,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use super::external::unusable;
 use super::hosts::{hosts_in, verify_host};
 use super::{
-    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, describe,
-    provider,
+    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection,
+    client_provider, describe, provider,
 };
 use crate::lock::Mutex;
 use crate::pki::Credentials;
@@ -155,7 +155,7 @@ impl PeerTls {
         let verifier =
             Arc::new(HostVerifier { tls: self.clone(), host, rejection: Mutex::new(None) });
         let key = self.key_in(self.client.as_ref().or(self.server.as_ref()));
-        let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+        let mut tls = rustls::ClientConfig::builder_with_provider(client_provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone())

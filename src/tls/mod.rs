@@ -31,7 +31,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WantsServerCert}
 use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, CipherSuite, ConfigBuilder, DigitallySignedStruct, DistinguishedName,
-    NamedGroup, SignatureScheme, version::TLS13,
+    SignatureScheme, version::TLS13,
 };
 
 #[cfg(feature = "server")]
@@ -94,15 +94,20 @@ pub enum Rejection {
     Invalid(String),
 }
 
-/// The crypto provider for QUIC: TLS 1.3, preferring AES-128-GCM for speed. X25519 is preferred
-/// because a post-quantum key share needs two Initial packets, and those are rate limited
-/// ([`crate::quic`]). A peer that offers only a post-quantum key exchange still gets it.
+/// The crypto provider for QUIC: TLS 1.3, preferring AES-128-GCM for speed.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     provider.cipher_suites.sort_by_key(|s| s.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
+}
+
+/// The provider for the side that dials, which offers only X25519. A server would ask for any
+/// stronger group that is offered, at the cost of a round trip. A post-quantum key share also needs
+/// two Initial packets, and those are rate limited ([`crate::quic`]).
+fn client_provider() -> Arc<CryptoProvider> {
+    let kx_groups = vec![aws_lc_rs::kx_group::X25519];
+    Arc::new(CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(provider()) })
 }
 
 /// The TLS server configuration for a port with this ALPN protocol.
@@ -146,7 +151,7 @@ pub fn client(
     credentials: &Credentials,
     verifier: Arc<ServerVerifier>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+    let mut tls = rustls::ClientConfig::builder_with_provider(client_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)

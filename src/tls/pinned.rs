@@ -7,7 +7,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::version::TLS13;
 
-use super::{Rejection, ServerVerifier, TrustAnchor, chain_rejection, provider};
+use super::{Rejection, ServerVerifier, TrustAnchor, chain_rejection, client_provider};
 use crate::pki::{Certificate, JoinToken, Subject, Trust};
 
 impl ServerVerifier {
@@ -41,7 +41,7 @@ pub fn pinned_client(
     protocols: &[&[u8]],
     verifier: Arc<ServerVerifier>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+    let mut tls = rustls::ClientConfig::builder_with_provider(client_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)

@@ -37,6 +37,24 @@ async fn nodes_and_clients_are_identified_by_name() {
     }
 }
 
+#[test]
+fn a_server_accepts_the_first_key_share() {
+    let (kind, credentials) = (PortKind::Peer, Cluster::new().credentials("n1"));
+    let verifier = tls::ServerVerifier::new(&credentials, None);
+    let config = tls::client(kind.alpn(), &credentials, verifier.into()).unwrap();
+    let mut client =
+        rustls::ClientConnection::new(config.into(), "n1".try_into().unwrap()).unwrap();
+    let config = tls::server(kind, kind.alpn(), &credentials).unwrap();
+    let mut server = rustls::ServerConnection::new(config.into()).unwrap();
+
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).unwrap();
+    server.read_tls(&mut &hello[..]).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full), "without a retry");
+    assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+}
+
 #[tokio::test]
 async fn an_address_is_enough_to_dial_some_node() {
     let cluster = Cluster::new();
