@@ -6,15 +6,19 @@
 
 use std::ffi::c_long;
 
-use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
+use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default};
 
 use crate::server::MemoryBudget;
 
 /// Adapts the allocator to the budget, unless `MIMALLOC_PURGE_DELAY` is set.
 pub(super) fn configure(budget: MemoryBudget) {
     // SAFETY: the function checks the option's number, and stores one word. Another thread may read
-    // that word meanwhile, and both the old and the new delay are valid.
-    unsafe { mi_option_set_default(mi_option_purge_delay, purge_delay_ms(budget)) };
+    // that word meanwhile, and both the old and the new value are valid.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, purge_delay_ms(budget));
+        // By default, whole pages are kept for a multiple of the delay.
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+    }
 }
 
 fn purge_delay_ms(budget: MemoryBudget) -> c_long {
@@ -38,6 +42,12 @@ mod tests {
         for (mib, expected_ms) in [(256, 16), (65_536, 1000)] {
             configure(MemoryBudget::new(mib << 20, 1));
             assert_eq!(delay_ms(), expected_ms);
+            assert_eq!(mimalloc::option_get(mi_option_arena_purge_mult), 1);
         }
+    }
+
+    #[test]
+    fn huge_pages_are_neither_disabled_for_the_process_nor_kept_whole() {
+        assert_eq!(mimalloc::option_get(mimalloc::sys::mi_option_allow_thp), 1);
     }
 }
