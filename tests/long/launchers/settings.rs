@@ -125,7 +125,8 @@ async fn a_jwt_from_a_lost_history_is_rejected() {
 #[tokio::test]
 async fn only_unexpired_tokens_of_the_configured_issuer_are_accepted() {
     let mut machine = Machine::new();
-    let [issuer, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let [issuer, other] =
+        [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     fs::write(machine.path("key"), issuer.public_key_pem()).unwrap();
     machine.assert_refuses("--auth-token jwt,sign-method=HS256,pub-key=ROOT/key", "priv-key");
     machine.run("--auth-token jwt,sign-method=ES256,pub-key=ROOT/key").await;
@@ -161,15 +162,18 @@ async fn an_es512_token_needs_the_issuers_signature_and_a_current_validity_perio
     machine.assert_refuses("--auth-token jwt,sign-method=RS256,pub-key=ROOT/key", "2048 bits");
     machine.run("--auth-token jwt,sign-method=ES512,pub-key=ROOT/key").await;
     machine.enable_auth().await;
-    for (key, algorithm, claim, time, expected) in [
-        (&issuer, "ES512", "exp", u32::MAX, "header"),
-        (&issuer, "ES512", "exp", 1, "invalid auth token"),
-        (&issuer, "ES512", "nbf", u32::MAX, "invalid auth token"),
-        (&issuer, "ES256", "exp", u32::MAX, "invalid auth token"),
-        (&other, "ES512", "exp", u32::MAX, "invalid auth token"),
+    let [es512, es256] = ["ES512", "ES256"].map(|it| json!({"alg": it}));
+    let critical = json!({"alg": "ES512", "crit": ["scope"], "scope": "one"});
+    for (key, header, claim, time, expected) in [
+        (&issuer, &es512, "exp", u32::MAX, "header"),
+        (&issuer, &es512, "exp", 1, "invalid auth token"),
+        (&issuer, &es512, "nbf", u32::MAX, "invalid auth token"),
+        (&issuer, &es256, "exp", u32::MAX, "invalid auth token"),
+        (&issuer, &critical, "exp", u32::MAX, "invalid auth token"),
+        (&other, &es512, "exp", u32::MAX, "invalid auth token"),
     ] {
         let claims = json!({"username": "root", "revision": 1000, claim: time});
-        let parts = [json!({"alg": algorithm}), claims];
+        let parts = [header, &claims];
         let message = parts.map(|it| encode(it.to_string().as_bytes())).join(".");
         let key = EcdsaKeyPair::from_pkcs8(&P521, key.serialized_der()).unwrap();
         let signature = key.sign(&aws_lc_rs::rand::SystemRandom::new(), message.as_bytes());

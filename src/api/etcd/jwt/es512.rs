@@ -39,7 +39,9 @@ impl Es512 {
         let (header, claims) = (parse(header)?, parse(claims)?);
         let now = jsonwebtoken::get_current_timestamp() as f64;
         let time = |name: &str| claims.get(name).map_or(Some(now), Value::as_f64);
-        let is_valid = header["alg"] == METHOD && (time("nbf")?..=time("exp")?).contains(&now);
+        // No critical extension is supported (RFC 7515, 4.1.11).
+        let is_supported = header["alg"] == METHOD && header.get("crit").is_none();
+        let is_valid = is_supported && (time("nbf")?..=time("exp")?).contains(&now);
         serde_json::from_value(claims).ok().filter(|_| is_valid)
     }
 }
