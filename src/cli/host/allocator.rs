@@ -5,6 +5,7 @@
 //! page faults, mostly for large values: see `internals/resources.md`.
 
 use std::ffi::c_long;
+use std::time::Duration;
 
 use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default};
 
@@ -21,6 +22,15 @@ pub(super) fn configure(budget: MemoryBudget) {
     }
 }
 
+/// Returns the pages whose delay has expired. mimalloc itself checks them only after many
+/// allocations, so a node that becomes idle would keep the memory of its last burst.
+pub(super) async fn purge_periodically() {
+    loop {
+        tokio::time::sleep(PURGE_INTERVAL).await;
+        mimalloc::collect(false);
+    }
+}
+
 fn purge_delay_ms(budget: MemoryBudget) -> c_long {
     (budget.total() / BYTES_PER_MS).min(PURGE_DELAY_MS_MAX) as c_long
 }
@@ -29,6 +39,7 @@ fn purge_delay_ms(budget: MemoryBudget) -> c_long {
 const BYTES_PER_MS: u64 = 16 << 20;
 /// The default of mimalloc.
 const PURGE_DELAY_MS_MAX: u64 = 1000;
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
