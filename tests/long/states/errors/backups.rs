@@ -53,6 +53,8 @@ async fn a_forced_cluster_points_to_the_backups_that_have_its_lost_writes() {
     let (kept, _) = report.split_once("after entry ").unwrap().1.split_once(',').unwrap();
     assert!(backup[2].parse::<u64>().unwrap() > kept.parse().unwrap(), "{report}\n{listing}");
 
+    // The report is printed before the node listens.
+    deployment.cluster.until_voters(1).await;
     let status = deployment.printed_by("quicraft backup status");
     assert!(deployment.printed_by(&suggested(&status, "backup disable")).contains("are disabled"));
 }
