@@ -67,5 +67,6 @@ impl DescriptorBudget {
     }
 }
 
-/// For the WAL, snapshots, value files, backups, listeners, runtimes and dialed connections.
+/// For the WAL, snapshots, value files, backups, listeners, runtimes and dialed connections. Value
+/// files take 32, and one more for each thread that is opening one, up to 64.
 const RESERVED: usize = 96;

@@ -23,6 +23,8 @@ struct LimitedDisk {
     disk: MemDisk,
     files: Mutex<Vec<Weak<dyn File>>>,
     limit: AtomicUsize,
+    /// The most files that have been open at the same time.
+    peak: AtomicUsize,
 }
 
 impl LimitedDisk {
@@ -42,7 +44,10 @@ impl Disk for LimitedDisk {
         if self.open_files() >= self.limit.load(Ordering::Relaxed) {
             return Err(Error::from_io("open", path, io::Error::from_raw_os_error(libc::EMFILE)));
         }
-        self.disk.open(path).inspect(|file| self.files.lock().push(Arc::downgrade(file)))
+        let file = self.disk.open(path)?;
+        self.files.lock().push(Arc::downgrade(&file));
+        self.peak.fetch_max(self.open_files(), Ordering::Relaxed);
+        Ok(file)
     }
 
     delegate! {
@@ -74,8 +79,12 @@ fn overwrite(fixture: &mut Fixture, round: u8) {
 /// Loads the store through another handle of the directory, as a starting node does.
 fn restarted() -> (Fixture, Arc<LimitedDisk>) {
     let mut fixture = Fixture::of(Client::of(newest(UNCACHED)));
-    let (files, limit) = (Mutex::default(), AtomicUsize::new(usize::MAX));
-    let disk = Arc::new(LimitedDisk { disk: fixture.disk.clone(), files, limit });
+    let disk = Arc::new(LimitedDisk {
+        disk: fixture.disk.clone(),
+        files: Mutex::default(),
+        limit: AtomicUsize::new(usize::MAX),
+        peak: AtomicUsize::new(0),
+    });
     let dir = || Dir::new(Arc::clone(&disk) as _, "/snapshots".into()).sharing_files();
     fixture.dir = dir();
     overwrite(&mut fixture, 0);
@@ -87,19 +96,32 @@ fn unreadable(reader: &Reader) -> usize {
     reader.scan(Range::ALL, reader.revision()).filter(|row| row.value.read().is_err()).count()
 }
 
-#[test]
-fn concurrent_readers_share_the_descriptors() {
+/// Reads every value on each of `threads` threads. Returns the most files that were open at once.
+fn peak_of_open_files(threads: usize) -> usize {
     let (fixture, disk) = restarted();
+    let value_files = fixture.names().iter().filter(|name| name.ends_with(".b.values")).count();
+    assert!(value_files > 2 * VALUE_DESCRIPTORS_MAX, "only {value_files} value files");
+
     let (reader, model) = (fixture.client.store.reader(), &fixture.model);
+    disk.peak.store(0, Ordering::Relaxed);
     std::thread::scope(|scope| {
-        for _ in 0..2 * VALUE_DESCRIPTORS_MAX {
-            scope.spawn(|| {
-                assert!(rows(&reader, reader.revision()) == *model);
-                assert!(disk.open_files() <= VALUE_DESCRIPTORS_MAX);
-            });
+        for _ in 0..threads {
+            scope.spawn(|| assert!(rows(&reader, reader.revision()) == *model));
         }
     });
     assert_eq!(disk.open_files(), VALUE_DESCRIPTORS_MAX);
+    disk.peak.load(Ordering::Relaxed)
+}
+
+#[test]
+fn a_reader_needs_one_descriptor_to_replace_a_file() {
+    assert_eq!(peak_of_open_files(1), VALUE_DESCRIPTORS_MAX + 1);
+}
+
+#[test]
+fn concurrent_readers_need_at_most_two_descriptors_per_slot() {
+    let peak = peak_of_open_files(4 * VALUE_DESCRIPTORS_MAX);
+    assert!(peak <= 2 * VALUE_DESCRIPTORS_MAX, "{peak} files were open");
 }
 
 #[test]

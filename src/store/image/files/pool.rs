@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - All files that are opened through one [`Disk`] handle use at most [`VALUE_DESCRIPTORS_MAX`]
-//!   descriptors. Each file is assigned to a slot, and closes the slot's file once it is open.
-//!   Only a slot whose file is being replaced briefly has two descriptors.
+//! - All files that are opened through one [`Disk`] handle share [`VALUE_DESCRIPTORS_MAX`] slots.
+//!   Each file is assigned to a slot, and closes the slot's file once it is open. A slot therefore
+//!   has one descriptor, or two while a thread replaces its file.
 //! - Like an open file, a [`PooledFile`] stays readable after [`remove`], which gives it a
 //!   temporary name. Its disk space is freed when it is dropped, or by the start after a crash.
 
@@ -195,7 +195,7 @@ impl Drop for PooledFile {
     }
 }
 
-/// The most descriptors that a node holds for reading values from files.
+/// The most value files that a node keeps open between reads.
 pub const VALUE_DESCRIPTORS_MAX: usize = if cfg!(test) { 4 } else { 32 };
 
 #[cfg(test)]
