@@ -6,6 +6,7 @@
 
 use std::ffi::c_long;
 use std::time::Duration;
+use std::{io, thread};
 
 use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default};
 
@@ -22,13 +23,20 @@ pub(super) fn configure(budget: MemoryBudget) {
     }
 }
 
-/// Returns the pages whose delay has expired. mimalloc itself checks them only after many
-/// allocations, so a node that becomes idle would keep the memory of its last burst.
-pub(super) async fn purge_periodically() {
-    loop {
-        tokio::time::sleep(PURGE_INTERVAL).await;
-        mimalloc::collect(false);
-    }
+/// Starts a thread that returns the pages whose delay has expired, until the process exits.
+///
+/// mimalloc itself checks them only after many allocations, so a node that becomes idle would keep
+/// the memory of its last burst. A purge takes time in proportion to that memory, so it must not
+/// run on the event loop.
+pub(super) fn start_purge_thread() -> io::Result<()> {
+    let purge = || {
+        loop {
+            thread::sleep(PURGE_INTERVAL);
+            mimalloc::collect(false);
+        }
+    };
+    thread::Builder::new().name("purge".to_owned()).spawn(purge)?;
+    Ok(())
 }
 
 fn purge_delay_ms(budget: MemoryBudget) -> c_long {

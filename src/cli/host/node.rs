@@ -280,7 +280,7 @@ pub(crate) fn launch(
 ) -> startup::Result {
     abort_on_panic();
     allocator::configure(config.settings.memory);
-    runtime.spawn(allocator::purge_periodically());
+    allocator::start_purge_thread().map_err(runtime_failure)?;
     let etcd = config.etcd_logging.as_ref();
     diagnostics::start(about(config), config.log_format, config.log_level, etcd)
         .map_err(|error| startup::Error::Invalid(format!("cannot open --log-outputs: {error}")))?;
