@@ -209,13 +209,17 @@ impl Target {
     ) -> Result<Carry, Error> {
         // An adopted revocation must not hide one under another CA.
         undeclared.sort_by_key(|(other, _)| other.shares_name(own));
+        let declared = carry.metadata.clone();
         let mut descendants = Vec::new();
         for (other, last) in undeclared {
             let (mut withdrawals, mut gap) = (Vec::new(), Some(UNREADABLE.to_owned()));
+            let mut adopted = Vec::new();
             if let Some(last) = last {
                 // A revocation has only a name and a time, so it is specific to one CA.
                 if other.shares_name(own) {
                     carry.adopt_revocations(&other.timeline, &last);
+                    adopted = declared.withdrawals_in(&last.metadata);
+                    adopted.retain(|it| matches!(it, Withdrawal::Certificates(_)));
                 }
                 // A successor's new password must not make another descendant look narrower.
                 if !carry.of_own_cluster.withdrawals_in(&last.metadata).is_empty() {
@@ -234,6 +238,8 @@ impl Target {
             if withdrawals.is_empty() && (gap.is_none() || options.allows_missing) {
                 carry.missing.extend(gap.map(|gap| format!("{name} {gap}")));
             } else {
+                // `--rehearsal` also ignores the revocations, so the refusal must list them.
+                let withdrawals = [adopted, withdrawals].concat();
                 descendants.push(Descendant { name, withdrawals, gap });
             }
         }

@@ -4,6 +4,7 @@
 use quicraft::backup::{CarryOptions, Error, Recovered, RecoveryTarget, Target};
 use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::users::{CertificateOwner, MetadataOp, Revocation, Secret};
+use quicraft::store::Withdrawal;
 
 use crate::fixture::{Cluster, RECOVERY, Storage, assert_contains};
 
@@ -115,6 +116,25 @@ fn revocations_alone_need_a_flag_only_under_another_ca() {
         let restored = backups.restore(&original, &[]).unwrap();
         assert_eq!(restored.store.metadata().enrollment.revocations.len(), 1);
         assert_contains(restored.warnings.concat(), &format!("--rehearsal {}", later.timeline));
+    }
+}
+
+#[test]
+fn a_refusal_lists_the_revocations_of_each_descendant() {
+    for name in [None, Some("renamed")] {
+        let backups = Backups::new();
+        let original = backups.bootstrap(FIRST, Some(0));
+        for id in [SECOND, THIRD] {
+            let mut later = backups.start(backups.fork(&original, id, name));
+            backups.apply(&mut later, revoke_client());
+            backups.apply(&mut later, set_password("new"));
+        }
+
+        let refused = backups.restore(&original, &[]).map(drop);
+        let Err(Error::Undeclared { descendants, .. }) = refused else { panic!("{refused:?}") };
+        let listed: Vec<_> = descendants.into_iter().map(|it| it.withdrawals).collect();
+        let expected = [Withdrawal::Certificates("app".into()), Withdrawal::Password("ann".into())];
+        assert_eq!(listed, [expected.clone(), expected]);
     }
 }
 
