@@ -70,7 +70,8 @@ fn an_invalid_token_is_rejected_with_a_reason_and_changes_nothing() {
         assert!(!dir.join("node.toml").exists() && !dir.join("certs/ca.crt").exists(), "{line}");
     };
     let good = token(&first.next);
-    let join = |token: &str| first.next.replace(good, token);
+    let join =
+        |token: &str| format!("{} --host {}.2", first.next.replace(good, token), machines.net);
     refused(&other, &join(&good[..20]), "invalid join token");
     // Try a token with a wrong secret, then a token from another cluster.
     let secret = format!("qcj_{}{}", "0".repeat(32), &good[36..]);
