@@ -61,6 +61,8 @@ pub(super) struct Stream {
     credit: i64,
     /// The waker of the response task while it is blocked.
     writer: Option<Waker>,
+    /// The length of the data that the blocked response has yet to send.
+    pending_bytes: usize,
     position: Position,
     is_long_lived: bool,
 }
@@ -143,6 +145,7 @@ impl State {
             admission,
             credit: 0,
             writer: None,
+            pending_bytes: 0,
             position: Position::None,
             is_long_lived: false,
         };
@@ -308,23 +311,28 @@ impl State {
         let can_send = self.can_send();
         let Some(stream) = self.open.get_mut(&id) else { return Poll::Ready(Err(StreamClosed)) };
         let window = self.initial_window + stream.credit;
-        if data.has_remaining() && (window <= 0 || !can_send) {
-            stream.writer = Some(context.waker().clone());
+        if data.has_remaining() {
+            stream.pending_bytes = data.remaining();
             if window <= 0 {
                 self.blocked.stall(id, &mut stream.position, stream.credit);
-            } else {
-                self.blocked.queue(id, &mut stream.position);
+            } else if !can_send || self.blocked.first().is_some() {
+                self.blocked.queue(id, &mut stream.position, stream.pending_bytes);
             }
-            self.wake_next();
-            return Poll::Pending;
+            let is_next = self.blocked.first().is_none_or(|first| first == id);
+            if window <= 0 || !can_send || !is_next {
+                stream.writer = Some(context.waker().clone());
+                self.wake_next();
+                return Poll::Pending;
+            }
         }
-        self.blocked.remove(id, &mut stream.position);
+
         let window = window.min(self.send_window).max(0) as usize;
         if data.remaining().min(window) > frame::PAYLOAD_BYTES_MAX && !self.account.is_low() {
             // Growing the buffer frame by frame would copy a large response twice more.
             self.out.reserve_exact(FULL_OUT_BYTES.saturating_sub(self.out.len()));
         }
         let length = data.remaining().min(window).min(frame::PAYLOAD_BYTES_MAX);
+        self.blocked.on_sent(id, &mut stream.position, frame::HEADER_BYTES + length);
         stream.credit -= length as i64;
         self.send_window -= length as i64;
         let is_last = is_last && length == data.remaining();
@@ -352,7 +360,7 @@ impl State {
         if let Some(id) = self.blocked.unstalled(self.initial_window)
             && let Some(stream) = self.open.get_mut(&id)
         {
-            self.blocked.queue(id, &mut stream.position);
+            self.blocked.queue(id, &mut stream.position, stream.pending_bytes);
         }
         let first = self.blocked.first().and_then(|id| self.open.get_mut(&id));
         // Without a waker, the response has already been woken.

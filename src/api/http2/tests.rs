@@ -534,6 +534,43 @@ async fn a_settings_change_wakes_at_most_one_blocked_response() {
 }
 
 #[tokio::test]
+async fn a_short_response_waits_for_few_frames_of_any_number_of_longer_ones() {
+    let context = &mut Context::from_waker(Waker::noop());
+    let streams = Streams::new(ample());
+    let mut state = streams.lock();
+    assert!(state.set_initial_window(1 << 20).is_ok());
+    assert!(state.grow_connection_window(1 << 30).is_ok());
+    let lengths = [100_000, 1000].into_iter().cycle().take(400).chain([50]);
+    let mut responses = Vec::from_iter((1..).step_by(2).zip(lengths.map(|it| vec![0; it].into())));
+    for (id, _) in &responses {
+        state.open_stream(*id, Admission::default(), true, None);
+    }
+
+    // Each task sends for as long as it may. The client reads when none can continue.
+    let mut waits = Vec::new();
+    let mut sent_bytes = 0;
+    let mut short_since = 0;
+    while responses.len() > 1 {
+        let before = state.out.len();
+        responses.retain_mut(|(id, data): &mut (u64, Bytes)| {
+            while !data.is_empty() && state.poll_send(*id, data, false, context).is_ready() {}
+            if *id == 801 && data.is_empty() {
+                waits.push(sent_bytes + state.out.len() - short_since);
+                short_since = sent_bytes + state.out.len();
+                *data = vec![0; 50].into();
+            }
+            !data.is_empty()
+        });
+        if state.out.len() == before {
+            sent_bytes += std::mem::take(&mut state.out).len();
+        }
+    }
+    // The first round fills the buffer before the short response is polled.
+    let longest = waits[1..].iter().max().unwrap();
+    assert!(*longest <= 6 * frame::PAYLOAD_BYTES_MAX, "waited for {longest} bytes");
+}
+
+#[tokio::test]
 async fn a_settings_change_that_overflows_a_stream_window_is_an_error() {
     let (mut client, _server) = Frames::start().await;
     client.send(frame::HEADERS, COMPLETE, 1, NEVER).await;
