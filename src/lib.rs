@@ -66,6 +66,8 @@ pub mod auth;
 #[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod backup;
+#[cfg_attr(not(interior), doc(hidden))]
+pub mod batch_size;
 #[cfg(feature = "storage")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod bolt;

@@ -20,10 +20,10 @@ use serde_bytes::ByteBuf;
 use super::authorization::leases::LeaseAccess;
 use super::{Node, Responder, Response, Responses};
 use crate::auth::Verb;
+use crate::batch_size::{LEASE_PAGE_ITEMS, SCAN_PAGE_BYTES};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
-use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
 use crate::raft::RoleKind;
 use crate::store::{Lease, Store};
 
@@ -331,7 +331,7 @@ impl Node {
                 let leases = self.store.leases_after(after);
                 let leases = leases.filter(|(_, it)| access.is_none_or(|access| access.lists(it)));
                 let mut leases = leases.filter_map(|(id, lease)| self.lease_info(id, lease));
-                let page = leases.by_ref().take(LEASE_PAGE_MAX).collect();
+                let page = leases.by_ref().take(LEASE_PAGE_ITEMS.get()).collect();
                 LeaseReply::Leases { leases: page, more: leases.next().is_some() }
             }
             LeaseRequest::RevisionAt { time_ms } => match self.revision_at(time_ms) {
@@ -405,7 +405,7 @@ impl Node {
             let left_ms = lease.left_ms.unwrap_or(lease.ttl_s * 1000);
             LeaseInfo { id, ttl_s: lease.ttl_s, left_ms, keys: lease.keys.len() as u64 }
         });
-        let leases = all.by_ref().take(LEASE_PAGE_MAX).collect();
+        let leases = all.by_ref().take(LEASE_PAGE_ITEMS.get()).collect();
         Response::Lease(LeaseReply::Leases { leases, more: all.next().is_some() })
     }
 
@@ -421,8 +421,8 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
     let mut keys = lease.keys.after(after).peekable();
     let mut bytes = 0;
     let mut page = Vec::new();
-    while page.len() < LEASE_PAGE_MAX
-        && bytes < SCAN_PAGE_BYTES
+    while page.len() < LEASE_PAGE_ITEMS.get()
+        && bytes < SCAN_PAGE_BYTES.get()
         && let Some(key) = keys.next()
     {
         bytes += key.len();

@@ -80,7 +80,7 @@ pub use open::{OpenOptions, Opened, Opening, data_id, open};
 pub use promise::Promise;
 pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Responses, Slot};
-pub use settings::{MemoryLimits, Retention, SLICE_KEYS, Settings};
+pub use settings::{MemoryLimits, Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{DiscardPolicy, InstallError, Transfer};
 pub use value_read_job::{ValueReadJob, ValueReadResult};

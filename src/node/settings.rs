@@ -40,9 +40,6 @@ pub struct Settings {
     pub levels: Levels,
 }
 
-/// The default of [`Settings::slice_keys`]. A slice takes a few milliseconds.
-pub const SLICE_KEYS: usize = 8192;
-
 /// The node's limits that follow from the memory budget.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryLimits {

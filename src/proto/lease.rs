@@ -81,14 +81,14 @@ pub enum LeaseReply {
     Lease(LeaseInfo),
     /// The reply to [`LeaseRequest::Keys`].
     Keys {
-        /// One page of at most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) keys.
+        /// One page of keys.
         keys: Vec<serde_bytes::ByteBuf>,
         /// Whether more keys follow.
         more: bool,
     },
     /// The reply to [`LeaseRequest::List`].
     Leases {
-        /// One page of at most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) leases.
+        /// One page of leases.
         leases: Vec<LeaseInfo>,
         /// Whether more leases follow.
         more: bool,

@@ -16,10 +16,6 @@ pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_CEILING + FRAME_OVERHEAD_BYTES_MA
 /// Requests and replies above this size use a separate stream, so that they do not block small
 /// ones.
 pub const LARGE_BYTES: usize = 64 << 10;
-/// Maximum number of rows in one page of a scan.
-pub const SCAN_PAGE_ROWS_MAX: usize = 1000;
-/// A scan page is sent once it reaches this size. A single large value may exceed it.
-pub const SCAN_PAGE_BYTES: usize = 32 << 10;
 /// Maximum number of outstanding writes per session. The client queues further writes.
 pub const SESSION_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum number of open sessions (at most 40 MiB). Opening another evicts a session of the
@@ -64,8 +60,6 @@ pub const TXN_OPERATIONS_TOTAL_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
 pub const TXN_DEPTH_MAX: usize = 32;
 /// Maximum number of leases below feature level 13. Since that level, only memory limits them.
 pub const LEASES_MAX: usize = 1 << 20;
-/// Maximum number of leases, or of a lease's keys, in one reply.
-pub const LEASE_PAGE_MAX: usize = 1000;
 /// Minimum lease TTL in seconds. Shorter TTLs are rounded up, because they would not survive a
 /// leader election.
 pub const LEASE_TTL_S_MIN: u64 = 2;

@@ -70,6 +70,15 @@ impl Raft {
         }
     }
 
+    /// Whether this node is the leader, but has not heard from a quorum within the election
+    /// timeout. It can take another election timeout to step down.
+    pub fn is_isolated_leader(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_silent = |peer: &Progress| peer.silent_ticks >= self.config.election_ticks;
+        leader.peers.values().any(is_silent)
+            && !self.log.membership().has_quorum(&self.active_members(leader))
+    }
+
     /// The leader, and the members that it has heard from within the election timeout.
     fn active_members(&self, leader: &Leader) -> BTreeSet<NodeId> {
         let mut active = peers_where(leader, |peer| peer.silent_ticks < self.config.election_ticks);

@@ -79,7 +79,7 @@ pub use service::retry::retry_until;
 pub use service::seen::{CertificateUse, SeenCertificates};
 pub use service::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
 pub use service::watches::ActiveWatch;
-pub(crate) use service::watches::WatchOutage;
+pub(crate) use service::watches::{LeaderContact, WatchOutage};
 pub use service::{ClusterView, Position, Service};
 pub use settings::etcd_url::EtcdUrl;
 pub use settings::memory::MemoryBudget;

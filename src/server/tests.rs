@@ -42,7 +42,7 @@ impl Service {
     /// Sets the state that local reads see.
     pub(crate) fn publish_view(&self, view: &ReadView) {
         self.publish(view, |published| published.status.revision = view.at.0);
-        self.watches.hub.advance(&view.reader, view.at);
+        while self.watches.hub.advance(&view.reader, view.at) < view.at {}
     }
 
     /// Takes the requests that would go to the node.

@@ -1,19 +1,23 @@
 //! The registry of a node's watchers, which notifies them as the store's revision advances.
 //!
-//! A waiting watcher has missed no change up to the hub's current revision. The next change to its
-//! keys notifies it and ends the wait.
+//! A waiting watcher has missed no change before the hub's position. The next change to its keys
+//! notifies it and ends the wait. The hub matches a bounded number of changes at a time, so its
+//! position may lag behind the store, and may be inside a revision.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use super::position::ChangePosition;
 use super::ranges::{Keys, Ranges};
+use super::runs::Runs;
 use super::scans::Scans;
+use crate::batch_size::{WATCH_MATCH_CHANGES, WATCH_SEARCH_CHANGES};
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
-use crate::store::{Change, Reader};
+use crate::store::{Change, Changes, Reader};
 
 /// The registry of all watchers on a node.
 #[derive(Debug)]
@@ -22,6 +26,7 @@ pub struct Hub {
     /// tree's assertions detect that.
     state: Mutex<State>,
     pub(super) scans: Scans,
+    pub(super) runs: Runs,
 }
 
 #[derive(Debug)]
@@ -29,8 +34,14 @@ struct State {
     ranges: Ranges,
     /// The state of each watcher, indexed by the ID of its key range in `ranges`.
     subscriptions: Vec<Option<Subscription>>,
-    /// The latest store revision reported to the hub.
-    revision: Revision,
+    /// The position of the next change to match.
+    next: ChangePosition,
+}
+
+/// The keys from `from` up to the start of `end`, which no waiting watcher covers.
+struct Gap<'a> {
+    from: &'a [u8],
+    end: Option<Keys>,
 }
 
 /// The hub's state for one watcher.
@@ -48,53 +59,43 @@ impl Hub {
     /// Creates an empty hub. `seed` must be secret, so that clients cannot choose ranges that
     /// unbalance the range tree.
     pub fn new(seed: u64) -> Hub {
-        let state =
-            State { ranges: Ranges::new(seed), subscriptions: Vec::new(), revision: Revision(0) };
-        Hub { state: Mutex::new(state), scans: Scans::default() }
+        let next = ChangePosition::start_of(Revision(1));
+        let state = State { ranges: Ranges::new(seed), subscriptions: Vec::new(), next };
+        Hub { state: Mutex::new(state), scans: Scans::default(), runs: Runs::default() }
     }
 
-    /// Advances the hub to store revision `at`, and notifies each waiting watcher whose keys have
-    /// changed since the last call.
-    pub fn advance(&self, reader: &Reader, at: Revision) {
+    /// Advances the hub toward store revision `at`, and notifies each waiting watcher whose keys
+    /// have changed. Returns the revision that it has reached. If that is below `at`, the caller
+    /// must call it again soon.
+    #[must_use]
+    pub fn advance(&self, reader: &Reader, at: Revision) -> Revision {
         let mut state = self.state.lock();
-        let before = state.revision;
-        if at <= before {
-            return;
+        let ChangePosition { revision, index } = state.next;
+        if at < revision {
+            return state.revision();
         }
-        state.revision = at;
-        if !state.ranges.any_waiting() {
-            return;
-        }
-        // After a snapshot install the changes may be compacted or too numerous to match. Wake all
-        // watchers in that case, and let them read the store themselves.
-        let Some(changes) = reader.retained_changes(before.next(), at, before) else {
-            return state.wake_all(before);
-        };
-        let mut taken = Vec::new();
-        let mut left = ADVANCE_CHANGES_MAX;
-        for change in changes {
-            if left == 0 {
-                return state.wake_all(Revision(change.revision().0 - 1));
-            }
-            left -= 1;
-            state.on_change(&change, &mut taken);
-            if !state.ranges.any_waiting() {
-                return;
+
+        let mut unmatched = None;
+        if state.ranges.any_waiting() {
+            match reader.retained_changes(revision, at, revision) {
+                Some(changes) => unmatched = state.match_slice(changes.after(index)),
+                // A snapshot has replaced the changes. Each watcher finds that they are compacted.
+                None => state.wake_all(),
             }
         }
+        state.next = unmatched.unwrap_or(ChangePosition::start_of(at.next()));
+        state.revision()
     }
 
     /// Notifies all waiting watchers, so that the API servers that own them poll them.
     pub fn wake_all(&self) {
-        let mut state = self.state.lock();
-        let known = state.revision;
-        state.wake_all(known);
+        self.state.lock().wake_all();
     }
 
     /// The number of revisions by which the slowest watcher lags.
     pub fn lag(&self) -> u64 {
         let state = self.state.lock();
-        let after = state.revision.next().0;
+        let after = state.next.revision.0;
         let behind = (0..).zip(&state.subscriptions).filter_map(|(id, subscription)| {
             let next = subscription.as_ref()?.next;
             // A watcher that is waiting for changes has no lag, however old its `next` is.
@@ -139,22 +140,22 @@ impl Hub {
         let subscription = state.subscription_mut(id);
         subscription.next = subscription.next.max(next);
         let next = subscription.next;
-        if state.ranges.is_waiting(id) { next.max(state.revision.next()) } else { next }
+        if state.ranges.is_waiting(id) { next.max(state.next.revision) } else { next }
     }
 
     /// The revision for a progress notification. `None` unless the watcher is caught up to it.
     pub(super) fn progress(&self, id: u32) -> Option<Revision> {
         let state = self.state.lock();
         let is_waiting =
-            state.ranges.is_waiting(id) && state.subscription(id).next <= state.revision.next();
-        is_waiting.then_some(state.revision)
+            state.ranges.is_waiting(id) && state.subscription(id).next <= state.next.revision;
+        is_waiting.then_some(state.revision())
     }
 
     /// Makes a watcher wait for changes at or after `next`. Returns false, without waiting, if such
     /// changes may already exist.
     pub(super) fn wait(&self, id: u32, next: Revision) -> bool {
         let mut state = self.state.lock();
-        if next <= state.revision {
+        if ChangePosition::start_of(next) < state.next {
             return false;
         }
         state.subscription_mut(id).next = next;
@@ -164,29 +165,61 @@ impl Hub {
 }
 
 impl State {
-    fn on_change(&mut self, change: &Change<'_>, taken: &mut Vec<u32>) {
+    /// The last revision that has been matched completely.
+    fn revision(&self) -> Revision {
+        Revision(self.next.revision.0 - 1)
+    }
+
+    /// Matches a slice of the changes from the hub's position on. Returns the position of the first
+    /// change that is left.
+    fn match_slice(&mut self, changes: Changes<'_>) -> Option<ChangePosition> {
+        let (steps_max, large_from) = (WATCH_MATCH_CHANGES.get(), WATCH_SEARCH_CHANGES.get());
+        let mut next = self.next;
+        let mut taken = Vec::new();
+        let mut gap = None;
+        for (step, change) in changes.enumerate() {
+            let position = next.pass(change.revision());
+            if step == steps_max {
+                return Some(position);
+            }
+
+            if position.index < large_from {
+                self.on_change(&change, REWAIT_MAX, &mut taken);
+                gap = None;
+            } else if !gap.as_ref().is_some_and(|gap: &Gap<'_>| gap.contains(change.key())) {
+                // The keys of a large revision mostly ascend, so one search covers many of them.
+                self.on_change(&change, 0, &mut taken);
+                gap = Some(Gap { from: change.key(), end: self.ranges.first_after(change.key()) });
+            }
+            if !self.ranges.any_waiting() {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Notifies the watchers of a change's key. Up to `rewait_max` of them continue to wait if they
+    /// do not report the change.
+    fn on_change(&mut self, change: &Change<'_>, rewait_max: usize, taken: &mut Vec<u32>) {
         self.ranges.take(change.key(), taken);
         for (index, id) in taken.drain(..).enumerate() {
             let subscription = self.subscription_mut(id);
             let is_match = change.revision() >= subscription.next
                 && subscription.kinds.has(change.value().is_some());
-            if !is_match && index < REWAIT_MAX {
+            if !is_match && index < rewait_max {
                 self.ranges.wait(id);
             } else {
-                subscription.next = subscription.next.max(change.revision());
-                subscription.notifier.notify(subscription.number);
+                subscription.notify(change.revision());
             }
         }
     }
 
-    /// Notifies all waiting watchers, which have missed no change up to revision `seen`.
-    fn wake_all(&mut self, seen: Revision) {
+    fn wake_all(&mut self) {
+        let next = self.next.revision;
         let mut taken = Vec::new();
         self.ranges.take_all(&mut taken);
         for id in taken {
-            let subscription = self.subscription_mut(id);
-            subscription.next = subscription.next.max(seen.next());
-            subscription.notifier.notify(subscription.number);
+            self.subscription_mut(id).notify(next);
         }
     }
 
@@ -196,6 +229,20 @@ impl State {
 
     fn subscription_mut(&mut self, id: u32) -> &mut Subscription {
         self.subscriptions[id as usize].as_mut().expect("a watcher is registered until dropped")
+    }
+}
+
+impl Subscription {
+    /// Notifies the watcher, which has missed no change before revision `next`.
+    fn notify(&mut self, next: Revision) {
+        self.next = self.next.max(next);
+        self.notifier.notify(self.number);
+    }
+}
+
+impl Gap<'_> {
+    fn contains(&self, key: &[u8]) -> bool {
+        self.from <= key && self.end.as_ref().is_none_or(|end| key < end.range().from)
     }
 }
 
@@ -253,9 +300,6 @@ impl Notifier {
     }
 }
 
-/// The most changes that one `advance` matches against watchers. Beyond that all watchers are woken
-/// to read for themselves, so a snapshot install or a large delete does not stall the node.
-const ADVANCE_CHANGES_MAX: usize = 1 << 16;
 /// Per change, the most watchers left asleep because their filter or start revision excludes it.
 /// Any others are woken and read under the watch rate limit, so they do not slow down writes.
 const REWAIT_MAX: usize = 8;

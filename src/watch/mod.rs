@@ -11,14 +11,21 @@
 //!
 //! - Changes are read from the store, so a watcher buffers nothing, however slow its client is.
 //! - A change costs one search (`ranges.rs`) while any watcher is waiting, and nothing otherwise.
+//! - A large revision is visited once by the hub and once for all watchers (`runs.rs`). Beyond
+//!   that, it costs a watcher only its own changes and a binary search.
 //! - Each read does a bounded amount of work, so no watcher starves the others.
+//! - Each read advances its watcher, unless the watcher has reached the revision of that read.
 
+mod filter;
 mod hub;
+mod position;
 mod ranges;
+mod runs;
 mod scans;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
+pub use filter::ChangeFilter;
 pub use hub::{Hub, Notifier};
 pub use watcher::{ChangeBatch, Compacted, WatchSpec, Watcher};

@@ -162,6 +162,20 @@ impl Ranges {
         self.take_below(self.root, key, taken);
     }
 
+    /// The first range that starts after `key`, whether or not it is waiting.
+    pub(super) fn first_after(&self, key: &[u8]) -> Option<Keys> {
+        let (mut at, mut first) = (self.root, None);
+        while at != NONE {
+            if self.keys(at).range().from > key {
+                first = Some(self.keys(at));
+                at = self.node(at).left;
+            } else {
+                at = self.node(at).right;
+            }
+        }
+        first.cloned()
+    }
+
     /// Appends all waiting ranges to `taken`, and clears their waiting flag.
     pub(super) fn take_all(&mut self, taken: &mut Vec<u32>) {
         for (id, node) in (0..).zip(&mut self.nodes) {

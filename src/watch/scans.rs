@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::ranges::Keys;
+use crate::batch_size::{CHANGE_STEPS, WATCH_SCAN_REVISIONS};
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::store::Reader;
@@ -33,18 +34,18 @@ impl Scans {
         self.0.lock().iter().find(covers).cloned()
     }
 
-    /// Scans the readable revisions from `first` to `last`, or as many as have `steps` changes.
+    /// Scans the readable revisions from `first` to `last`, or as many as one read may visit.
     pub(super) fn scan(
         &self,
         reader: &Reader,
         keys: &Keys,
         first: Revision,
         last: Revision,
-        steps: usize,
     ) -> Arc<Scan> {
+        let (steps_max, revisions_max) = (CHANGE_STEPS.get(), WATCH_SCAN_REVISIONS.get());
         let (range, mut end, mut found) = (keys.range(), last.next(), Vec::new());
         for (step, change) in reader.changes_within(first..=last).enumerate() {
-            if step == steps || found.len() == REVISIONS_MAX {
+            if step == steps_max || found.len() == revisions_max {
                 end = change.revision();
                 break;
             }
@@ -52,11 +53,11 @@ impl Scans {
                 found.push(change.revision());
             }
         }
-        let is_sparse = found.len() < REVISIONS_MAX;
+        let is_sparse = found.len() < revisions_max;
         found.retain(|revision| *revision < end);
         let revisions = is_sparse.then_some(found);
         let scan = Arc::new(Scan { keys: keys.clone(), span: first..end, revisions });
-        if end <= last || end.0 - first.0 >= SPAN_MIN {
+        if (first < end && end <= last) || end.0 - first.0 >= SPAN_MIN {
             let mut all = self.0.lock();
             all.truncate(SCANS_MAX - 1);
             all.push_front(Arc::clone(&scan));
@@ -66,6 +67,5 @@ impl Scans {
 }
 
 const SCANS_MAX: usize = 128;
-pub(super) const REVISIONS_MAX: usize = 256;
 /// A scan of fewer revisions at the end of the log is cheap to repeat, and displaces no other.
 const SPAN_MIN: u64 = 256;

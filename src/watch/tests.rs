@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::*;
+use crate::batch_size;
 use crate::disk::MemDisk;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId};
@@ -119,6 +120,25 @@ impl World {
         self.change(&keys);
     }
 
+    /// Writes or deletes most keys of a range in one revision.
+    fn change_many(&mut self, random: &mut Random) {
+        let (from, to) = (random.key(), random.key());
+        if random.below(2) == 0 {
+            return self.clear(KeyRange::between(&from, (from < to).then_some(&to)));
+        }
+        let keys = (0..KEYS).map(|key| format!("{key:02}").into_bytes());
+        let mut keys: Vec<_> = keys.map(|key| (key, Some(b"many".to_vec()))).collect();
+        keys.retain(|_| random.below(8) > 0);
+        keys.rotate_left(random.below(KEYS / 2) as usize);
+        self.change(&keys);
+    }
+
+    /// Advances a hub to the store's revision.
+    fn advance(&self, hub: &Hub) {
+        let at = self.store.revision();
+        while hub.advance(&self.store.reader(), at) < at {}
+    }
+
     fn compact(&mut self, below: Revision) {
         let index = self.store.applied_index().next();
         self.store.apply(index, Principal::CLUSTER, &Command::Compact { below: below.0 });
@@ -195,6 +215,7 @@ impl Client {
     fn read(&mut self, world: &World, at: Revision) -> bool {
         let reader = world.store.reader();
         let oldest = world.store.oldest();
+        let before = self.watcher.position();
         let batch = match self.watcher.read(&reader, at) {
             Ok(batch) => batch,
             Err(compacted) => {
@@ -203,6 +224,7 @@ impl Client {
                 return false;
             }
         };
+        assert!(before.revision > at || self.watcher.position() > before, "stuck at {before:?}");
         for change in &batch.changes {
             let expected = self.expected(&world.history, at).expect("one change too many");
             let mut found = to_model(change);
@@ -240,18 +262,89 @@ fn to_model(change: &Change<'_>) -> ModelChange {
     ModelChange { revision: change.revision(), key: change.key().to_vec(), now, before }
 }
 
-#[test]
-fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
-    let mut random = Random(11);
+/// Random watchers of one hub, and counts of what has happened to them.
+struct Crowd {
+    hub: Arc<Hub>,
+    notifier: Arc<Notifier>,
+    clients: BTreeMap<u64, Client>,
+    compacted: usize,
+    notifications: usize,
+    quiet: usize,
+    fragments: usize,
+}
+
+impl Crowd {
+    /// Advances the hub, but not always completely, and returns the revision that it has reached.
+    fn advance(&mut self, world: &World, random: &mut Random) -> Revision {
+        if random.below(4) > 0 {
+            world.advance(&self.hub);
+        }
+        let matched = self.hub.advance(&world.store.reader(), world.store.revision());
+        if random.below(60) == 0 {
+            self.hub.wake_all();
+        }
+        for number in self.notifier.take() {
+            // The notified watcher may have been dropped.
+            if let Some(client) = self.clients.get_mut(&number) {
+                client.is_waiting = false;
+                self.notifications += 1;
+            }
+        }
+        matched
+    }
+
+    /// Checks that the waiting watchers have missed nothing up to revision `matched`.
+    fn check_waiting(&mut self, world: &World, matched: Revision) {
+        for client in self.clients.values_mut().filter(|client| client.is_waiting) {
+            self.quiet += 1;
+            assert_eq!(client.expected(&world.history, matched), None, "missed notification");
+            let next = client.watcher.next_revision();
+            assert_eq!(client.watcher.progress(), (next <= matched.next()).then_some(matched));
+            client.until = client.until.max(matched);
+        }
+    }
+
+    /// Lets most watchers read. `before` is the revision from before the last writes.
+    fn read(&mut self, world: &World, before: Revision, random: &mut Random) {
+        self.clients.retain(|number, client| {
+            // Some watchers read rarely, and some read even though nothing has changed.
+            let is_slow = number % 5 == 0 && random.below(60) > 0;
+            if is_slow || (client.is_waiting && random.below(9) > 0) {
+                return true;
+            }
+            // A reader on another thread may still see the revision from before the last write.
+            let at = if random.below(3) == 0 { before } else { world.store.revision() };
+            for _ in 0..=random.below(16) {
+                if !client.read(world, at) {
+                    self.compacted += 1;
+                    return false;
+                }
+                self.fragments += usize::from(client.is_fragment);
+                if client.is_waiting {
+                    break;
+                }
+            }
+            random.below(400) > 0
+        });
+        assert_eq!(self.hub.watchers(), self.clients.len());
+    }
+}
+
+/// Runs random writes and watchers with batches of this many items, or of the full size for 0.
+fn run_model(batch_items: usize, rounds: u64) -> Crowd {
+    batch_size::shrink(batch_items);
+    let mut random = Random(11 + batch_items as u64);
     let mut world = World::new();
-    let hub = Arc::new(Hub::new(5));
-    let notifier = Arc::new(Notifier::default());
-    let mut clients: BTreeMap<u64, Client> = BTreeMap::new();
-    let (mut compacted, mut notifications, mut quiet) = (0, 0, 0);
-    let mut before = Revision(1);
-    for round in 0..test_size(1200, 4000_u64) {
+    let (hub, notifier, clients) = (Arc::new(Hub::new(5)), Arc::default(), BTreeMap::new());
+    let mut crowd =
+        Crowd { hub, notifier, clients, compacted: 0, notifications: 0, quiet: 0, fragments: 0 };
+    for round in 0..rounds {
+        let before = world.store.revision();
         for _ in 0..random.below(if round % 100 == 0 { 600 } else { 8 }) {
-            world.change_some(&mut random);
+            match random.below(12) {
+                0 => world.change_many(&mut random),
+                _ => world.change_some(&mut random),
+            }
         }
         match random.below(60) {
             0 => world.reload(),
@@ -261,50 +354,34 @@ fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
             }
             _ => {}
         }
-        hub.advance(&world.store.reader(), world.store.revision());
-        if random.below(60) == 0 {
-            hub.wake_all();
+
+        let matched = crowd.advance(&world, &mut random);
+        crowd.check_waiting(&world, matched);
+        if crowd.clients.len() < 60 {
+            let client = Client::new(&crowd.hub, &crowd.notifier, round, &world, &mut random);
+            crowd.clients.insert(round, client);
         }
-        for number in notifier.take() {
-            // The notified watcher may have been dropped.
-            if let Some(client) = clients.get_mut(&number) {
-                client.is_waiting = false;
-                notifications += 1;
-            }
-        }
-        if clients.len() < 60 {
-            clients.insert(round, Client::new(&hub, &notifier, round, &world, &mut random));
-        }
-        let mut gone = Vec::new();
-        for (&number, client) in &mut clients {
-            if client.is_waiting {
-                quiet += 1;
-                let at = world.store.revision();
-                assert_eq!(client.expected(&world.history, at), None, "missed notification");
-                let progress = client.watcher.progress();
-                assert_eq!(progress, (client.from <= at.next()).then_some(at));
-                client.until = client.until.max(at);
-            }
-            // Some watchers read rarely, and some read even though nothing has changed.
-            if number % 5 == 0 && random.below(60) > 0 || client.is_waiting && random.below(9) > 0 {
-                continue;
-            }
-            // A reader on another thread may still see the revision from before the last write.
-            let at = if random.below(3) == 0 { before } else { world.store.revision() };
-            let is_there = client.read(&world, at);
-            compacted += usize::from(!is_there);
-            if !is_there || random.below(400) == 0 {
-                gone.push(number);
-            }
-        }
-        gone.iter().for_each(|number| drop(clients.remove(number)));
-        assert_eq!(hub.watchers(), clients.len());
-        before = world.store.revision();
+        crowd.read(&world, before, &mut random);
     }
+    crowd
+}
+
+#[test]
+fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
+    let Crowd { compacted, notifications, quiet, .. } = run_model(0, test_size(1200, 4000));
     assert!(
         compacted > 20 && notifications > 1000 && quiet > 1000,
         "{compacted} {notifications} {quiet}"
     );
+}
+
+#[test]
+fn the_changes_of_a_watcher_do_not_depend_on_the_size_of_batches() {
+    for batch_items in 1..=8 {
+        let Crowd { notifications, quiet, fragments, .. } =
+            run_model(batch_items, test_size(200, 4000));
+        assert!(notifications > 50 && quiet > 50 && fragments > 50, "batches of {batch_items}");
+    }
 }
 
 /// Creates a watcher that starts at revision 1.
@@ -348,7 +425,7 @@ fn a_large_revision_is_split_into_flagged_fragments() {
         let keys: Vec<_> = keys.iter().map(|key| (key.clone(), Some(Vec::new()))).collect();
         world.change(&keys);
     }
-    hub.advance(&world.store.reader(), world.store.revision());
+    world.advance(&hub);
     let cases = [([&b""[..], b"\xff"], ChangeKinds::All), ([b"19000", b""], ChangeKinds::All)];
     let cases = cases.into_iter().chain([([&b""[..], b"\xff"], ChangeKinds::Puts)]);
     let mut clients: Vec<_> =
@@ -357,8 +434,8 @@ fn a_large_revision_is_split_into_flagged_fragments() {
         assert_eq!(read_all(client, &world).1, 0, "a small revision was fragmented");
     }
     world.clear(KeyRange::ALL);
-    hub.advance(&world.store.reader(), world.store.revision());
-    assert_eq!(notifier.take().len(), 2, "one watcher is unaffected");
+    world.advance(&hub);
+    assert_eq!(notifier.take().len(), 3);
     let found = clients.iter_mut().map(|client| read_all(client, &world).1);
     assert_eq!(found.collect::<Vec<_>>(), [2, 0, 0]);
 
@@ -367,24 +444,49 @@ fn a_large_revision_is_split_into_flagged_fragments() {
     world.change(&[b"a", b"b", b"c", b"d", b"e"].map(|key| (key.to_vec(), Some(vec![1; 600_000]))));
     (0..500).for_each(|_| world.change(&[(b"z".to_vec(), Some(Vec::new()))]));
     let hub = Arc::new(Hub::new(5));
-    hub.advance(&world.store.reader(), world.store.revision());
+    world.advance(&hub);
     let mut long = client(&hub, &notifier, [b"a", b"f"], ChangeKinds::All);
     assert_eq!(read_all(&mut long, &world), (4, 2));
 }
 
 #[test]
-fn a_watch_skips_a_large_revision_that_changes_none_of_its_keys() {
+fn only_the_first_watch_visits_all_changes_of_a_large_revision() {
     let hub = Arc::new(Hub::new(5));
     let mut world = World::new();
     let keys: Vec<_> = (0..30_000).map(|key| (format!("{key:05}").into(), Some(vec![]))).collect();
     world.change(&keys);
     world.change(&[(b"other".to_vec(), Some(Vec::new()))]);
-    hub.advance(&world.store.reader(), world.store.revision());
+    world.advance(&hub);
 
-    let reads =
-        |key| read_all(&mut client(&hub, &Arc::default(), [key, b""], ChangeKinds::All), &world).0;
-    assert_eq!(reads(b"other"), 3);
-    assert_eq!(reads(b"29999"), 4);
+    let reads = |keys, kinds| read_all(&mut client(&hub, &Arc::default(), keys, kinds), &world).0;
+    assert_eq!(reads([b"other", b""], ChangeKinds::All), 4);
+    assert_eq!(reads([b"other", b""], ChangeKinds::All), 1);
+    assert_eq!(reads([b"15000", b""], ChangeKinds::All), 1);
+    assert_eq!(reads([b"29000", b"29100"], ChangeKinds::All), 1);
+    assert_eq!(reads([b"0", b"9"], ChangeKinds::Deletes), 1);
+}
+
+#[test]
+fn a_revision_of_many_slices_wakes_only_the_watchers_of_its_keys() {
+    batch_size::shrink(4);
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
+    let mut world = World::new();
+    let keys: Vec<_> = (0..100).map(|key| (format!("{key:02}").into(), Some(vec![]))).collect();
+    world.change(&keys);
+    world.advance(&hub);
+    let ranges: [[&[u8]; 2]; 5] =
+        [[b"/", b""], [b"50", b""], [b"50a", b"51"], [b"97", b"99"], [b"a", b"z"]];
+    let mut clients = ranges.map(|keys| client(&hub, &notifier, keys, ChangeKinds::All));
+    clients.iter_mut().for_each(|client| _ = read_all(client, &world));
+
+    world.clear(KeyRange::ALL);
+    let at = world.store.revision();
+    assert!(hub.advance(&world.store.reader(), at) < at, "one call matches only a slice");
+    world.advance(&hub);
+    assert_eq!(notifier.take().len(), 2);
+    let progress = clients.map(|client| client.watcher.progress());
+    assert_eq!(progress, [Some(at), None, Some(at), None, Some(at)]);
 }
 
 #[test]
@@ -396,7 +498,7 @@ fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
         let key = if number % 20_000 == 7 { b"rare".to_vec() } else { vec![number as u8] };
         world.change(&[(key, Some(Vec::new()))]);
     }
-    hub.advance(&world.store.reader(), world.store.revision());
+    world.advance(&hub);
     let mut all = client(&hub, &notifier, [b"", b"\xff"], ChangeKinds::All);
     assert!(read_all(&mut all, &world).0 > 7);
     let mut rare = client(&hub, &notifier, [b"rare", b""], ChangeKinds::All);
@@ -417,7 +519,7 @@ fn lagging_watches_on_many_keys_share_one_scan_of_the_other_changes() {
         let rare = puts(b'a' + u8::from(number % 2 == 0), u8::from(number % 5 == 0));
         world.change(&[rare, puts(b'h', if number < 300 { 60 } else { 1 })].concat());
     }
-    hub.advance(&world.store.reader(), world.store.revision());
+    world.advance(&hub);
     let reads = |keys| read_all(&mut client(&hub, &notifier, keys, ChangeKinds::All), &world).0;
     for keys in [[&b"a"[..], b"b"], [b"b", b"c"]] {
         assert_eq!([reads(keys), reads(keys)], [3, 1]);
@@ -437,7 +539,7 @@ fn the_hub_reports_the_lag_of_the_slowest_watcher() {
     let put = |world: &mut World, key: &[u8], times| {
         for _ in 0..times {
             world.change(&[(key.to_vec(), Some(Vec::new()))]);
-            hub.advance(&world.store.reader(), world.store.revision());
+            world.advance(&hub);
         }
     };
     put(&mut world, b"a", 1);

@@ -1,16 +1,20 @@
 //! A single watch: its key range, and its cursor in the store's change history.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::filter::{Candidate, Candidates, ChangeFilter};
 use super::hub::{Hub, Notifier, Subscription};
+use super::position::ChangePosition;
 use super::ranges::Keys;
-use super::scans;
+use crate::batch_size::{
+    CHANGE_STEPS, WATCH_BATCH_BYTES, WATCH_FRAGMENT_BYTES, WATCH_SCAN_REVISIONS, WATCH_SEARCH_LAG,
+    WATCH_SEARCH_STEPS,
+};
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::range::KeyRange;
-use crate::store::{Change, Changes, Reader};
+use crate::store::{Change, Reader};
 
 #[derive(Clone, Copy, Debug)]
 pub struct WatchSpec<'a> {
@@ -26,23 +30,15 @@ pub struct WatchSpec<'a> {
 /// An active watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Watcher {
-    hub: Arc<Hub>,
     id: u32,
-    keys: Keys,
-    kinds: ChangeKinds,
+    filter: ChangeFilter,
     previous: bool,
-    cursor: WatchCursor,
+    /// The position of the next change to read.
+    cursor: ChangePosition,
     /// Whether the last batch ended in the middle of a revision.
     is_mid_revision: bool,
     /// See [`Watcher::ignore_compactions_after`].
     oldest: Revision,
-}
-
-/// The position of a watch's next change: a revision, and how many of its changes were consumed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct WatchCursor {
-    revision: Revision,
-    consumed: usize,
 }
 
 /// The batch of changes returned by one read of a watch.
@@ -78,9 +74,14 @@ impl Watcher {
         let WatchSpec { ref keys, from, kinds, previous } = *spec;
         let keys = Keys::new(keys);
         let id = hub.add(keys.clone(), Subscription { kinds, notifier, number, next: from });
-        let cursor = WatchCursor { revision: from, consumed: 0 };
-        let (hub, oldest) = (Arc::clone(hub), Revision(u64::MAX));
-        Watcher { hub, id, keys, kinds, previous, cursor, is_mid_revision: false, oldest }
+        Watcher {
+            id,
+            filter: ChangeFilter { hub: Arc::clone(hub), keys, kinds },
+            previous,
+            cursor: ChangePosition::start_of(from),
+            is_mid_revision: false,
+            oldest: Revision(u64::MAX),
+        }
     }
 
     /// Lets the watch read compacted revisions from `oldest` on, while they are still in memory. A
@@ -96,7 +97,12 @@ impl Watcher {
 
     /// The first revision that may have unread changes.
     pub fn next_revision(&self) -> Revision {
-        self.hub.next(self.id, self.cursor.revision)
+        self.filter.hub.next(self.id, self.cursor.revision)
+    }
+
+    #[cfg(test)]
+    pub(super) fn position(&self) -> ChangePosition {
+        self.cursor.max(ChangePosition::start_of(self.next_revision()))
     }
 
     /// Whether the last batch was a fragment.
@@ -106,7 +112,7 @@ impl Watcher {
 
     /// The watched keys.
     pub fn keys(&self) -> KeyRange<'_> {
-        self.keys.range()
+        self.filter.keys.range()
     }
 
     /// Reads the next batch of changes, up to revision `at`.
@@ -120,7 +126,7 @@ impl Watcher {
     ) -> Result<ChangeBatch<'a>, Compacted> {
         let next = self.next_revision();
         if next > self.cursor.revision {
-            self.cursor = WatchCursor { revision: next, consumed: 0 };
+            self.cursor = ChangePosition::start_of(next);
         }
         let mut batch = if next > at {
             let until = at;
@@ -135,24 +141,25 @@ impl Watcher {
             let Some(changes) = reader.retained_changes(next, at, self.oldest) else {
                 return Err(Compacted { oldest: reader.oldest() });
             };
-            match self.revisions(reader, at) {
-                Some((revisions, until)) => {
-                    let revisions = revisions.into_iter();
-                    self.gather(RevisionChanges { changes, revisions, at: None }, until)
-                }
-                None => self.gather(changes.after(self.cursor.consumed), at),
-            }
+            let candidates = self.filter.candidates(changes, self.cursor);
+            let (batch, cursor) = match self.revisions(reader, at) {
+                Some((revisions, until)) => self.gather(candidates.only_in(revisions), until),
+                None => self.gather(candidates, at),
+            };
+            self.cursor = cursor;
+            self.is_mid_revision = batch.is_fragment;
+            batch
         };
         if self.cursor.revision > at {
-            batch.more = !self.hub.wait(self.id, self.cursor.revision);
+            batch.more = !self.filter.hub.wait(self.id, self.cursor.revision);
         }
         Ok(batch)
     }
 
-    /// Moves to the start of `revision`, to repeat the last batch or to skip the rest of its last
-    /// revision. Only the first fragment of a revision can be repeated.
-    pub fn seek(&mut self, revision: Revision) {
-        self.cursor = WatchCursor { revision, consumed: 0 };
+    /// Skips the rest of the revision in which the last batch has ended.
+    pub fn skip_fragments(&mut self) {
+        assert!(self.is_mid_revision, "the last batch must be a fragment");
+        self.cursor = ChangePosition::start_of(self.cursor.revision.next());
         self.is_mid_revision = false;
     }
 
@@ -162,12 +169,12 @@ impl Watcher {
         if !batch.is_fragment || batch.changes.is_empty() {
             return;
         }
-        let WatchCursor { revision, consumed } = self.cursor;
+        let revision = self.cursor.revision;
         let Some(changes) = reader.retained_changes(revision, revision, self.oldest) else {
             return;
         };
-        if changes.after(consumed).find(self.filter()).is_none() {
-            self.seek(revision.next());
+        if self.filter.candidates(changes, self.cursor).matches().next().is_none() {
+            self.skip_fragments();
             batch.is_fragment = false;
         }
     }
@@ -175,128 +182,100 @@ impl Watcher {
     /// The last revision up to `at` that can be read within this many bytes; `None` if the next
     /// revision with changes to report is larger.
     pub fn last_within(&self, reader: &Reader, at: Revision, bytes_max: usize) -> Option<Revision> {
-        let (next, is_reported, mut bytes) = (self.next_revision(), self.filter(), 0);
+        let next = self.next_revision();
         let changes = (next <= at).then(|| reader.retained_changes(next, at, self.oldest));
-        for (step, change) in changes.flatten().into_iter().flatten().enumerate() {
-            bytes += if is_reported(&change) { self.bytes(&change) } else { 0 };
-            if bytes > bytes_max || step == STEPS_MAX {
-                return (change.revision() > next).then(|| Revision(change.revision().0 - 1));
+        let Some(changes) = changes.flatten() else { return Some(at) };
+
+        let mut candidates = self.filter.candidates(changes, ChangePosition::start_of(next));
+        let steps_max = CHANGE_STEPS.get();
+        let mut bytes = 0;
+        while let Some(Candidate { change, is_match, .. }) = candidates.next() {
+            bytes += if is_match { self.bytes(&change) } else { 0 };
+            let is_later = change.revision() > next;
+            if bytes > bytes_max || (is_later && candidates.steps > steps_max) {
+                return is_later.then(|| Revision(change.revision().0 - 1));
             }
         }
         Some(at)
     }
 
-    /// The number and approximate encoded size of the changes to report for these revisions.
-    pub fn measure(&self, reader: &Reader, revisions: RangeInclusive<Revision>) -> (usize, usize) {
-        let changes = reader.retained_changes(*revisions.start(), *revisions.end(), self.oldest);
-        let reported = changes.into_iter().flatten().filter(self.filter());
-        reported.fold((0, 0), |(count, bytes), change| (count + 1, bytes + self.bytes(&change)))
-    }
-
-    /// Returns a function that decides whether this watch reports a change.
-    pub fn filter(&self) -> impl Fn(&Change<'_>) -> bool + Send + Sync + use<> {
-        let (keys, kinds) = (self.keys.clone(), self.kinds);
-        move |change| keys.range().contains(change.key()) && kinds.has(change.value().is_some())
+    /// Selects the changes that this watch reports.
+    pub fn filter(&self) -> &ChangeFilter {
+        &self.filter
     }
 
     /// The start of the watched range.
     pub fn first_key(&self) -> &[u8] {
-        self.keys.range().from
+        self.filter.keys.range().from
     }
 
     /// The revision up to which this watch has missed no change. `None` while it has changes to
     /// read, or if it starts in the future.
     pub fn progress(&self) -> Option<Revision> {
-        self.hub.progress(self.id)
+        self.filter.hub.progress(self.id)
     }
 
-    /// Collects changes up to the limits of one read, and advances the cursor.
+    /// Collects changes up to the limits of one read, and returns the position after them.
+    /// `candidates` covers the revisions up to `at`.
     fn gather<'a>(
-        &mut self,
-        from: impl Iterator<Item = Change<'a>>,
+        &self,
+        mut candidates: Candidates<'a, '_>,
         at: Revision,
-    ) -> ChangeBatch<'a> {
+    ) -> (ChangeBatch<'a>, ChangePosition) {
+        let steps_max = CHANGE_STEPS.get();
+        let (batch_bytes, fragment_bytes) = (WATCH_BATCH_BYTES.get(), WATCH_FRAGMENT_BYTES.get());
         let mut changes = Vec::new();
         let mut bytes = 0;
-        let mut steps = STEPS_MAX;
-        let keys = self.keys.range();
-        let before = self.cursor;
-        let mut cursor = self.cursor;
-        let mut hit_limit = false;
-        for change in from {
-            let revision = change.revision();
-            let is_new = revision != cursor.revision;
-            if is_new {
-                cursor = WatchCursor { revision, consumed: 0 };
-            }
-            let is_reported =
-                keys.contains(change.key()) && self.kinds.has(change.value().is_some());
-            let more = if is_reported { self.bytes(&change) } else { 0 };
+        let mut cursor = ChangePosition::start_of(at.next());
+        while let Some(Candidate { change, position, is_match }) = candidates.next() {
+            let more = if is_match { self.bytes(&change) } else { 0 };
+            let bytes_max = if position.index == 0 { batch_bytes } else { fragment_bytes };
             // The batch must fit in one frame. `bytes` underestimates its size, so use half.
-            let is_full = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
-            if steps == 0 || is_full || bytes >= FRAGMENT_BYTES || is_new && bytes >= BATCH_BYTES {
-                hit_limit = true;
+            let exceeds_frame = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
+            if candidates.steps > steps_max || bytes >= bytes_max || exceeds_frame {
+                cursor = position;
                 break;
             }
-            steps -= 1;
-            cursor.consumed += 1;
-            if is_reported {
+            if is_match {
                 bytes += more;
                 changes.push(change);
             }
         }
-        if !hit_limit {
-            cursor = WatchCursor { revision: at.next(), consumed: 0 };
-        }
+
         let has_started = changes.last().is_some_and(|last| last.revision() == cursor.revision);
-        let is_same = self.is_mid_revision && cursor.revision == before.revision;
-        let is_fragment = cursor.consumed > 0 && (has_started || is_same);
+        let is_same = self.is_mid_revision && cursor.revision == self.cursor.revision;
+        let is_fragment = has_started || is_same;
         let ends_fragments = self.is_mid_revision && !is_fragment;
-        (self.cursor, self.is_mid_revision) = (cursor, is_fragment);
         let until = if is_fragment { cursor.revision } else { Revision(cursor.revision.0 - 1) };
-        ChangeBatch { changes, until, is_fragment, ends_fragments, more: true }
+        (ChangeBatch { changes, until, is_fragment, ends_fragments, more: true }, cursor)
     }
 
     /// The next revisions that changed the watched keys, and the revision up to which that list is
     /// complete. This saves a watch on rarely changed keys from scanning a busy store's changes.
     fn revisions(&self, reader: &Reader, at: Revision) -> Option<(Vec<Revision>, Revision)> {
-        let WatchCursor { revision, consumed } = self.cursor;
-        let distance = at.0 - revision.0;
-        if consumed > 0 {
-            return self.can_skip_revision(reader).then(|| (Vec::new(), revision));
-        }
-        if distance < SEARCH_LAG_MIN {
+        let ChangePosition { revision, index } = self.cursor;
+        let distance = usize::try_from(at.0 - revision.0).unwrap_or(usize::MAX);
+        if index > 0 || distance < WATCH_SEARCH_LAG.get() {
             return None;
         }
-        let steps = (distance / STEP_COST).min(SEARCH_STEPS_MAX) as usize;
-        let scans = &self.hub.scans;
-        if scans.find(&self.keys, revision).is_none()
-            && let Some(found) = reader.revisions_of(&self.keys.range(), revision, at, steps)
+        let steps = (distance / STEP_COST).min(WATCH_SEARCH_STEPS.get());
+        let (scans, keys) = (&self.filter.hub.scans, &self.filter.keys);
+        if scans.find(keys, revision).is_none()
+            && let Some(found) = reader.revisions_of(&keys.range(), revision, at, steps)
         {
             return Some((found, at));
         }
         let (mut found, mut next, mut has_scanned) = (Vec::new(), revision, false);
-        while next <= at && !has_scanned && found.len() < scans::REVISIONS_MAX {
-            let scan = scans.find(&self.keys, next).unwrap_or_else(|| {
+        while next <= at && !has_scanned && found.len() < WATCH_SCAN_REVISIONS.get() {
+            let scan = scans.find(keys, next).unwrap_or_else(|| {
                 has_scanned = true;
-                scans.scan(reader, &self.keys, next, at, STEPS_MAX)
+                scans.scan(reader, keys, next, at)
             });
             let Some(revisions) = &scan.revisions else { break };
             found.extend(revisions.iter().filter(|it| (next..=at).contains(it)));
             next = scan.span.end;
         }
         (next > revision).then(|| (found, Revision(next.0 - 1).min(at)))
-    }
-
-    /// Whether the first read of a large revision has found no change, and the rest has none.
-    /// A range delete would otherwise make every watch visit all of the deleted keys.
-    fn can_skip_revision(&self, reader: &Reader) -> bool {
-        let WatchCursor { revision, consumed } = self.cursor;
-        if self.is_mid_revision || consumed > STEPS_MAX {
-            return false;
-        }
-        let found = reader.revisions_of(&self.keys(), revision, revision, STEPS_MAX);
-        found.is_some_and(|revisions| revisions.is_empty())
     }
 
     fn bytes(&self, change: &Change<'_>) -> usize {
@@ -309,43 +288,11 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.hub.remove(self.id);
+        self.filter.hub.remove(self.id);
     }
 }
 
-/// An iterator over the changes of selected revisions.
-struct RevisionChanges<'a> {
-    changes: Changes<'a>,
-    revisions: std::vec::IntoIter<Revision>,
-    at: Option<Revision>,
-}
-
-impl<'a> Iterator for RevisionChanges<'a> {
-    type Item = Change<'a>;
-
-    fn next(&mut self) -> Option<Change<'a>> {
-        loop {
-            if let Some(change) = self.at.and_then(|at| self.changes.next_of(at)) {
-                return Some(change);
-            }
-            let revision = self.revisions.next()?;
-            self.changes.skip_to(revision);
-            self.at = Some(revision);
-        }
-    }
-}
-
-/// Once a batch of watch events reaches this size, it ends at the next revision boundary.
-const BATCH_BYTES: usize = 64 << 10;
-/// The size at which a batch of watch events ends even in the middle of a revision.
-const FRAGMENT_BYTES: usize = 1 << 20;
-/// The most changes that one read examines, which takes less than a millisecond.
-const STEPS_MAX: usize = 8192;
-/// The lag, in revisions, from which a watch looks up its keys instead of scanning all changes.
-const SEARCH_LAG_MIN: u64 = 256;
 /// The cost of visiting one key version, measured in sequentially scanned changes.
-const STEP_COST: u64 = 8;
-/// The most keys and versions that a lagging watch visits to find the revisions of its keys.
-const SEARCH_STEPS_MAX: u64 = 4096;
+const STEP_COST: usize = 8;
 /// The estimated encoding overhead of a change: its revisions and lengths.
 const CHANGE_OVERHEAD_BYTES: usize = 32;

@@ -6,7 +6,7 @@ use harness::etcd_server::Server;
 use harness::rpc::{Connection, ResponseStream, text};
 use harness::until;
 use http_body_util::BodyExt;
-use quicraft::proto::limits::LEASE_PAGE_MAX;
+use quicraft::batch_size::LEASE_PAGE_ITEMS;
 use tokio::time::timeout;
 
 /// A timeout far longer than any of these calls takes.
@@ -228,7 +228,7 @@ async fn the_keys_of_a_lease_are_listed_at_one_revision() {
     let mut client = Connection::open(server.address).await;
     call(&mut client, "Lease/LeaseGrant", "ID: 1 TTL: 600").await;
     let put = |key: &str| format!("success {{ request_put {{ key: \"{key}\" lease: 1 }} }} ");
-    let keys: Vec<_> = (0..2 * LEASE_PAGE_MAX).map(|number| format!("k{number}")).collect();
+    let keys: Vec<_> = (0..2 * LEASE_PAGE_ITEMS.get()).map(|number| format!("k{number}")).collect();
     for keys in keys.chunks(KEYS_PER_TXN) {
         call(&mut client, "KV/Txn", &keys.iter().map(|key| put(key)).collect::<String>()).await;
     }

@@ -6,17 +6,41 @@
 use std::fmt::Write as _;
 
 use harness::etcd_server::Server;
-use harness::random_requests::{REQUESTS, run};
+use harness::random_requests::{REQUESTS, large_revisions, run};
 use harness::test_size;
 
 const GOLDEN_FILE: &str = "tests/golden/etcd-3.5-random.txt";
 
 #[tokio::test]
 async fn random_requests_get_the_recorded_responses() {
-    let server = Server::start().await;
+    compare_with_record(&Server::start().await).await;
+}
+
+#[tokio::test]
+async fn the_recorded_responses_do_not_depend_on_the_size_of_batches() {
+    // Only etcd's responses are recorded.
+    if std::env::var_os("UPDATE_GOLDENFILES").is_none() {
+        for items in 1..=8 {
+            println!("batches of {items}");
+            compare_with_record(&Server::start_node_with_batches_of(items).await).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn watches_report_their_part_of_revisions_of_many_batches() {
+    for items in 1..=8 {
+        for round in 0..test_size(1, 10) {
+            let server = Server::start_node_with_batches_of(items).await;
+            large_revisions::run(&server, 10 * round + items as u64, test_size(100, 400)).await;
+        }
+    }
+}
+
+async fn compare_with_record(server: &Server) {
     let is_recording = std::env::var_os("UPDATE_GOLDENFILES").is_some();
     let requests = if is_recording { REQUESTS } else { test_size(400, REQUESTS) };
-    let mut exchanges = run(&server, 1, requests).await;
+    let mut exchanges = run(server, 1, requests).await;
     if requests < REQUESTS {
         // The events of the background watches are recorded only for the complete sequence.
         exchanges.truncate(requests);

@@ -3,12 +3,14 @@
 use std::error::Error;
 use std::io::Write;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::LazyLock;
+use std::task::{Context, Poll};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Bytes, Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -17,6 +19,8 @@ use prost_reflect::text_format::FormatOptions;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, ReflectMessage, Value};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tonic::body::Body;
 use tonic::{Code, Status};
 
 pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -25,7 +29,7 @@ pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 pub struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    sender: SendRequest<Body>,
     /// The `:authority` header of each request.
     pub authority: String,
     /// The etcd auth token of the authenticated user, if any.
@@ -108,6 +112,23 @@ impl Connection {
         Ok(ResponseStream::new(&find_method(method)?, self.send(method, request).await?))
     }
 
+    /// Like [`Connection::open_stream`], but the client's side stays open for further messages.
+    pub async fn open_duplex(
+        &mut self,
+        method: &str,
+        request: &str,
+    ) -> Result<(RequestSender, ResponseStream), Box<dyn Error>> {
+        let method = find_method(method)?;
+        let (frames, body) = mpsc::unbounded_channel();
+        let sender = RequestSender { method: method.clone(), frames };
+        sender.send(request);
+        if !method.is_client_streaming() {
+            sender.frames.send(None)?;
+        }
+        let response = self.send_body(&method, Body::new(RequestBody(body))).await?;
+        Ok((sender, ResponseStream::new(&method, response)))
+    }
+
     /// Sends a request (without a message count), and returns the response with its body unread.
     pub async fn send(
         &mut self,
@@ -115,19 +136,15 @@ impl Connection {
         request: &str,
     ) -> Result<Response<Incoming>, Box<dyn Error>> {
         let method = find_method(method)?;
-        let mut framed = Vec::new();
-        for request in request.split("; ") {
-            let message = DynamicMessage::parse_text_format(method.input(), request)?;
-            let mut message = message.encode_to_vec();
-            if self.is_compressed {
-                let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-                encoder.write_all(&message)?;
-                message = encoder.finish()?;
-            }
-            framed.push(u8::from(self.is_compressed));
-            framed.extend(u32::try_from(message.len())?.to_be_bytes());
-            framed.extend(message);
-        }
+        let framed = encode(&method, request, self.is_compressed)?;
+        self.send_body(&method, Body::new(Full::<Bytes>::from(framed))).await
+    }
+
+    async fn send_body(
+        &mut self,
+        method: &MethodDescriptor,
+        body: Body,
+    ) -> Result<Response<Incoming>, Box<dyn Error>> {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut request = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
@@ -144,7 +161,7 @@ impl Connection {
             request = request.header("grpc-encoding", "gzip");
         }
         self.sender.ready().await?;
-        Ok(self.sender.send_request(request.body(Full::from(framed))?).await?)
+        Ok(self.sender.send_request(request.body(body)?).await?)
     }
 
     async fn read_as_text(
@@ -165,6 +182,56 @@ impl Connection {
         }
         text.push_str(&stream.error());
         Ok(text)
+    }
+}
+
+/// Frames the messages of a request, which `; ` separates.
+fn encode(
+    method: &MethodDescriptor,
+    request: &str,
+    is_compressed: bool,
+) -> Result<Vec<u8>, Box<dyn Error>> {
+    let mut framed = Vec::new();
+    for request in request.split("; ") {
+        let message = DynamicMessage::parse_text_format(method.input(), request)?;
+        let mut message = message.encode_to_vec();
+        if is_compressed {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+            encoder.write_all(&message)?;
+            message = encoder.finish()?;
+        }
+        framed.push(u8::from(is_compressed));
+        framed.extend(u32::try_from(message.len())?.to_be_bytes());
+        framed.extend(message);
+    }
+    Ok(framed)
+}
+
+/// Sends further messages on an open call. Dropping it closes the client's side.
+pub struct RequestSender {
+    method: MethodDescriptor,
+    /// `None` ends the request.
+    frames: mpsc::UnboundedSender<Option<Bytes>>,
+}
+
+impl RequestSender {
+    /// Queues a message. If the call has ended, its response stream reports why.
+    pub fn send(&self, request: &str) {
+        let _ = self.frames.send(Some(encode(&self.method, request, false).unwrap().into()));
+    }
+}
+
+struct RequestBody(mpsc::UnboundedReceiver<Option<Bytes>>);
+
+impl hyper::body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        self.0.poll_recv(context).map(|data| data.flatten().map(|data| Ok(Frame::data(data))))
     }
 }
 

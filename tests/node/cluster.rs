@@ -146,7 +146,7 @@ impl Cluster {
             store_bytes_peak: 0,
             delayed_compactions: None,
             delayed_reads: None,
-            slice_keys: node::SLICE_KEYS,
+            slice_keys: quicraft::batch_size::COMMAND_SLICE_KEYS.get(),
             smaller_stores: std::collections::BTreeMap::new(),
             next_request: 1,
             starts: 0,

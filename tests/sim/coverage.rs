@@ -285,6 +285,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "version: a node rolled back too late",
     "version: a node upgraded",
     "version: an old node stopped at the level",
+    "watch: a revision in fragments",
     "watch: changes lost with the connection",
     "watch: changes received",
     "watch: resumed on another node",

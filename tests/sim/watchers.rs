@@ -35,6 +35,8 @@ struct Connection {
     watcher: Watcher,
     /// Whether the watcher was notified or has more changes to read.
     has_changes: bool,
+    /// How many changes of the watch's next revision have arrived in fragments.
+    fragment_changes: usize,
 }
 
 /// The server-side watch state of a node.
@@ -92,9 +94,20 @@ impl Watch {
         });
         let observed: Vec<_> = observed.collect();
         let until = batch.until.0;
-        let is_fragmented = batch.is_fragment || batch.ends_fragments;
-        let expected = state.changes(&self.keys(), self.next..=until, oldest.0);
-        if observed != expected || is_fragmented {
+        if until < self.next && observed.is_empty() {
+            return Ok(());
+        }
+
+        let all = state.changes(&self.keys(), self.next..=until, oldest.0);
+        let received = self.connection.as_ref().map_or(0, |it| it.fragment_changes);
+        let expected = &all[received..];
+        let complete = expected.iter().take_while(|change| change.0 < until).count();
+        let is_right = if batch.is_fragment {
+            observed.len() >= complete && expected.starts_with(&observed)
+        } else {
+            observed == expected
+        };
+        if !is_right {
             let next = self.next;
             return Err(format!(
                 "a watch from {next} to {until} received {observed:?}, not {expected:?}"
@@ -108,7 +121,15 @@ impl Watch {
         if !observed.is_empty() {
             coverage.count("watch: changes received");
         }
-        self.next = self.next.max(until + 1);
+        let mut fragment_changes = 0;
+        if batch.is_fragment {
+            coverage.count("watch: a revision in fragments");
+            let so_far = &all[..received + observed.len()];
+            fragment_changes = so_far.iter().filter(|change| change.0 == until).count();
+        }
+        self.connection.as_mut().expect("the watch is connected").fragment_changes =
+            fragment_changes;
+        self.next = if batch.is_fragment { until } else { until + 1 };
         Ok(())
     }
 }
@@ -123,7 +144,7 @@ impl World {
         };
         let newest = process.node.read_view();
         let watches = &mut process.watches;
-        watches.hub.advance(&newest.reader, newest.at);
+        let mut has_more_work = watches.hub.advance(&newest.reader, newest.at) < newest.at;
         let notified = watches.notifier.take();
         let earlier = watches.earlier.replace(newest.clone());
         let view = earlier.filter(|_| self.rng.permille(300)).unwrap_or(newest);
@@ -138,7 +159,13 @@ impl World {
                 let may_break = !self.is_healed && self.rng.permille(50);
                 let state = &self.oracle.model.state;
                 watch.read(&view, state, may_break, &mut self.coverage)?;
+                // With small batches, a lagging watch needs more reads than an idle node has turns.
+                let is_lagging = watch.connection.as_ref().is_some_and(|it| it.has_changes);
+                has_more_work |= is_lagging && self.options.work.is_sliced();
             }
+        }
+        if has_more_work {
+            self.wake(at, 10);
         }
         Ok(())
     }
@@ -169,7 +196,8 @@ impl World {
         let notifier = Arc::clone(&process.watches.notifier);
         let epoch = host.epoch;
         let watcher = Watcher::new(&process.watches.hub, &spec, notifier, number as u64);
-        watch.connection = Some(Connection { node, epoch, watcher, has_changes: true });
+        watch.connection =
+            Some(Connection { node, epoch, watcher, has_changes: true, fragment_changes: 0 });
         self.wake(node, 10);
     }
 

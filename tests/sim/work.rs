@@ -5,7 +5,8 @@
 //! command in one turn would miss its heartbeats.
 
 use harness::rng::Rng;
-use quicraft::node::{self, Input, Node};
+use quicraft::batch_size::COMMAND_SLICE_KEYS;
+use quicraft::node::{Input, Node};
 use quicraft::raft::Term;
 
 use crate::oracle::Violation;
@@ -19,12 +20,17 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    pub(crate) const FREE: Work = Work { slice_keys: node::SLICE_KEYS, key_us: 0 };
+    pub(crate) const FREE: Work = Work { slice_keys: COMMAND_SLICE_KEYS.full(), key_us: 0 };
 
     pub(crate) fn draw(rng: &mut Rng) -> Work {
         let sliced =
             Work { slice_keys: *rng.pick(&[1, 2, 4]), key_us: *rng.pick(&[20, 500, 3000]) };
         if rng.coin() { sliced } else { Work::FREE }
+    }
+
+    /// Whether commands are applied in small slices. All other batches are then small too.
+    pub(crate) fn is_sliced(self) -> bool {
+        self.slice_keys < Work::FREE.slice_keys
     }
 }
 

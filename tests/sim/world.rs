@@ -51,6 +51,9 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(options: Options) -> Result<World, Violation> {
+        let batch_items = if options.work.is_sliced() { 1 + options.seed % 8 } else { 0 };
+        quicraft::batch_size::shrink(batch_items as usize);
+
         let mut rng = Rng::new(options.seed ^ 0x5157);
         let hosts: Vec<_> = (0..options.nodes).map(|id| Host::new(id, &options)).collect();
         let clients = workloads::clients(&options, &mut rng);

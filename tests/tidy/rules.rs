@@ -2,6 +2,7 @@
 
 /// Files that every module may import from.
 pub(crate) const SHARED: &[&str] = &[
+    "batch_size.rs",
     "cpus.rs",
     "interleave.rs",
     "lock.rs",
@@ -221,6 +222,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "shared.rs",
             "long_reads.rs",
             "call.rs",
+            "stream_outage.rs",
             "large_responses.rs",
             "login.rs",
             "methods",

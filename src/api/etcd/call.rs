@@ -15,6 +15,7 @@ use super::tokens::TokenDigests;
 use super::wire::open_requests::ConnectionBudget;
 use super::{NOT_SENT, long_reads};
 use crate::auth::{Access, Verb, accesses};
+use crate::batch_size::INLINE_READ_KEYS;
 use crate::node::{ReadView, permissions_of};
 use crate::pki::token_digest;
 use crate::proto::client::Consistency;
@@ -297,7 +298,7 @@ impl Call {
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || view.reader.txn_path(txn, view.at);
         // Choosing the branch may be a long read, because comparisons can cover many keys.
-        let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
+        let is_long = view.reader.has_many(long_reads::ranges(txn), INLINE_READ_KEYS.get());
         let scans_values = long_reads::compares_many_values(txn);
         let chosen = long_reads::run_limited(self.service(), is_long, scans_values, choose).await?;
         for index in chosen.steps {

@@ -150,7 +150,7 @@ fn audited_as(result: AuditResult, mut status: Status) -> Status {
 pub(super) fn of_exceeded_pool(ExceedsPool { bytes, bytes_max }: ExceedsPool) -> Status {
     Status::resource_exhausted(format!(
         "etcdserver: the response is too large: it needs {} MiB of memory, and this node allows {} \
-         MiB; request fewer keys, or request them in key order",
+         MiB; raise memory_max, or limit a range and request it in key order",
         bytes.div_ceil(1 << 20),
         bytes_max >> 20
     ))

@@ -21,6 +21,7 @@ use super::wire::chunked::{self, ChunkSender};
 use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
 use super::wire::rows::RowMessage;
+use crate::batch_size::WHOLE_RESPONSE_BYTES;
 use crate::proto::usage::Load;
 use crate::server::{Reservation, ResponseKind, Service, UnreadResponses};
 use crate::task;
@@ -69,11 +70,11 @@ impl Output {
     ) -> Result<Bytes> {
         let holds_memory = reservation.is_held() || self.request_bytes > CHUNK_BYTES;
         wait_for_space(call, message.bytes(), holds_memory).await?;
-        if message.bytes() <= WHOLE_BYTES_MAX {
+        if message.bytes() <= WHOLE_RESPONSE_BYTES.get() {
             return message.frame();
         }
         let service = Arc::clone(&call.shared.service);
-        let is_reserved = sort_bytes > WHOLE_BYTES_MAX;
+        let is_reserved = sort_bytes > WHOLE_RESPONSE_BYTES.get();
         call.caller.load.add(Load::response(message.bytes()));
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
         let held_bytes = 2 * CHUNK_BYTES + message.read_bytes() + self.request_bytes;
@@ -171,7 +172,5 @@ impl AsRef<[u8]> for ReservedFrame {
     }
 }
 
-/// A response up to this size is encoded whole.
-pub(super) const WHOLE_BYTES_MAX: usize = 256 << 10;
 /// The memory of a row's field names and numbers in JSON, in a buffer that grows by doubling.
 const JSON_ROW_BYTES: usize = 256;

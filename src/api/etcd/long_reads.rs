@@ -44,6 +44,3 @@ pub(super) fn compares_many_values(txn: &Txn<'_>) -> bool {
 pub(super) fn ranges<'a>(txn: &Txn<'a>) -> impl Iterator<Item = KeyRange<'a>> {
     accesses::of_txn(txn).into_iter().map(|access| access.range)
 }
-
-/// The most keys that are read outside the pool. Reading them takes less than a millisecond.
-pub(super) const SHORT_KEYS: usize = 4096;

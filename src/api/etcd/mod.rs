@@ -30,6 +30,7 @@ mod methods;
 mod passwords;
 mod shared;
 mod space_alarm;
+mod stream_outage;
 mod tokens;
 mod waiters;
 mod wire;

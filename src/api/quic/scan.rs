@@ -11,11 +11,12 @@ use super::read_ahead::read_ahead;
 use super::rows;
 use super::streams::Stream;
 use crate::auth::{Access, Verb};
+use crate::batch_size::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, SCAN_PAGE_STEPS};
 use crate::metrics::Op;
 use crate::proto;
 use crate::proto::client::{Reply, Scan, ScanMode};
 use crate::proto::command::Revision;
-use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX, SHORT_KEY_BYTES_MAX};
+use crate::proto::limits::SHORT_KEY_BYTES_MAX;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
 use crate::server::{Service, WorkClass, invalid};
@@ -112,7 +113,7 @@ fn resume_may_skip(scan: &Scan<'_>, reader: &Reader, at: Revision, last: &[u8]) 
         return false;
     }
     let rest = Range { from: Bound::Excluded(last), ..Range::of(&keys(scan)) };
-    let mut steps = PAGE_STEPS_MAX;
+    let mut steps = SCAN_PAGE_STEPS.get();
     match reader.scan(rest, at).next_within(&mut steps) {
         Ok(next) => next.is_some_and(|row| row.key.starts_with(last)),
         Err(deleted) => deleted.starts_with(last),
@@ -123,8 +124,8 @@ fn resume_may_skip(scan: &Scan<'_>, reader: &Reader, at: Revision, last: &[u8]) 
 fn is_long_count(scan: &Scan<'_>, reader: &Reader) -> bool {
     scan.mode == ScanMode::Count
         && scan.filter == Filter::ANY
-        && scan.limit > PAGE_STEPS_MAX as u64
-        && reader.has_many([keys(scan)], PAGE_STEPS_MAX)
+        && scan.limit > SCAN_PAGE_STEPS.get() as u64
+        && reader.has_many([keys(scan)], SCAN_PAGE_STEPS.get())
 }
 
 /// Counts the keys with the store's count index, and returns the final reply, or `None` if the node
@@ -174,8 +175,9 @@ fn page<'r>(
     let mut page = Vec::new();
     let mut bytes = 0;
     let mut scanned = 0;
+    let (rows_max, bytes_max) = (SCAN_PAGE_ROWS.get(), SCAN_PAGE_BYTES.get());
     let mut found = reader.scan(range, at);
-    let mut steps = PAGE_STEPS_MAX;
+    let mut steps = SCAN_PAGE_STEPS.get();
     let mut last = None;
     cursor.is_finished = loop {
         let row = match found.next_within(&mut steps) {
@@ -198,7 +200,7 @@ fn page<'r>(
             cursor.more = true;
             break true;
         }
-        if scanned >= SCAN_PAGE_ROWS_MAX || bytes >= SCAN_PAGE_BYTES {
+        if scanned >= rows_max || bytes >= bytes_max {
             break false;
         }
 
@@ -219,9 +221,6 @@ fn page<'r>(
 /// The revision of a repeated `ScanStart`. Older clients adopt it, so that their attempt to resume
 /// is rejected; current clients keep the first revision.
 const UNRESUMABLE: u64 = u64::MAX - 1;
-/// The maximum number of keys that one page visits, including deleted keys, so that a long run of
-/// deleted keys cannot stall the node.
-const PAGE_STEPS_MAX: usize = 4 * SCAN_PAGE_ROWS_MAX;
 /// The limit on pages queued for a slow client, in bytes. At the limit, the scan pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// How long a scan that is blocked on its client keeps its store reader.

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
 use super::{gets, rows};
 use crate::auth::accesses;
+use crate::batch_size::INLINE_READ_KEYS;
 use crate::metrics;
 use crate::node::{ReadView, Response};
 use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode};
@@ -138,7 +139,7 @@ fn is_long(txn: &Txn<'_>, view: &ReadView) -> bool {
     }
     let ranges = accesses::of_txn(txn).into_iter().map(|access| access.range);
     // Allow fewer keys in a longer transaction: each row is checked against its earlier writes.
-    let keys_max = STEPS_MAX / (1 + txn.steps.len() / 16);
+    let keys_max = INLINE_READ_KEYS.get() / (1 + txn.steps.len() / 16);
     view.reader.has_many(ranges, keys_max)
 }
 
@@ -301,7 +302,5 @@ const RESULTS_BYTES_MAX: usize = 16 << 20;
 const ROWS_BYTES_MAX: usize = 4 * RESULTS_BYTES_MAX;
 /// How long a transaction waits for working memory before it lets smaller requests go first.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
-const STEPS_MAX: usize = 4096;
 /// The approximate encoded size of a row's revisions and length prefixes.
 const ROW_OVERHEAD_BYTES: usize = 24;

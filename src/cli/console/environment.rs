@@ -3,6 +3,7 @@
 //! The known variables come from the clap definition. An unknown `QUICRAFT_*` variable is only a
 //! warning, because other software can set such variables: Kubernetes does so for each service.
 
+use crate::batch_size;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
@@ -19,7 +20,8 @@ pub(crate) fn check_variables(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<String>, String> {
     // These variables have no flag. `quicraft etcd` and `migrate check` read the first two.
-    let without_flag = ["QUICRAFT_ETCD_BINARY", "QUICRAFT_ETCD_VERSION", parent::VARIABLE];
+    let without_flag =
+        ["QUICRAFT_ETCD_BINARY", "QUICRAFT_ETCD_VERSION", parent::VARIABLE, batch_size::VARIABLE];
     let mut known = BTreeSet::from(without_flag.map(str::to_owned));
     collect(command, &mut known);
     check_names(&known, "quicraft node --help", variables)

@@ -20,7 +20,7 @@ fn settled() -> (Maintenance, Usage) {
         seeds: Default::default(),
         value_bytes_max: 1 << 20,
         txn_operations_max: 128,
-        slice_keys: crate::node::SLICE_KEYS,
+        slice_keys: crate::batch_size::COMMAND_SLICE_KEYS.get(),
         store_bytes_max: 1000 * MIB,
         quota_bytes: None,
         memory: MemoryLimits::default(),

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::auth::{Access, Verb};
+use crate::batch_size::DU_STEPS;
 use crate::proto::client::{Consistency, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::range::{KeyRange, prefix_end};
@@ -72,7 +73,8 @@ fn measure(
             return Err(Refusal::BUSY);
         }
         let reader = service.read_now(caller, &accesses)?.reader;
-        cursor = reader.measure(&prefix, &from, at, STEPS, |key, size| table.add(key, size));
+        let steps = DU_STEPS.get();
+        cursor = reader.measure(&prefix, &from, at, steps, |key, size| table.add(key, size));
         drop(reader);
         // On a machine without an idle CPU, let the event loop and the WAL writer go first.
         std::thread::yield_now();
@@ -84,5 +86,3 @@ fn measure(
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a quorum to confirm that this node's state is current.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(500);
-/// The keys and versions that one step visits, which takes about a millisecond.
-const STEPS: usize = 8192;

@@ -18,7 +18,7 @@ use super::notices::Notices;
 use super::read_cache::ReadCacheLimit;
 use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
-use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output, Responses};
+use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output};
 use crate::proto::client::Status;
 use crate::proto::level::Levels;
 use crate::raft::{Index, NodeId, RoleKind};
@@ -34,7 +34,7 @@ use crate::server::peers::links::Links;
 use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::restored;
 use crate::server::peers::{discovery, snapshots};
-use crate::server::{Error, Phase, Service};
+use crate::server::{Error, LeaderContact, Phase, Service};
 use crate::task;
 
 pub(crate) struct Driver {
@@ -264,7 +264,7 @@ impl Driver {
         for (responder, response) in responses {
             output.responses.push(responder, response);
         }
-        self.publish(&mut output.responses, input.clock_ms);
+        self.publish(output, input.clock_ms);
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.value_repair.maybe_start(&self.node, &self.service, &self.links, started_ns);
@@ -347,7 +347,7 @@ impl Driver {
 
     /// Publishes the node's status and read view for other tasks, then sends the turn's responses,
     /// and then wakes the watches.
-    fn publish(&mut self, responses: &mut Responses, clock_ms: u64) {
+    fn publish(&mut self, output: &mut Output, clock_ms: u64) {
         self.node.refresh(&mut self.status);
         let applied_index = self.status.applied_index;
         let view = self.node.read_view();
@@ -364,8 +364,9 @@ impl Driver {
             published.lost_followers.clear();
             published.lost_followers.extend(self.node.core().lost_followers());
         });
-        responses.send();
-        self.service.watches.hub.advance(&view.reader, view.at);
+        output.responses.send();
+        let matched = self.service.watches.hub.advance(&view.reader, view.at);
+        output.has_more_work |= matched < view.at;
 
         if let Some(last) = self.replay_until {
             let (applied, _) = self.node.applied();
@@ -412,12 +413,17 @@ impl Driver {
         }
         if has_leader {
             (leaderless.since, leaderless.noticed) = (now, None);
-            return self.service.watches.set_leaderless(false);
+            let is_isolated = self.node.core().is_isolated_leader();
+            let contact =
+                if is_isolated { LeaderContact::Interrupted } else { LeaderContact::Present };
+            return self.service.watches.set_leader_contact(contact);
         }
         let noticed = *leaderless.noticed.get_or_insert(now);
-        // As in etcd, a watch that requires a leader outlasts three election timeouts.
+        // As in etcd, a stream that requires a leader outlasts three election timeouts.
         let timeout = LEADERLESS_WATCH_TIMEOUT.max(leaderless.timeout * 3 / 2);
-        self.service.watches.set_leaderless(now >= noticed + timeout);
+        let is_lost = now >= noticed + timeout;
+        let contact = if is_lost { LeaderContact::Lost } else { LeaderContact::Interrupted };
+        self.service.watches.set_leader_contact(contact);
         let membership = self.node.core().membership();
         let is_blank = membership.members().is_empty();
         let is_bootstrapping = membership.is_bootstrapping();

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use tokio::sync::watch;
+
 use super::caller::Caller;
 use crate::auth::{Access, Verb};
 use crate::node::ReadView;
@@ -19,12 +21,21 @@ use crate::watch::{Hub, Watcher};
 pub(crate) struct Watches {
     pub(crate) hub: Arc<Hub>,
     pub(crate) pacer: Pacer,
-    /// Whether the node has had no leader for too long.
-    is_leaderless: AtomicBool,
+    leader_contact: watch::Sender<LeaderContact>,
     /// The revision at which the node has stopped applying writes, or [`NOT_STALLED`].
     stalled_at: AtomicU64,
     /// Whether the node lacks the disk space or the memory for further writes.
     is_full: AtomicBool,
+}
+
+/// Whether a node can reach a leader that has a quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeaderContact {
+    Present,
+    /// It has not heard from one for an election timeout, and an election may be in progress.
+    Interrupted,
+    /// It has had no leader for too long.
+    Lost,
 }
 
 /// Why a node receives no changes for its watches.
@@ -69,15 +80,21 @@ impl Watches {
         Watches {
             hub,
             pacer: Pacer::new(),
-            is_leaderless: AtomicBool::new(false),
+            leader_contact: watch::Sender::new(LeaderContact::Present),
             stalled_at: AtomicU64::new(NOT_STALLED),
             is_full: AtomicBool::new(false),
         }
     }
 
-    /// Sets whether the node has had no leader for too long, and wakes all watches if that is new.
-    pub(crate) fn set_leaderless(&self, is_leaderless: bool) {
-        if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
+    pub(crate) fn leader_contact(&self) -> watch::Receiver<LeaderContact> {
+        self.leader_contact.subscribe()
+    }
+
+    /// Sets the node's contact with a leader, and wakes all watches when it is lost.
+    pub(crate) fn set_leader_contact(&self, contact: LeaderContact) {
+        let replace = |current: &mut _| std::mem::replace(current, contact) != contact;
+        let has_changed = self.leader_contact.send_if_modified(replace);
+        if has_changed && contact == LeaderContact::Lost {
             self.hub.wake_all();
         }
     }
@@ -97,7 +114,7 @@ impl Watches {
         let is_stalled = stalled_at != NOT_STALLED && stalled_at == latest().0;
         if is_stalled && self.is_full.load(Ordering::Relaxed) {
             Some(WatchOutage::Full)
-        } else if self.is_leaderless.load(Ordering::Relaxed) {
+        } else if *self.leader_contact.borrow() == LeaderContact::Lost {
             Some(WatchOutage::NoLeader)
         } else {
             is_stalled.then_some(WatchOutage::Stalled)

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use crate::batch_size::COMMAND_SLICE_KEYS;
 use crate::datadir::{self, Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
@@ -228,7 +229,7 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
         seeds,
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
-        slice_keys: node::SLICE_KEYS,
+        slice_keys: COMMAND_SLICE_KEYS.get(),
         store_bytes_max: settings.store_bytes_max,
         quota_bytes: settings.quota_bytes,
         memory: node::MemoryLimits {

@@ -5,6 +5,10 @@
 
 use super::changes::Change;
 use super::reader::Reader;
+use crate::batch_size::{
+    CHANGE_STEPS, HISTORY_PAGE_BYTES, HISTORY_PAGE_CHANGES, HISTORY_PAGE_REVISIONS,
+    HISTORY_SEARCH_STEPS,
+};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 
@@ -40,7 +44,8 @@ impl HistoryCursor {
         keys: &KeyRange<'_>,
         limit: u64,
     ) -> Vec<Change<'r>> {
-        let limit = limit.min(PAGE_CHANGES_MAX) as usize;
+        let limit = limit.min(HISTORY_PAGE_CHANGES.get() as u64) as usize;
+        let (bytes_max, steps_max) = (HISTORY_PAGE_BYTES.get(), CHANGE_STEPS.get());
         let mut page = Vec::new();
         let mut bytes = 0;
         let mut steps = 0;
@@ -53,19 +58,19 @@ impl HistoryCursor {
         let (first, revisions) = self.search(reader, keys, oldest);
         for (count, revision) in revisions.into_iter().rev().enumerate() {
             self.revision = revision.0;
-            if count == PAGE_REVISIONS_MAX {
+            if count == HISTORY_PAGE_REVISIONS.get() {
                 return page;
             }
 
             for change in reader.changes_within(revision..=revision).after(self.consumed) {
-                if page.len() == limit || bytes >= PAGE_BYTES || steps == STEPS_MAX {
+                if page.len() == limit || bytes >= bytes_max || steps == steps_max {
                     return page;
                 }
 
                 if keys.contains(change.key()) {
                     let own = change.key().len() + change.value().map_or(0, |it| it.value.len());
                     // A large value is alone in its page, so that the page fits into a frame.
-                    if own > PAGE_BYTES && !page.is_empty() {
+                    if own > bytes_max && !page.is_empty() {
                         return page;
                     }
                     bytes += own;
@@ -89,13 +94,15 @@ impl HistoryCursor {
         if self.consumed > 0 {
             return (last.0, vec![last]);
         }
-        if let Some(all) = reader.revisions_of(keys, Revision(oldest), last, VERSION_STEPS_MAX) {
+        let steps = HISTORY_SEARCH_STEPS.get();
+        if let Some(all) = reader.revisions_of(keys, Revision(oldest), last, steps) {
             return (oldest, all);
         }
         for width in WINDOW_WIDTHS {
             let first = last.0.saturating_sub(width - 1).max(oldest);
             let mut changes = reader.changes_within(Revision(first)..=last);
-            let found = changes.by_ref().take(STEPS_MAX).filter(|it| keys.contains(it.key()));
+            let found =
+                changes.by_ref().take(CHANGE_STEPS.get()).filter(|it| keys.contains(it.key()));
             let mut found: Vec<Revision> = found.map(|change| change.revision()).collect();
             if changes.next().is_none() {
                 found.dedup();
@@ -106,14 +113,5 @@ impl HistoryCursor {
     }
 }
 
-const PAGE_CHANGES_MAX: u64 = 1000;
-/// The most revisions in a page. Each may need another chunk of stamps to be decoded.
-const PAGE_REVISIONS_MAX: usize = 64;
-/// The size of keys and values at which a page is complete.
-const PAGE_BYTES: usize = 64 << 10;
-/// The most changes that are examined at a time, which takes less than a millisecond.
-const STEPS_MAX: usize = 8192;
-/// The most keys and versions that are visited to avoid a search of the change log.
-const VERSION_STEPS_MAX: usize = 1024;
 /// The numbers of revisions to search at once. The first that has few enough changes is used.
 const WINDOW_WIDTHS: [u64; 3] = [4096, 256, 16];

@@ -9,6 +9,7 @@ use super::extents::{Extent, ValueBytes};
 use super::read_cache::CACHED_READ_BYTES_MAX;
 use super::reader::Row;
 use super::value::{ReadMode, Value};
+use crate::batch_size::READ_AHEAD_ROWS;
 use crate::store::Unreadable;
 use crate::task;
 
@@ -179,7 +180,7 @@ impl<'a, I: Iterator<Item = Row<'a>>> Lookahead<I> {
         for row in self.rows.get_or_insert_with(rows).skip(skipped) {
             bytes += loaded_bytes(row.value, values.last());
             values.push(row.value);
-            if values.len() == LOOKAHEAD_ROWS_MAX || bytes >= self.bytes_max {
+            if values.len() == READ_AHEAD_ROWS.get() || bytes >= self.bytes_max {
                 break;
             }
         }
@@ -288,6 +289,5 @@ const GAP_BYTES_MAX: usize = 1 << 10;
 const DEVICE_GAP_BYTES_MAX: usize = 16 << 10;
 /// The kernel may truncate a longer read-ahead request.
 const DEVICE_REQUEST_BYTES_MAX: usize = 120 << 10;
-const LOOKAHEAD_ROWS_MAX: usize = 512;
 const LOADED_BYTES: usize = 16 << 10;
 const PREFETCHED_BYTES: usize = 2 << 20;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::batch_size::AUDIT_PAGE_RECORDS;
 use crate::proto::audit::{
     AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult, TEXT_BYTES_MAX,
 };
@@ -80,8 +81,9 @@ impl AuditLog {
         };
         let mut found: Vec<_> = self.rings.values().flatten().filter(matches).collect();
         found.sort_unstable_by_key(|(sequence, _)| *sequence);
-        let next = found.get(PAGE_RECORDS_MAX).map(|(sequence, _)| *sequence);
-        let records = found.iter().take(PAGE_RECORDS_MAX).map(|(_, it)| AuditRecord::clone(it));
+        let records_max = AUDIT_PAGE_RECORDS.get();
+        let next = found.get(records_max).map(|(sequence, _)| *sequence);
+        let records = found.iter().take(records_max).map(|(_, it)| AuditRecord::clone(it));
         AuditPage { records: records.collect(), next }
     }
 
@@ -110,7 +112,6 @@ fn bytes_of(record: &AuditRecord) -> u64 {
 
 /// The memory of a record other than its texts.
 const RECORD_OVERHEAD_BYTES: u64 = 320;
-const PAGE_RECORDS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {

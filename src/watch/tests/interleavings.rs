@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::batch_size;
 use crate::interleave::{self, explore, random};
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
@@ -41,13 +42,15 @@ impl Frontend {
 
     fn read(&mut self, shared: &Shared) -> Result<(), Ended> {
         let reader = shared.reader();
+        let before = self.watcher.position();
         let Ok(batch) = self.watcher.read(&reader, reader.revision()) else {
             assert!(self.watcher.next_revision() < reader.oldest());
             return Err(Ended);
         };
+        assert!(before.revision > reader.revision() || self.watcher.position() > before);
         self.events.extend(batch.changes.iter().map(Event::of_change));
         self.has_more = batch.more;
-        self.assert_complete(shared, batch.until);
+        self.assert_complete(shared, Revision(batch.until.0 - u64::from(batch.is_fragment)));
         Ok(())
     }
 
@@ -60,10 +63,12 @@ impl Frontend {
 
 /// Runs a writer that advances a hub as a node does, next to two threads that run `watch`.
 fn run(writes_before: u64, watch: fn(&Shared, &Arc<Hub>)) {
+    // All threads of an interleaving run on one thread of the operating system.
+    batch_size::shrink(random(9) as usize);
     let writer = Writer::new(writes_before, SMALL_SHARD_BYTES);
     let hub = Arc::new(Hub::new(1));
     let reader = writer.shared.reader();
-    hub.advance(&reader, reader.revision());
+    assert_eq!(hub.advance(&reader, reader.revision()), reader.revision());
 
     let frontends = [(); 2].map(|()| {
         let shared = Arc::clone(&writer.shared);
@@ -78,7 +83,7 @@ fn run(writes_before: u64, watch: fn(&Shared, &Arc<Hub>)) {
         if random(30) == 0 {
             hub.wake_all();
         }
-        hub.advance(reader, reader.revision());
+        while hub.advance(reader, reader.revision()) < reader.revision() {}
     });
     for frontend in frontends {
         frontend.join().unwrap();

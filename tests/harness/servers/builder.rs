@@ -30,6 +30,8 @@ pub struct ClusterBuilder {
     /// The one-way latency of the relay, if there is a relay.
     pub delay: Option<Duration>,
     pub binary: PathBuf,
+    /// The items to which all batches are shrunk; 0 for their full sizes.
+    pub batch_items: usize,
 }
 
 impl ClusterBuilder {
@@ -62,6 +64,11 @@ impl ClusterBuilder {
         Self { binary: binary.into(), ..self }
     }
 
+    /// Shrinks the batches of nodes and commands to this many items, unless it is 0.
+    pub fn batch_items(self, batch_items: usize) -> Self {
+        Self { batch_items, ..self }
+    }
+
     /// Allocates an empty directory and the ports of the nodes.
     pub fn allocate(&self) -> Cluster {
         Cluster {
@@ -74,6 +81,7 @@ impl ClusterBuilder {
             relay: None,
             bootstrap: self.mode,
             binary: self.binary.clone(),
+            batch_items: self.batch_items,
         }
     }
 
@@ -164,6 +172,8 @@ impl Cluster {
             settings: String::new(),
             delay: None,
             binary: binary().into(),
+            batch_items: std::env::var(quicraft::batch_size::VARIABLE)
+                .map_or(0, |it| it.parse().unwrap()),
         }
     }
 

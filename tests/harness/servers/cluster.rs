@@ -30,6 +30,7 @@ pub struct Cluster {
     pub bootstrap: Bootstrap,
     /// The binary with which nodes are started and commands are run.
     pub binary: PathBuf,
+    pub(crate) batch_items: usize,
 }
 
 impl Cluster {
@@ -79,8 +80,15 @@ impl Cluster {
             command.args(native_flags(overrides));
         }
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
-        clear_env(&mut command);
+        self.set_env(&mut command);
         command
+    }
+
+    fn set_env(&self, command: &mut Command) {
+        clear_env(command);
+        if self.batch_items > 0 {
+            command.env(quicraft::batch_size::VARIABLE, self.batch_items.to_string());
+        }
     }
 
     /// The process ID of node `i`, which must be running.
@@ -188,7 +196,7 @@ impl Cluster {
     /// Like [`Cluster::command`] for another program, such as a shell that runs `quicraft`.
     pub fn command_of(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        clear_env(&mut command);
+        self.set_env(&mut command);
         command.envs(etcd_flags::variables(self.dir.path())).current_dir(self.dir.path());
         command
     }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::drop_in::DropIn;
 use crate::web::free_address;
-use crate::{Cluster, floods, until};
+use crate::{Cluster, ClusterBuilder, floods, until};
 
 /// A server that starts with an empty store. Dropping it kills the process.
 pub struct Server {
@@ -32,9 +32,18 @@ impl Server {
     }
 
     pub async fn start_node_with(settings: &str) -> Server {
+        Server::start_from(Cluster::builder(), settings).await
+    }
+
+    /// Starts a node whose batches are shrunk to this many items, unless that is 0.
+    pub async fn start_node_with_batches_of(items: usize) -> Server {
+        Server::start_from(Cluster::builder().batch_items(items), "").await
+    }
+
+    async fn start_from(builder: ClusterBuilder, settings: &str) -> Server {
         let address = free_address();
         let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n{settings}");
-        let process = Process::Node(Cluster::builder().settings(&extra).start().await);
+        let process = Process::Node(builder.settings(&extra).start().await);
         Server::ready(address, process).await
     }
 

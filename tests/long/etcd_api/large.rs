@@ -190,3 +190,9 @@ async fn an_oversized_key_is_treated_as_missing() {
     let all = client.call("KV/Range", &format!("key: \"a\" range_end: \"{long}\"")).await.unwrap();
     assert!(all.contains("k0000"), "{all}");
 }
+
+#[tokio::test]
+async fn watches_report_their_part_of_large_revisions() {
+    let keys = harness::test_size(20_000, 100_000);
+    harness::random_requests::large_revisions::run(&Server::start_node().await, 1, keys).await;
+}

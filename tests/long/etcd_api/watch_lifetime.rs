@@ -1,6 +1,8 @@
-//! What ends an etcd watch, and what does not.
+//! What ends an etcd watch or another stream, and what does not.
 //!
 //! Modes: `node.toml`. The system test and `tests/compat` cover etcd's flags.
+
+use std::net::SocketAddr;
 
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, ResponseStream, call_when_available, text};
@@ -40,15 +42,71 @@ async fn succeed(client: &mut Connection, method: &str, request: &str) {
     assert!(!response.contains("error"), "{method} {request}: {response}");
 }
 
-#[tokio::test]
-async fn only_a_watch_that_requires_a_leader_ends_in_a_partition_with_a_compaction() {
-    let mut cluster = Cluster::builder().size(3).relay().start().await;
-    let addresses = [free_address(), free_address()];
+/// Starts three nodes behind a relay, and returns the addresses of their etcd ports.
+async fn start_with_relay() -> (Cluster, [SocketAddr; 3]) {
+    // This is etcd's timeout.
+    let builder = Cluster::builder().size(3).settings("election_timeout = '1s'");
+    let mut cluster = builder.relay().start().await;
+    let addresses = [(); 3].map(|()| free_address());
     for (i, address) in addresses.into_iter().enumerate() {
         cluster.kill9(i);
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
         until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     }
+    (cluster, addresses)
+}
+
+#[tokio::test]
+async fn every_stream_that_requires_a_leader_ends_in_a_partition() {
+    let (cluster, addresses) = start_with_relay().await;
+    call_when_available(addresses[1], "Lease/LeaseGrant", "ID: 1 TTL: 600").await;
+    call_when_available(addresses[1], "Election/Campaign", r#"name: "e" lease: 1"#).await;
+    let mut client = Connection::open(addresses[1]).await;
+    client.requires_leader = true;
+    let mut streams = Vec::new();
+    for (method, request) in [
+        ("Lease/LeaseKeepAlive", "ID: 1"),
+        ("Election/Observe", r#"name: "e""#),
+        ("Health/Watch", ""),
+        // The stream stays open without a watch.
+        ("Watch/Watch", r#"create_request { key: "b" range_end: "a" }"#),
+    ] {
+        let (sender, mut stream) = client.open_duplex(method, request).await.unwrap();
+        stream.next().await.unwrap().unwrap();
+        streams.push((method, sender, stream));
+    }
+
+    cluster.relay.as_ref().unwrap().isolate(1, true);
+    for (method, _sender, mut stream) in streams {
+        while timeout(WAIT_TIMEOUT, stream.next()).await.expect(method).unwrap().is_some() {}
+        assert!(stream.error().contains("no leader"), "{method}: {}", stream.error());
+    }
+}
+
+#[tokio::test]
+async fn the_renewal_of_a_short_lease_fails_before_an_isolated_member_reports_no_leader() {
+    let (mut cluster, addresses) = start_with_relay().await;
+    for offset in [0, 1] {
+        cluster.converge().await;
+        let node = (cluster.leader().await + offset) % 3;
+        call_when_available(addresses[node], "Lease/LeaseGrant", "ID: 1 TTL: 5").await;
+        let mut client = Connection::open(addresses[node]).await;
+        client.requires_leader = true;
+        let (sender, mut stream) =
+            client.open_duplex("Lease/LeaseKeepAlive", "ID: 1").await.unwrap();
+        expect(&mut stream, "TTL:5").await;
+
+        let relay = cluster.relay.as_ref().unwrap();
+        relay.isolate(node, true);
+        sender.send("ID: 1");
+        expect(&mut stream, "request timed out").await;
+        relay.isolate(node, false);
+    }
+}
+
+#[tokio::test]
+async fn only_a_watch_that_requires_a_leader_ends_in_a_partition_with_a_compaction() {
+    let (cluster, addresses) = start_with_relay().await;
     call_when_available(addresses[1], "KV/Put", r#"key: "busy" value: "first""#).await;
     let mut client = Connection::open(addresses[1]).await;
     let mut quiet = watch(&mut client, &["quiet"]).await;

@@ -1,5 +1,6 @@
 //! Dispatches a gRPC request to its handler and converts the result into an HTTP response.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::audit::{self, Audited};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
+use crate::api::etcd::stream_outage;
 use crate::api::etcd::wire::framing::{Messages, Requests};
 use crate::api::etcd::wire::open_requests::IsStream;
 use crate::api::etcd::wire::responses::{Responses, UnaryResponse};
@@ -241,21 +243,28 @@ where
         responses.counted_in(Arc::clone(&call.caller.load), Arc::clone(&metrics.stream_sent));
     let received = Arc::clone(&metrics.stream_received);
     let requests = Requests::of(request, call.shared.request_bytes_max(), &call.budget, received);
-    // Boxed, so that the future below does not contain a second copy.
+    // Boxed, so that the future below does not contain a second copy of each.
+    let outage = Box::pin(stream_outage::of_any_stream(&call));
     let mut work = Box::pin(handler(call, requests, responses));
     let mut response = responses::stream(sent, async move {
-        let work = count_quorum_waits(&recorder.calls.quorum_waits, work.as_mut());
-        let ended = match deadline {
-            None => work.await,
-            Some(deadline) => {
-                timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_exceeded()))
-            }
+        let ended = tokio::select! {
+            biased;
+            reason = outage => Err(reason.into()),
+            ended = count_quorum_waits(&recorder.calls.quorum_waits, work.as_mut()) => ended,
+            () = sleep_until_deadline(deadline) => Err(deadline_exceeded()),
         };
         recorder.finish(ended.as_ref().map_or_else(Status::code, |()| Code::Ok));
         ended
     });
     response.extensions_mut().insert(IsStream { of_lines: false });
     response
+}
+
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
 }
 
 /// Rejects a request that uses an unsupported compression, or that requires a leader while there is

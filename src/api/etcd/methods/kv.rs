@@ -9,11 +9,12 @@ use tonic::Status;
 use super::results::{self, Encode, Steps};
 use super::{Call, Result, errors, health, keys, large_responses, lease, long_reads, pb};
 use crate::api::etcd::call::revision;
-use crate::api::etcd::large_responses::{WHOLE_BYTES_MAX, has_space};
+use crate::api::etcd::large_responses::has_space;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::api::etcd::wire::rows::{self, RANGE_ROWS, RowList, RowMessage};
 use crate::auth::{Access, Verb};
+use crate::batch_size::{INLINE_READ_KEYS, WHOLE_RESPONSE_BYTES};
 use crate::proto::client::ScanMode;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
@@ -38,7 +39,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
     if query.keys.to == End::One && query.mode == ScanMode::Rows && query.filter == Filter::ANY {
         let row = view.reader.row(query.keys.from, at);
         let bytes = row.map_or(0, |row| row.key.len() + row.value.len());
-        if !request.keys_only && bytes <= WHOLE_BYTES_MAX && has_space(&call, bytes) {
+        if !request.keys_only && bytes <= WHOLE_RESPONSE_BYTES.get() && has_space(&call, bytes) {
             let frame = rows::frame_one(header, row)?;
             call.count_response(&request.key, frame.len());
             return Ok(UnaryResponse::Whole(frame));
@@ -48,7 +49,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
     Box::pin(large_responses::run(request.encoded_len(), move |output| async move {
         let query = store_query(&request)?;
         let rows = view.reader.range(query.keys, at);
-        let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
+        let is_long = view.reader.has_many([query.keys], INLINE_READ_KEYS.get());
         let sort_bytes = sort_bytes(&request, &rows, &query);
         let mut reservation = Reservation::default();
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;

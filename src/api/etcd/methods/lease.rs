@@ -4,6 +4,8 @@
 //! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
 //! The checks here are for etcd users below [`level::CONFINEMENT`], where the leader may not.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::task::coop::consume_budget;
@@ -11,9 +13,11 @@ use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
 use crate::api::etcd::call::StreamCatchUp;
+use crate::api::etcd::stream_outage;
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
+use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::level;
@@ -159,26 +163,48 @@ pub(crate) async fn keep_alive(
     responses: Responses<pb::LeaseKeepAliveResponse>,
 ) -> Result<()> {
     let mut catch_up = StreamCatchUp::default();
+    let mut shortest_ttl: Option<Duration> = None;
     while let Some(batch) = requests.batch(call.caller.stream_memory()).await? {
-        call.reset_deadline();
-        if !std::mem::replace(&mut call.auth_is_current, true) {
-            Box::pin(call.catch_up_all()).await?;
-        }
-        call.refresh_auth()?;
-        call.refresh_token();
+        let outage = stream_outage::of_renewal(&call, shortest_ttl.unwrap_or_default());
         // Boxed, so that an idle stream does not retain the memory of this future.
-        Box::pin(renew(&call, &batch.requests, &mut catch_up, &responses)).await?;
+        let renewed = Box::pin(async {
+            tokio::select! {
+                biased;
+                renewed = renew(&mut call, &batch.requests, &mut catch_up) => renewed,
+                reason = outage => Err(reason.into()),
+            }
+        });
+        let renewals = renewed.await?;
+
+        let header = Some(call.shared.current_header());
+        for (request, renewal) in batch.requests.iter().zip(renewals) {
+            let ttl_s = renewal.map_err(errors::of_read)?;
+            if ttl_s > 0 {
+                let ttl = Duration::from_secs(ttl_s);
+                shortest_ttl = Some(shortest_ttl.map_or(ttl, |shortest| shortest.min(ttl)));
+                call.shared.calls.renewals.add_shared(1);
+            }
+            let ttl = ttl_s as i64;
+            responses.send(pb::LeaseKeepAliveResponse { header, id: request.id, ttl }).await;
+        }
     }
     Ok(())
 }
 
-/// Renews the leases with one confirmation, and responds to the requests up to the first failure.
+/// Renews the leases with one confirmation, and returns their TTLs in seconds.
 async fn renew(
-    call: &Call,
+    call: &mut Call,
     requests: &[pb::LeaseKeepAliveRequest],
     catch_up: &mut StreamCatchUp,
-    responses: &Responses<pb::LeaseKeepAliveResponse>,
-) -> Result<()> {
+) -> Result<Vec<Result<u64, Refusal>>> {
+    call.reset_deadline();
+    if !std::mem::replace(&mut call.auth_is_current, true) {
+        Box::pin(call.catch_up_all()).await?;
+    }
+    call.refresh_auth()?;
+    call.refresh_token();
+
+    let mut results = Vec::with_capacity(requests.len());
     // A lease must not expire while the keys of all other leases are being fetched.
     let chunk_len = if must_check_keys(call) { 1 } else { requests.len() };
     for requests in requests.chunks(chunk_len) {
@@ -190,14 +216,9 @@ async fn renew(
         }
         let renewals = call.service().renew_leases(&call.caller, &ids, call.deadline).map(Ok);
         let renewals = call.with_catch_up(renewals, || catch_up.run(call).map(Ok)).await?;
-        let header = Some(call.shared.current_header());
-        for (request, renewal) in requests.iter().zip(renewals) {
-            let ttl = renewal.map_err(errors::of_read)? as i64;
-            call.shared.calls.renewals.add_shared(u64::from(ttl > 0));
-            responses.send(pb::LeaseKeepAliveResponse { header, id: request.id, ttl }).await;
-        }
+        results.extend(renewals);
     }
-    Ok(())
+    Ok(results)
 }
 
 /// Sends a lease query to the leader.

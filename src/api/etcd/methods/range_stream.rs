@@ -13,6 +13,7 @@ use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::wire::rows::{RANGE_ROWS, RowList, RowMessage};
 use crate::auth::{Access, Verb};
+use crate::batch_size::{INLINE_READ_KEYS, RANGE_STREAM_BYTES};
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::Sort;
@@ -50,7 +51,8 @@ pub(crate) async fn range_stream(
                 range.from = Bound::Excluded(&last);
             }
             let mut rows = reader.scan(range, at);
-            while bytes < CHUNK_BYTES
+            let bytes_max = RANGE_STREAM_BYTES.get();
+            while bytes < bytes_max
                 && left > 0
                 && let Some(mut row) = rows.next()
             {
@@ -66,7 +68,7 @@ pub(crate) async fn range_stream(
         call.count_response(&request.key, bytes);
         if is_finished {
             let count = || reader.range(query.keys, at).count();
-            let is_long = reader.has_many([query.keys], long_reads::SHORT_KEYS);
+            let is_long = reader.has_many([query.keys], INLINE_READ_KEYS.get());
             let count = long_reads::run_limited(call.service(), is_long, false, count).await;
             let summary = pb::RangeResponse {
                 header: Some(call.shared.header(latest)),
@@ -160,8 +162,6 @@ fn encode(
 
 /// The protobuf field number of `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
-/// The target size of a chunk. The last row of a chunk may exceed it.
-const CHUNK_BYTES: usize = 256 << 10;
 /// How long a stream that is blocked on its client keeps its read view.
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate size of a row's revisions and length prefixes.

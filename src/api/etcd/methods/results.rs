@@ -10,6 +10,7 @@ use super::{Call, Result, errors, large_responses, long_reads, pb};
 use crate::api::etcd::large_responses::Output;
 use crate::api::etcd::wire::rows::RowMessage;
 use crate::auth::accesses;
+use crate::batch_size::INLINE_READ_KEYS;
 use crate::node::ReadView;
 use crate::proto::client::ScanMode;
 use crate::proto::range::End;
@@ -115,7 +116,7 @@ async fn measure<'a>(
     (view, done): (&'a ReadView, TxnOutcome),
     reservation: &mut Reservation,
 ) -> Result<Option<(RowMessage<'a>, usize)>> {
-    let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
+    let is_long = view.reader.has_many(long_reads::ranges(txn), INLINE_READ_KEYS.get());
     let compares = long_reads::compares_many_values(txn);
     let find = || view.reader.step_views(txn, done);
     let Some(views) = long_reads::run_limited(call.service(), is_long, compares, find).await else {

@@ -15,9 +15,9 @@
 //!   revision is at least that of every response this node sent before the progress request.
 //! - The fragments of a revision are consecutive: the Go client drops responses between them.
 //! - A client that stops reading blocks only its own stream, and no events are read for it.
-//! - Unless the client allows fragments, a large revision is one message, which is built in
-//!   reserved working memory. If the node has too little, the message is streamed from the store.
-//!   If it is then interrupted, the stream is closed, and the client resumes its watches.
+//! - Unless the client allows fragments, a revision is one message (`large_revision`).
+
+mod large_revision;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -26,26 +26,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tonic::Status;
 
-use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
+use self::large_revision::Events;
+use super::{Call, Requests, Responses, Result, errors, pb};
 use crate::api::etcd::call::StreamCatchUp;
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
+use crate::api::etcd::stream_outage;
 use crate::api::etcd::wire::framing::Batch;
-use crate::api::etcd::wire::open_requests::CHUNK_BYTES;
-use crate::api::etcd::wire::responses::frame_of;
+use crate::api::etcd::wire::responses::{frame_length, frame_of};
 use crate::api::etcd::wire::rows::RowEvent;
 use crate::node::ReadView;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::proto::usage::Load;
-use crate::server::{ActiveWatch, Reservation, ResponseKind, UnreadResponses, WatchOutage};
-use crate::store::{Change, Reader};
+use crate::server::{ActiveWatch, UnreadResponses};
+use crate::store::Reader;
 use crate::task::Boxed;
 use crate::watch::{ChangeBatch, Notifier};
 
@@ -72,13 +72,8 @@ pub(crate) async fn watch(
     };
     let mut has_requests = true;
     loop {
-        match stream.call.service().watch_outage() {
-            // etcd would have exited.
-            Some(WatchOutage::Full) => return stream.close(errors::TIMED_OUT).await,
-            _ if !stream.call.requires_leader => {}
-            Some(WatchOutage::Stalled) => return stream.close(errors::TIMED_OUT).await,
-            Some(WatchOutage::NoLeader) => return Err(errors::NO_LEADER.into()),
-            None => {}
+        if let Some(reason) = stream_outage::of_watches(&stream.call) {
+            return stream.close(reason).await;
         }
         tokio::select! {
             _ = connection.closing.wait() => return stream.close(errors::STOPPED).await,
@@ -270,10 +265,7 @@ impl Stream {
             }
         }
         while self.read_batch(id, last).await? {
-            // A revision with reserved memory is completed at once, to release that memory.
-            if self.watches.get(&id).is_none_or(|watch| watch.large.is_none()) {
-                self.responses.wait_for_capacity().await;
-            }
+            self.responses.wait_for_capacity().await;
         }
         Ok(())
     }
@@ -306,29 +298,14 @@ impl Stream {
         match result.unwrap_or_else(ReadResult::Failed) {
             ReadResult::Failed(reason) => {
                 drop(view);
-                // The watch has passed events that it could not send, and must report no progress.
-                self.watches.remove(&id);
-                self.close(reason).await.map(|()| false)
+                self.close_after_failure(id, reason).await.map(|()| false)
             }
-            ReadResult::Large { revisions, events, bytes } => {
-                if let Some(bytes) = working_bytes(&self.call, events, bytes) {
-                    drop(view);
-                    return self.reserve(id, *revisions.end(), bytes).await;
-                }
-                if bytes + events * EVENT_BYTES > u32::MAX as usize {
-                    // No gRPC message can hold these events, so the client must list the keys.
-                    drop(view);
-                    self.cancel_below(id, revisions.end().next()).await;
-                    return Ok(false);
-                }
-                self.call.shared.calls.events.add_shared(events as u64);
-                self.call.count_response(watch.watching.watcher.first_key(), bytes);
+            ReadResult::Large(revisions) => {
                 // Boxed, so that this rare case does not enlarge the future of every stream.
-                Box::pin(self.send_from_store(id, view, revisions)).await.map(|()| false)
+                Box::pin(self.send_large(id, view, revisions)).await.map(|()| false)
             }
             ReadResult::Events { frame, fragment, more } => {
                 drop(view);
-                let _reservation = watch.large.take_if(|_| !fragment);
                 if more && !fragment {
                     self.ready.push_back(id);
                 }
@@ -347,64 +324,48 @@ impl Stream {
         }
     }
 
-    /// Reserves the memory to build a large message. Returns whether its revision can be read.
-    async fn reserve(&mut self, id: i64, revision: Revision, bytes: usize) -> Result<bool> {
-        loop {
-            // Wait for the client first, so that no working memory is held while it is not reading.
-            self.responses.wait_for_capacity().await;
-            let mut reservation = Reservation::default();
-            let working = &self.call.service().limits.working;
-            working.reserve(&mut reservation, bytes).await.map_err(errors::of_exceeded_pool)?;
-            if self.responses.has_capacity() {
-                let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
-                watch.large = Some((revision, Box::new(reservation)));
-                return Ok(true);
-            }
-        }
-    }
-
-    /// Sends a watch's events of these revisions as one message, which is encoded in chunks.
-    async fn send_from_store(
+    /// Sends a watch's events of these revisions, which it has passed, as one message.
+    async fn send_large(
         &mut self,
         id: i64,
         view: ReadView,
         revisions: RangeInclusive<Revision>,
     ) -> Result<()> {
-        let (first, last) = revisions.into_inner();
-        let head = self.response(last, id).encode_to_vec();
+        let last = *revisions.end();
+        let head = self.response(last, id);
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
-        watch.watching.watcher.seek(last.next());
-        (watch.until, watch.has_sent) = (last, true);
+        let watcher = &watch.watching.watcher;
+        let events = Events {
+            reader: view.reader,
+            revisions,
+            oldest: watcher.oldest(),
+            filter: watcher.filter().clone(),
+            has_previous: watch.has_previous,
+        };
+        let size = events.measure();
+        if frame_length(head.encoded_len() + size.bytes).is_err() {
+            // No gRPC message can hold these events, so the client must list the keys.
+            drop(events);
+            self.cancel_below(id, last.next()).await;
+            return Ok(());
+        }
+
+        self.call.shared.calls.events.add_shared(size.count as u64);
+        self.call.count_response(watcher.first_key(), size.bytes);
+        watch.until = last;
+        watch.has_sent = true;
         self.ready.push_back(id);
-        let (is_reported, has_previous) = (watch.watching.watcher.filter(), watch.has_previous);
-        let oldest = watch.watching.watcher.oldest();
-        let service = Arc::clone(&self.call.shared.service);
-        let unread = Arc::clone(&self.call.budget.unread);
-        let load = Arc::clone(&self.call.caller.load);
-        let message = large_responses::run(0, move |output| async move {
-            // Both passes use this iterator, so a compaction cannot remove values between them.
-            let changes = view.reader.retained_changes(first, last, oldest);
-            let changes = changes.ok_or(errors::RESPONSE_INTERRUPTED)?;
-            let (mut length, mut read_bytes) = (head.len(), 0);
-            for change in changes.clone().filter(&is_reported) {
-                let event = RowEvent::of(&change, has_previous);
-                length += event.bytes();
-                read_bytes = event.read_bytes().max(read_bytes);
-            }
-            load.add(Load::response(length));
-            let _memory_charge = unread.track(ResponseKind::Stream, 2 * CHUNK_BYTES + read_bytes);
-            let mut chunks = output.start(length, service, false).await?;
-            chunks.write(&head).await?;
-            for change in changes {
-                if is_reported(&change) {
-                    RowEvent::of(&change, has_previous).stream(read_bytes, &mut chunks).await?;
-                }
-            }
-            chunks.flush().await.map(|()| Bytes::new())
-        });
-        // Do not yield with the view: this handler is not polled while the client is not reading.
-        self.responses.send_framed(unconstrained(message).await?).await;
-        Ok(())
+        match events.send(&self.call, &self.responses, head, size).await {
+            Ok(()) => Ok(()),
+            Err(reason) => self.close_after_failure(id, reason).await,
+        }
+    }
+
+    /// Closes the stream, because a watch has passed events that it could not send.
+    async fn close_after_failure(&mut self, id: i64, reason: Status) -> Result<()> {
+        // The watch must report no progress.
+        self.watches.remove(&id);
+        self.close(reason).await
     }
 
     /// Cancels a watch because the revisions before `oldest` cannot be reported.
@@ -447,10 +408,6 @@ struct SingleWatch {
     has_previous: bool,
     /// Whether the client allows a large revision to be split into fragments.
     allows_fragments: bool,
-    /// The encoded batches of a revision that has been read only in part.
-    buffered: Vec<Vec<u8>>,
-    /// The large revision that is being buffered, and the memory reserved for it.
-    large: Option<(Revision, Box<Reservation>)>,
     /// The revision up to which all events have been reported.
     until: Revision,
     /// Whether the client requested periodic progress notifications.
@@ -464,15 +421,13 @@ enum ReadResult {
     Events {
         /// The response to send, if one is due.
         frame: Option<Bytes>,
-        /// Whether the events end mid-revision. The rest of the revision must be read immediately,
-        /// or many watches could each buffer part of a large revision at once.
+        /// Whether the events end mid-revision. The rest of the revision must be sent next.
         fragment: bool,
         /// Whether more changes can be read now. If not, the watch waits to be notified.
         more: bool,
     },
-    /// Nothing was read, because the last revision of the next message is large. The message has
-    /// this many events of this total size.
-    Large { revisions: RangeInclusive<Revision>, events: usize, bytes: usize },
+    /// The watch has passed these revisions without reading all events of the last one.
+    Large(RangeInclusive<Revision>),
     /// The watch needs a compacted revision. Holds the oldest available revision.
     Compacted(Revision),
     /// A value could not be read.
@@ -518,8 +473,6 @@ impl SingleWatch {
             watching,
             has_previous: request.prev_kv,
             allows_fragments: request.fragment,
-            buffered: Vec::new(),
-            large: None,
             until: Revision(from.0 - 1).min(latest),
             progress_notify: request.progress_notify,
             has_sent: false,
@@ -534,22 +487,16 @@ impl SingleWatch {
         reader: &Reader,
         last: Revision,
     ) -> Result<ReadResult> {
-        let last = self.large.as_ref().map_or(last, |(revision, _)| *revision);
         let mut batch = match self.watching.watcher.read(reader, last) {
             Ok(batch) => batch,
             Err(compacted) => return Ok(ReadResult::Compacted(compacted.oldest)),
         };
-        if let Some(first) = batch.changes.first().map(Change::revision)
-            && batch.is_fragment
-            && !self.allows_fragments
-            && self.large.is_none()
-        {
-            self.watching.watcher.seek(first);
-            let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
-            return Ok(ReadResult::Large { revisions: first..=batch.until, events, bytes });
-        }
         if self.allows_fragments {
             self.watching.watcher.maybe_end_fragments(reader, &mut batch);
+        } else if batch.is_fragment {
+            let first = batch.changes.first().expect("a revision's first fragment has a change");
+            self.watching.watcher.skip_fragments();
+            return Ok(ReadResult::Large(first.revision()..=batch.until));
         }
         let fragment = batch.is_fragment;
         self.until = if fragment { Revision(batch.until.0 - 1) } else { batch.until };
@@ -558,45 +505,29 @@ impl SingleWatch {
         Ok(ReadResult::Events { frame, fragment, more: batch.more })
     }
 
-    /// Builds the response that a batch completes, or buffers the batch for that response.
-    fn encode(&mut self, call: &Call, id: i64, batch: &ChangeBatch<'_>) -> Result<Option<Bytes>> {
-        if batch.changes.is_empty() && self.buffered.is_empty() {
+    /// Builds the response for a batch, unless it has no events.
+    fn encode(&self, call: &Call, id: i64, batch: &ChangeBatch<'_>) -> Result<Option<Bytes>> {
+        if batch.changes.is_empty() {
             return Ok(None);
         }
         let events = batch.changes.iter().map(|change| RowEvent::of(change, self.has_previous));
         let events: Vec<_> = events.collect();
         let bytes = events.iter().map(RowEvent::bytes).sum();
-        let encode = |into: &mut Vec<u8>| events.iter().try_for_each(|event| event.encode(into));
         call.shared.calls.events.add_shared(events.len() as u64);
         call.count_response(self.watching.watcher.first_key(), bytes);
-        if batch.is_fragment && !self.allows_fragments {
-            let mut encoded = Vec::with_capacity(bytes);
-            encode(&mut encoded)?;
-            self.buffered.push(encoded);
-            return Ok(None);
-        }
+
         let head = pb::WatchResponse {
             header: Some(call.shared.header(self.until)),
             watch_id: id,
             fragment: batch.is_fragment,
             ..pb::WatchResponse::default()
         };
-        let earlier = std::mem::take(&mut self.buffered);
-        let earlier_bytes: usize = earlier.iter().map(Vec::len).sum();
-        let frame = frame_of(head.encoded_len() + earlier_bytes + bytes, |frame| {
+        let frame = frame_of(head.encoded_len() + bytes, |frame| {
             head.encode_raw(frame);
-            earlier.into_iter().for_each(|encoded| frame.extend(encoded));
-            encode(frame)
+            events.iter().try_for_each(|event| event.encode(frame))
         });
         frame.map(Some)
     }
-}
-
-/// The working memory to build a message of this many events and bytes, if the node has as much.
-fn working_bytes(call: &Call, events: usize, bytes: usize) -> Option<usize> {
-    let json_bytes = large_responses::json_bytes(call, bytes, 2 * events);
-    let bytes = events * EVENT_BYTES + 2 * bytes + json_bytes;
-    (bytes <= call.service().limits.working.bytes_max()).then_some(bytes)
 }
 
 /// Whether a request creates a watch that starts after the revision in its response.
@@ -629,5 +560,3 @@ const MEMORY_CHECKS: usize = 10;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The watch ID in responses that apply to no watch or to all watches.
 const NO_WATCH: i64 = -1;
-/// The memory for an event's numbers, and for a typical key in its previous version.
-const EVENT_BYTES: usize = 256;

@@ -16,6 +16,7 @@ use super::HEADER_BYTES;
 use super::open_requests::CHUNK_BYTES;
 use super::responses::{Polled, UnaryResponse, frame_length, trailers};
 use crate::api::etcd::errors::{self, Result};
+use crate::batch_size::RESPONSE_CHUNK_BYTES;
 use crate::server::{Service, WorkClass};
 
 /// Starts a message of `length` bytes, which are then written to the returned sender.
@@ -33,7 +34,13 @@ pub(crate) fn start(
     let (sender, chunks) = mpsc::channel(1);
     let body = ChunkedBody { chunks, left: HEADER_BYTES + length, is_finished: false };
     Ok((
-        ChunkSender { buffer, sender, service, is_reserved },
+        ChunkSender {
+            buffer,
+            full_bytes: RESPONSE_CHUNK_BYTES.get(),
+            sender,
+            service,
+            is_reserved,
+        },
         UnaryResponse::Chunked(Body::new(body)),
     ))
 }
@@ -41,6 +48,8 @@ pub(crate) fn start(
 /// Writes a message in chunks, at the client's pace.
 pub(crate) struct ChunkSender {
     buffer: Vec<u8>,
+    /// The length at which `buffer` is sent. It is less than the capacity.
+    full_bytes: usize,
     sender: mpsc::Sender<Bytes>,
     service: Arc<Service>,
     is_reserved: bool,
@@ -58,12 +67,12 @@ impl ChunkSender {
 
     /// Whether appending this many bytes fills a chunk, which the client must then accept.
     pub(crate) fn would_wait(&self, bytes: usize) -> bool {
-        self.buffer.len() + bytes >= FULL_BYTES
+        self.buffer.len() + bytes >= self.full_bytes
     }
 
     /// The number of bytes that fill the current chunk.
     pub(crate) fn available_bytes(&self) -> usize {
-        FULL_BYTES.saturating_sub(self.buffer.len())
+        self.full_bytes.saturating_sub(self.buffer.len())
     }
 
     /// Appends bytes, and sends each chunk that they fill.
@@ -156,6 +165,5 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-const FULL_BYTES: usize = CHUNK_BYTES - (8 << 10);
 /// How long a client may read nothing while other requests wait for what its response has reserved.
 const CONTENDED_STALL_S_MAX: u64 = 30;

@@ -22,6 +22,7 @@ use tonic::body::Body;
 use super::HEADER_BYTES;
 use super::open_requests::ConnectionBudget;
 use crate::api::etcd::errors::{self, Result};
+use crate::batch_size::STREAM_BATCH_BYTES;
 use crate::metrics::Counter;
 use crate::quic::{Meter, MeterGuard};
 
@@ -88,7 +89,8 @@ impl<Q: Message + Default> Requests<Q> {
             return end.map(|()| None);
         }
         let Some((first, _)) = self.message().await? else { return Ok(None) };
-        let bytes_max = (meter.available_bytes() / 2).clamp(SHORT_BATCH_BYTES, BATCH_BYTES_MAX);
+        let bytes_max =
+            (meter.available_bytes() / 2).max(SHORT_BATCH_BYTES).min(STREAM_BATCH_BYTES.get());
         let mut requests = vec![first];
         let mut bytes = 0;
         while bytes < bytes_max
@@ -319,8 +321,6 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
 const SHORT_BYTES: usize = 1024;
 /// The memory of a request in a batch while it is handled, in addition to its encoded size.
 const BATCHED_REQUEST_BYTES: usize = 384;
-/// About 10,000 keep-alives.
-const BATCH_BYTES_MAX: usize = 9 << 19;
 const SHORT_BATCH_BYTES: usize = 4 << 10;
 /// The HTTP header that specifies the message compression.
 const ENCODING: &str = "grpc-encoding";

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use serde::Serialize;
 
 use super::base64url;
+use crate::batch_size::STATUS_PAGE_STEPS;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::range::{KeyRange, prefix_end};
@@ -107,7 +108,7 @@ pub(super) fn list(
     let mut rows = Vec::new();
     let mut next = None;
     let mut scan = reader.scan(range, at);
-    let mut steps = STEPS_MAX;
+    let mut steps = STATUS_PAGE_STEPS.get();
     let mut key_bytes = 0;
     loop {
         let row = match scan.next_within(&mut steps) {
@@ -204,8 +205,6 @@ const VALUE_BYTES: usize = 64 << 10;
 pub(super) const ROWS_MAX: usize = 1000;
 /// A list ends once its keys reach this size.
 pub(super) const PAGE_KEY_BYTES: usize = 4 << 20;
-/// The maximum number of keys that one page visits, including deleted keys.
-const STEPS_MAX: usize = 20_000;
 /// The maximum number of versions that are listed for a key.
 const VERSIONS_MAX: usize = 50;
 /// The maximum number of versions that the search for a key's history visits.

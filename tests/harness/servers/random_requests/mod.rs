@@ -1,6 +1,7 @@
 //! Sends a seeded sequence of etcd requests while watches are open, and records the responses.
 
 mod generator;
+pub mod large_revisions;
 
 use std::sync::{Arc, Mutex};
 

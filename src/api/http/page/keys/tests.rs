@@ -72,7 +72,7 @@ fn keys_with_a_common_prefix_are_grouped_at_any_page_size() {
 #[test]
 fn a_long_run_of_deleted_keys_hides_no_later_key() {
     let mut world = World::new();
-    for number in 0..STEPS_MAX + 10 {
+    for number in 0..STATUS_PAGE_STEPS.get() + 10 {
         let key = format!("a/{number:06}");
         world.put(key.as_bytes(), b"");
         world.write(Op::Delete { key: key.as_bytes() });
