@@ -10,13 +10,16 @@
 //! does not count toward any TTL, nor does the time of a migration, when only the source expires
 //! leases.
 //!
-//! The timers also stop during a large command. Some keep-alives wait for the command, and the
-//! later keep-alives of the same etcd stream do not reach the leader in the meantime.
+//! Expiries are postponed by the time for which a keep-alive may have been held up (`apply_delay`).
+
+mod apply_delay;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use serde_bytes::ByteBuf;
 
+use self::apply_delay::ApplyDelay;
 use super::authorization::leases::LeaseAccess;
 use super::{Node, Responder, Response, Responses};
 use crate::auth::Verb;
@@ -24,7 +27,7 @@ use crate::batch_size::{LEASE_PAGE_ITEMS, SCAN_PAGE_BYTES};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
-use crate::raft::RoleKind;
+use crate::raft::{Index, RoleKind};
 use crate::store::{Lease, Store};
 
 /// The expiry timers of all leases.
@@ -36,9 +39,7 @@ pub(super) struct Lessor {
     clock_ms: u64,
     /// The time of the timers, which never advances faster than `clock_ms`.
     now_ms: u64,
-    /// How long the timers have stopped for large commands, less the time that they have run since.
-    /// At most [`STOPPED_MS_MAX`].
-    stopped_ms: u64,
+    delay: ApplyDelay,
     is_migrating: bool,
     /// After a takeover, an old etcd leader may accept keep-alives until this time, so a renewed
     /// TTL starts no earlier. The takeover records it as a remaining time that exceeds the TTL.
@@ -84,23 +85,25 @@ pub(super) enum Renewal {
 }
 
 impl Lessor {
-    /// Sets the monotonic time at the start of an event-loop iteration. `is_inside_command`
-    /// is whether the previous iteration has left a large command unfinished.
-    pub(super) fn set_now(&mut self, clock_ms: u64, is_inside_command: bool) {
+    /// Sets the monotonic time at the start of an event-loop iteration. `unapplied` has the entries
+    /// of the log that the previous iteration has not applied.
+    pub(super) fn set_now(&mut self, clock_ms: u64, unapplied: RangeInclusive<Index>) {
         let elapsed_ms = clock_ms.saturating_sub(self.clock_ms);
         self.clock_ms += elapsed_ms;
         if self.is_migrating {
             return;
         }
 
-        // Beyond the limit, each millisecond that the timers run lets them stop for another one, so
-        // leases still expire during a continuous series of large commands.
-        let stop_ms_max = (STOPPED_MS_MAX - self.stopped_ms).midpoint(elapsed_ms);
-        let may_stop = is_inside_command && self.is_leader;
-        let stop_ms = if may_stop { elapsed_ms.min(stop_ms_max) } else { 0 };
-        let run_ms = elapsed_ms - stop_ms;
-        self.stopped_ms = (self.stopped_ms + stop_ms).saturating_sub(run_ms);
-        self.now_ms += run_ms;
+        let since_ms = self.now_ms;
+        self.now_ms += elapsed_ms;
+        if self.is_leader {
+            self.delay.update(since_ms..=self.now_ms, unapplied);
+        }
+    }
+
+    /// The time up to which all keep-alives have arrived. Only this time expires a lease.
+    fn settled_ms(&self) -> u64 {
+        self.now_ms.saturating_sub(self.delay.ms())
     }
 
     /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
@@ -114,6 +117,7 @@ impl Lessor {
             if std::mem::take(&mut self.is_leader) {
                 (self.leases, self.checks) = Default::default();
                 self.untimed_after = None;
+                self.delay = ApplyDelay::default();
             }
             return;
         }
@@ -185,17 +189,18 @@ impl Lessor {
     pub(super) fn renew(&mut self, id: LeaseId, store: &Store) -> Renewal {
         let Some(lease) = store.lease(id) else { return Renewal::Unknown };
         self.maybe_inherit(id, lease);
+        let settled_ms = self.settled_ms();
         let Some(timer) = self.leases.get_mut(&id) else { return Renewal::Unknown };
 
         let ttl_s = lease.ttl_s;
         let expires_ms = self.now_ms.saturating_add(ttl_s * 1000).max(timer.expires_ms);
         match timer.state {
-            State::Fresh if !timer.is_expired(self.now_ms) => {
+            State::Fresh if !timer.is_expired(settled_ms) => {
                 timer.expires_ms = expires_ms;
                 timer.known_ms = self.now_ms;
                 Renewal::Done { ttl_s }
             }
-            State::Checkpointed if !timer.is_expired(self.now_ms) => {
+            State::Checkpointed if !timer.is_expired(settled_ms) => {
                 // The lease must not expire while the renewal is being replicated.
                 timer.expires_ms = expires_ms;
                 timer.known_ms = self.now_ms;
@@ -216,13 +221,16 @@ impl Lessor {
 
     /// Whether [`Lessor::due`] may return a command.
     pub(super) fn is_due(&self) -> bool {
-        self.checks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
+        self.checks.first().is_some_and(|&(at_ms, _)| at_ms <= self.settled_ms())
     }
 
-    /// Ticks until [`Lessor::is_due`]; `None` if no lease is tracked.
+    /// Ticks until [`Lessor::is_due`], at the earliest; `None` if no lease is tracked.
     pub(super) fn ticks_until_due(&self) -> Option<u32> {
         let &(at_ms, _) = self.checks.first()?;
-        let ticks = at_ms.saturating_sub(self.now_ms).div_ceil(crate::raft::TICK_MS);
+        // The delay falls in the meantime, but at most half as fast as the time passes.
+        let delayed_ms = at_ms.saturating_sub(self.settled_ms()) / 3 * 2;
+        let ticks =
+            at_ms.saturating_sub(self.now_ms).max(delayed_ms).div_ceil(crate::raft::TICK_MS);
         Some(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
@@ -236,6 +244,7 @@ impl Lessor {
         let mut ids = Vec::new();
         let mut left_ms = Vec::new();
         let mut keys = 0;
+        let settled_ms = self.settled_ms();
         for _ in 0..CHECKS_PER_TURN_MAX {
             let is_full = ids.len() + left_ms.len() >= BATCH_LEASES_MAX || keys >= BATCH_KEYS_MAX;
             if is_full || !self.is_due() {
@@ -243,15 +252,15 @@ impl Lessor {
             }
             let Some((_, id)) = self.checks.pop_first() else { break };
             let timer = self.leases[&id];
-            if timer.next_check() > self.now_ms {
+            if timer.next_check() > settled_ms {
                 self.schedule(id, timer.next_check());
             } else if changing.contains(&id) {
-                self.schedule(id, self.now_ms + 1);
-            } else if timer.is_expired(self.now_ms) {
+                self.schedule(id, settled_ms + 1);
+            } else if timer.is_expired(settled_ms) {
                 keys += store.lease(id).map_or(0, |lease| lease.keys.len());
                 ids.push(id);
             } else {
-                left_ms.push((id, timer.expires_ms - self.now_ms));
+                left_ms.push((id, timer.expires_ms - settled_ms));
             }
         }
         let expire = (!ids.is_empty()).then_some(Command::ExpireLeases { ids });
@@ -434,9 +443,6 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
 /// extends a lease by at most this much.
 const CHECKPOINT_EVERY_MS: u64 = 60_000;
-/// How long large commands can stop the timers before they run at half speed. A lease therefore
-/// expires after at most this time plus twice its TTL.
-const STOPPED_MS_MAX: u64 = 30_000;
 const CHECKS_PER_TURN_MAX: usize = 10_000;
 /// Maximum number of leases in one log entry.
 const BATCH_LEASES_MAX: usize = 1000;

@@ -164,7 +164,8 @@ impl Node {
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
         self.log_time.set_now(input.clock_ms);
-        self.lessor.set_now(input.clock_ms, self.is_inside_large_command());
+        let unapplied = self.store.applied_index().next()..=self.raft.last_index();
+        self.lessor.set_now(input.clock_ms, unapplied);
         self.commit_demand.advance(input);
         self.is_displaced = input.is_displaced;
 

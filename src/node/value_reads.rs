@@ -101,13 +101,6 @@ impl Node {
         is_waiting && ticks >= if is_local { STALL_TICKS } else { LONG_RANGE_STALL_TICKS }
     }
 
-    /// Whether the next entry is partly applied, or waits for the comparison of a long range.
-    pub(super) fn is_inside_large_command(&self) -> bool {
-        let is_comparing = self.value_reads.cause == WouldBlock::LongRange
-            && self.value_reads.is_paused_at(self.store.applied_index().next());
-        self.store.has_unfinished_command() || is_comparing
-    }
-
     /// The next entry to apply, if it depends on an unreadable value.
     pub fn blocked_entry(&self) -> Option<Index> {
         self.value_reads.blocked.filter(|index| *index == self.store.applied_index().next())

@@ -287,8 +287,9 @@ fn a_lease_expires_during_a_continuous_series_of_large_commands() {
     let keys: Vec<_> = (0..KEYS).map(|key| format!("n{key}").into_bytes()).collect();
     let (value, lease) = (NewValue::Set(b"v"), NewLease::None);
 
-    // No time passes between the commands.
-    let deadline_ms = cluster.now_ms + 2 * LOCK_TTL_S * 1000 + 30_000;
+    // No time passes between the commands, and each takes 100 ms per slice.
+    let command_ms = 100 * KEYS.div_ceil(SLICE_KEYS as u64);
+    let deadline_ms = cluster.now_ms + LOCK_TTL_S * 1000 + 2 * command_ms;
     while cluster.now_ms <= deadline_ms {
         let steps = keys.iter().map(|key| Step::Put { key, value, lease, previous: false });
         let request = cluster.start_applying(leader, Op::Transact(Txn { steps: steps.collect() }));
@@ -298,7 +299,7 @@ fn a_lease_expires_during_a_continuous_series_of_large_commands() {
 }
 
 #[test]
-fn a_backlog_of_small_commands_extends_no_lease() {
+fn a_lease_survives_a_backlog_of_small_commands() {
     let (mut cluster, leader) = filled(1);
     cluster.grant_lock(leader);
     let since_index = cluster.status(leader).applied_index;
@@ -311,7 +312,7 @@ fn a_backlog_of_small_commands_extends_no_lease() {
 
     cluster.now_ms += LOCK_TTL_S * 1000 + 1;
     assert_eq!(cluster.response(leader, last), None);
-    assert_eq!(cluster.keep_alive(leader, LOCK), UNKNOWN);
+    assert_eq!(cluster.keep_alive(leader, LOCK), LOCK_RENEWED);
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     fn turn(&mut self) -> Vec<Command<'static>> {
-        self.lessor.set_now(self.now_ms, false);
+        self.lessor.set_now(self.now_ms, NO_ENTRIES);
         self.lessor.follow(true, &mut self.store);
         self.lessor.inherit_slice(&self.store, self.slice_leases);
         let due = self.lessor.due(&self.store, &BTreeSet::new());
@@ -122,23 +122,42 @@ fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
 }
 
 #[test]
-fn large_commands_stop_the_timers_up_to_a_limit_and_then_halve_their_speed() {
+fn the_timers_stand_still_while_an_entry_waits_up_to_a_limit() {
     for step_ms in [1, 7, 40_000] {
         let mut cluster = Cluster::new();
         cluster.grant(1, 50, 0);
-        let mut pass_inside_command = |ms: u64| {
+        let mut wait = |ms: u64| {
             let end_ms = cluster.now_ms + ms;
             while cluster.now_ms < end_ms {
                 cluster.now_ms = end_ms.min(cluster.now_ms + step_ms);
-                cluster.lessor.set_now(cluster.now_ms, true);
+                cluster.lessor.set_now(cluster.now_ms, Index(7)..=Index(7 + cluster.now_ms));
             }
-            cluster.lessor.leases[&LeaseId(1)].expires_ms - cluster.lessor.now_ms
+            cluster.lessor.leases[&LeaseId(1)].expires_ms - cluster.lessor.settled_ms()
         };
-        assert_eq!(pass_inside_command(STOPPED_MS_MAX), 50_000);
-        assert_eq!(pass_inside_command(20_000), 40_000);
+        assert_eq!(wait(30_000), 50_000);
+        assert_eq!(wait(20_000), 30_000);
 
-        cluster.pass(STOPPED_MS_MAX);
-        assert_eq!(cluster.lessor.stopped_ms, 0);
+        // The timers then catch up at 1.5 times their speed.
+        assert_eq!(cluster.pass(20_000), []);
+        assert_eq!(cluster.pass(2), [Command::ExpireLeases { ids: vec![LeaseId(1)] }]);
+    }
+}
+
+#[test]
+fn a_steady_backlog_postpones_an_expiry_only_by_the_wait_of_one_entry() {
+    for (backlog, command_ms) in [(4, 33), (16, 165), (500, 1)] {
+        let mut cluster = Cluster::new();
+        cluster.grant(1, 5, 0);
+        let start_ms = cluster.now_ms;
+        let mut first = Index(1);
+        while !cluster.lessor.is_due() {
+            cluster.now_ms += command_ms;
+            cluster.lessor.set_now(cluster.now_ms, first..=first.plus(backlog - 1));
+            first = first.next();
+        }
+        let late_ms = cluster.now_ms - start_ms - 5000;
+        let wait_ms = backlog * command_ms;
+        assert!((wait_ms..=wait_ms + command_ms + 10).contains(&late_ms), "{late_ms} ms late");
     }
 }
 
@@ -271,7 +290,7 @@ fn leases_expire_in_batches() {
 fn a_rejected_command_is_retried() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.set_now(cluster.now_ms + 5001, false);
+    cluster.lessor.set_now(cluster.now_ms + 5001, NO_ENTRIES);
     for _ in 0..3 {
         let due = cluster.lessor.due(&cluster.store, &BTreeSet::new());
         assert_eq!(due, [Command::ExpireLeases { ids: vec![LeaseId(1)] }]);
@@ -285,7 +304,7 @@ fn a_rejected_command_is_retried() {
 fn an_expiry_does_not_hit_a_new_lease_with_the_same_id() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.set_now(cluster.now_ms + 5001, false);
+    cluster.lessor.set_now(cluster.now_ms + 5001, NO_ENTRIES);
     let granted = BTreeSet::from([LeaseId(1)]);
     assert!(cluster.lessor.due(&cluster.store, &granted).is_empty());
     cluster.write(Op::RevokeLease { id: LeaseId(1) });
@@ -303,7 +322,7 @@ fn a_follower_renews_nothing() {
     cluster.lessor.follow(false, &mut cluster.store);
     assert_eq!(cluster.lessor.renew(LeaseId(1), &cluster.store), Renewal::Unknown);
     cluster.now_ms += 100_000;
-    cluster.lessor.set_now(cluster.now_ms, false);
+    cluster.lessor.set_now(cluster.now_ms, NO_ENTRIES);
     assert!(cluster.lessor.due(&cluster.store, &BTreeSet::new()).is_empty());
 }
 
@@ -347,3 +366,5 @@ fn a_lease_does_not_expire_during_a_migration_and_then_has_its_full_ttl() {
     assert_eq!(cluster.pass(10_000), []);
     assert_eq!(cluster.pass(1), [Command::ExpireLeases { ids: vec![LeaseId(7)] }]);
 }
+
+const NO_ENTRIES: RangeInclusive<Index> = Index(u64::MAX)..=Index(0);
