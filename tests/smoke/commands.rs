@@ -220,3 +220,20 @@ fn a_full_output_is_an_error_but_a_closed_pipe_is_not() {
         assert!(code == Some(0) && !error.contains("error"), "{line}: {error}");
     }
 }
+
+// Modes: native only, because every command has the same allocator.
+#[tokio::test]
+async fn huge_pages_are_neither_requested_by_the_allocator_nor_disabled() {
+    let cluster = Cluster::builder().start().await;
+    let job = "cat /proc/$PPID/smaps /proc/$PPID/status /proc/self/status";
+    let output = cluster.cli(&["lock", "a", "--", "sh", "-c", job]);
+    let (text, error, code) = outcome(&output);
+    assert_eq!(code, Some(0), "{error}");
+
+    let flags: Vec<_> = text.lines().filter(|line| line.starts_with("VmFlags:")).collect();
+    assert!(!flags.is_empty() && flags.iter().all(|line| !line.contains(" hg")), "{text}");
+    let is_setting = |line: &&str| line.starts_with("THP_enabled:");
+    let own_status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let own = own_status.lines().find(is_setting).unwrap();
+    assert_eq!(text.lines().filter(is_setting).collect::<Vec<_>>(), [own, own]);
+}

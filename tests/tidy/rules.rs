@@ -405,6 +405,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "disk/signals.rs",
     "disk/map.rs",
     "disk/system.rs",
+    "main.rs",
     "quic/runtime.rs",
     "store/keys/arena.rs",
     "store/keys/arena/reuse.rs",

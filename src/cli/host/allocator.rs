@@ -64,9 +64,4 @@ mod tests {
             assert_eq!(mimalloc::option_get(mi_option_arena_purge_mult), 1);
         }
     }
-
-    #[test]
-    fn huge_pages_are_neither_disabled_for_the_process_nor_kept_whole() {
-        assert_eq!(mimalloc::option_get(mimalloc::sys::mi_option_allow_thp), 1);
-    }
 }
