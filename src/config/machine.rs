@@ -9,7 +9,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use procfs::process::Process;
+use procfs::{Current, Meminfo, ProcessCGroup};
 use rustix::process::{Resource, getrlimit};
+use rustix::system::sysinfo;
 
 use super::forms::show_size;
 use crate::cpus;
@@ -41,34 +44,32 @@ pub(super) struct Machine {
 impl Machine {
     /// Detects the limits of the current machine.
     pub(super) fn detect() -> Machine {
-        let limits = [(Resource::As, "ulimit -v"), (Resource::Data, "ulimit -d")];
-        let limits = limits.map(|(resource, source)| {
-            getrlimit(resource).current.map(|bytes| Limit { bytes, source })
-        });
-        Machine::of(|path| fs::read_to_string(path).ok(), limits.into_iter().flatten())
+        let info = Meminfo::current().ok();
+        let limit = |source, bytes: Option<u64>| Some(Limit { bytes: bytes?, source });
+
+        // A sandbox may omit fields without which `/proc/meminfo` cannot be parsed.
+        let ram = info.as_ref().map_or_else(total_ram, |info| info.mem_total);
+        let groups = Process::myself().and_then(|it| it.cgroups()).map(|it| it.0);
+        let group = cgroup_limit(&groups.unwrap_or_default(), |it| fs::read_to_string(it).ok());
+        let memory = [limit("total RAM", Some(ram)), limit("cgroup limit", group)];
+
+        let overcommit = fs::read_to_string("/proc/sys/vm/overcommit_memory").unwrap_or_default();
+        let commit =
+            if overcommit.trim() == "2" { info.and_then(|it| it.commit_limit) } else { None };
+        let address_space = [
+            limit("ulimit -v", getrlimit(Resource::As).current),
+            limit("ulimit -d", getrlimit(Resource::Data).current),
+            limit("vm.overcommit_memory is 2", commit),
+        ];
+        Machine::of(&memory, &address_space)
     }
 
-    /// Derives the limits from these system files and process resource limits.
-    pub(super) fn of(
-        read: impl Fn(&Path) -> Option<String>,
-        limits: impl Iterator<Item = Limit>,
-    ) -> Machine {
-        let info = read(Path::new("/proc/meminfo")).unwrap_or_default();
-        let field = |name: &str| {
-            let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-            line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
-        };
-        let memory = field("MemTotal").map(|bytes| Limit { bytes, source: "total RAM" });
-        let group = read(Path::new("/proc/self/cgroup"))
-            .and_then(|groups| cgroup_limit(&groups, &read))
-            .map(|bytes| Limit { bytes, source: "cgroup limit" });
-        let overcommit = read(Path::new("/proc/sys/vm/overcommit_memory")).unwrap_or_default();
-        let commit = field("CommitLimit").filter(|_| overcommit.trim() == "2");
-        let commit = commit.map(|bytes| Limit { bytes, source: "vm.overcommit_memory is 2" });
-        let least = |limits: &mut dyn Iterator<Item = Limit>| limits.min_by_key(|it| it.bytes);
-        let addresses = least(&mut limits.chain(commit));
-        let memory = least(&mut [memory, group, addresses].into_iter().flatten());
-        Machine { memory, address_space: addresses }
+    /// Selects the lowest limits. A limit on the address space also limits the memory.
+    fn of(memory: &[Option<Limit>], address_space: &[Option<Limit>]) -> Machine {
+        let lowest =
+            |limits: &[Option<Limit>]| limits.iter().flatten().copied().min_by_key(|it| it.bytes);
+        let address_space = lowest(address_space);
+        Machine { memory: lowest(&[lowest(memory), address_space]), address_space }
     }
 
     /// Applies the `memory_max` setting, which can only lower the available memory.
@@ -178,22 +179,24 @@ impl Machine {
     }
 }
 
+fn total_ram() -> u64 {
+    let info = sysinfo();
+    info.totalram * u64::from(info.mem_unit)
+}
+
 /// The lowest memory limit of the process's cgroup and its ancestors. `memory.high` counts as a
 /// limit, because the kernel heavily throttles a process above it. A container may see its own
 /// cgroup as the root.
-fn cgroup_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let limits = groups.lines().flat_map(|line| {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let controllers = fields.next().unwrap_or("");
-        let path = fields.next().unwrap_or("/");
-        let (mount, names) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
-            _ if controllers.split(',').any(|one| one == "memory") => {
+fn cgroup_limit(groups: &[ProcessCGroup], read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let limits = groups.iter().flat_map(|group| {
+        let (mount, names) = match &group.controllers[..] {
+            [] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
+            controllers if controllers.iter().any(|one| one == "memory") => {
                 ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..])
             }
             _ => return Vec::new(),
         };
-        let groups = Path::new(path.trim_start_matches('/')).ancestors();
+        let groups = Path::new(group.pathname.trim_start_matches('/')).ancestors();
         let groups = groups.map(|group| PathBuf::from(mount).join(group));
         let files = groups.flat_map(|group| names.iter().map(move |name| group.join(name)));
         files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).collect()
@@ -228,42 +231,42 @@ const VALUE_CACHE_BYTES: u64 = 32 << 20;
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use procfs::{FromRead, ProcessCGroups};
 
     use super::*;
 
-    const MEMORY: &str =
-        "MemTotal:       16777216 kB\nMemFree: 1 kB\nCommitLimit:     8388608 kB\n";
+    const RAM: Option<Limit> = Some(Limit { bytes: 16 << 30, source: "total RAM" });
 
-    fn machine(files: &[(&str, &str)], limits: &[(u64, &'static str)]) -> Machine {
-        let files: BTreeMap<&Path, &str> =
-            files.iter().map(|(path, text)| (Path::new(*path), *text)).collect();
-        let limits = limits.iter().map(|&(bytes, source)| Limit { bytes, source });
-        Machine::of(|path| files.get(path).map(|text| (*text).to_owned()), limits)
+    #[test]
+    fn the_memory_of_this_machine_is_detected() {
+        let memory = Machine::detect().memory.unwrap();
+        assert!((1 << 20..=total_ram()).contains(&memory.bytes), "{memory}");
     }
 
     #[test]
     fn the_lowest_memory_limit_applies() {
-        let info = ("/proc/meminfo", MEMORY);
-        let of = |files: &[(&str, &str)]| machine(files, &[]).memory.map(|memory| memory.bytes);
-        assert_eq!(of(&[]), None);
-        assert_eq!(of(&[info]), Some(16 << 30));
-        let own = ("/proc/self/cgroup", "0::/a/b\n");
-        let limit = |path, text| [info, own, (path, text)];
-        assert_eq!(of(&limit("/sys/fs/cgroup/a/b/memory.max", "134217728\n")), Some(128 << 20));
-        assert_eq!(of(&limit("/sys/fs/cgroup/a/memory.max", "134217728\n")), Some(128 << 20));
-        assert_eq!(of(&limit("/sys/fs/cgroup/memory.max", "134217728\n")), Some(128 << 20));
-        assert_eq!(of(&limit("/sys/fs/cgroup/a/b/memory.max", "max\n")), Some(16 << 30));
-        assert_eq!(of(&limit("/sys/fs/cgroup/a/memory.high", "134217728\n")), Some(128 << 20));
-        let first = ("/proc/self/cgroup", "9:cpu:/x\n4:cpuset,memory:/docker/1\n0::/\n");
+        let of = |groups: &str, file: &str, text: &str| {
+            let groups = ProcessCGroups::from_read(groups.as_bytes()).unwrap();
+            let bytes = cgroup_limit(&groups.0, |path| (path == file).then(|| text.to_owned()));
+            let group = bytes.map(|bytes| Limit { bytes, source: "cgroup limit" });
+            Machine::of(&[RAM, group], &[]).memory.unwrap().bytes
+        };
+        let own = "0::/a/b\n";
+        assert_eq!(of("", "", ""), 16 << 30);
+        assert_eq!(of(own, "/sys/fs/cgroup/a/b/memory.max", "134217728\n"), 128 << 20);
+        assert_eq!(of(own, "/sys/fs/cgroup/a/memory.max", "134217728\n"), 128 << 20);
+        assert_eq!(of(own, "/sys/fs/cgroup/memory.max", "134217728\n"), 128 << 20);
+        assert_eq!(of(own, "/sys/fs/cgroup/a/b/memory.max", "max\n"), 16 << 30);
+        assert_eq!(of(own, "/sys/fs/cgroup/a/memory.high", "134217728\n"), 128 << 20);
+        let first = "9:cpu:/x\n4:cpuset,memory:/docker/1\n0::/\n";
         let path = "/sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes";
-        assert_eq!(of(&[info, first, (path, "134217728\n")]), Some(128 << 20));
-        assert_eq!(of(&[info, first, (path, "9223372036854771712\n")]), Some(16 << 30));
+        assert_eq!(of(first, path, "134217728\n"), 128 << 20);
+        assert_eq!(of(first, path, "9223372036854771712\n"), 16 << 30);
     }
 
     #[test]
     fn the_defaults_fit_a_small_machine() {
-        let small = machine(&[("/proc/meminfo", "MemTotal: 131072 kB\n")], &[]);
+        let small = Machine::of(&[Some(Limit { bytes: 128 << 20, source: "total RAM" })], &[]);
         assert_eq!((small.store_bytes(), small.segment_bytes(None)), (16 << 20, 8 << 20));
         assert_eq!(
             [38 << 20, 8 << 30].map(|bytes| small.shard_bytes(bytes)),
@@ -275,7 +278,7 @@ mod tests {
         assert!(warnings[0].contains("available memory is 128MiB (total RAM)"));
         assert!(warnings[1].starts_with("segment is 64MiB"), "{warnings:?}");
         assert_eq!(small.api_threads(), 1);
-        let unknown = machine(&[], &[]);
+        let unknown = Machine::of(&[], &[]);
         assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 16 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));
         assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 16 << 20]);
@@ -284,7 +287,7 @@ mod tests {
     #[test]
     fn a_memory_limit_that_cannot_be_kept_is_reported() {
         let warning = |mib: u64| {
-            let limited = machine(&[("/proc/meminfo", MEMORY)], &[]).limited_to(Some(mib << 20));
+            let limited = Machine::of(&[RAM], &[]).limited_to(Some(mib << 20));
             limited.budget_warning(limited.budget(VALUE_BYTES_MAX_DEFAULT))
         };
         let small = warning(128).unwrap();
@@ -294,7 +297,7 @@ mod tests {
 
     #[test]
     fn memory_max_can_only_lower_the_budget() {
-        let machine = machine(&[("/proc/meminfo", MEMORY)], &[]);
+        let machine = Machine::of(&[RAM], &[]);
         let total = |setting| machine.limited_to(setting).budget(1).total();
         assert_eq!([None, Some(1 << 30), Some(1 << 40)].map(total), [16 << 30, 1 << 30, 16 << 30]);
         let limited = machine.limited_to(Some(1 << 30));
@@ -305,7 +308,10 @@ mod tests {
 
     #[test]
     fn an_address_space_limit_is_reported() {
-        let limited = machine(&[("/proc/meminfo", MEMORY)], &[(4 << 30, "ulimit -v")]);
+        let limits = [(8 << 30, "vm.overcommit_memory is 2"), (4 << 30, "ulimit -v")];
+        let limited =
+            Machine::of(&[RAM], &limits.map(|(bytes, source)| Some(Limit { bytes, source })));
+        assert_eq!(limited.memory, limited.address_space);
         assert_eq!(limited.store_bytes(), 256 << 20);
         assert_eq!(limited.arena_bytes(limited.store_bytes()), 512 << 20);
         assert_eq!(limited.arena_bytes(1 << 30), 2 << 30);
@@ -313,7 +319,5 @@ mod tests {
         assert_eq!(limited.address_space_error(1 << 30), None);
         let refusal = limited.address_space_error(2 << 30).unwrap();
         assert!(refusal.contains("the limit is 4096MiB (ulimit -v)"), "{refusal}");
-        let strict = [("/proc/meminfo", MEMORY), ("/proc/sys/vm/overcommit_memory", "2\n")];
-        assert_eq!(machine(&strict, &[]).address_space.map(|all| all.bytes), Some(8 << 30));
     }
 }

@@ -1,10 +1,11 @@
 //! Resource usage of this process and of file systems, as reported by the kernel.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::process::{Process, Stat};
+use procfs::{CurrentSI, KernelStats};
 use rustix::fs::StatVfsMountFlags;
 
 /// The CPU and memory usage of this process.
@@ -38,48 +39,35 @@ pub struct Space {
     pub size_bytes: u64,
 }
 
-/// The fields of `/proc/self/stat`.
-struct Stat(String);
-
-impl Stat {
-    fn read() -> Option<Stat> {
-        fs::read_to_string("/proc/self/stat").ok().map(Stat)
-    }
-
-    /// Parses a 1-based field. Field 2, the name, may contain spaces and parentheses, so skip it.
-    fn field(&self, number: usize) -> Option<u64> {
-        self.0.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse().ok()
-    }
-
-    fn load(&self) -> Option<ProcessLoad> {
-        let cpu = seconds(self.field(14)? + self.field(15)?);
-        let resident_bytes = self.field(24)? * rustix::param::page_size() as u64;
-        Some(ProcessLoad { cpu: Duration::try_from_secs_f64(cpu).ok()?, resident_bytes })
+impl ProcessLoad {
+    fn of(stat: &Stat) -> ProcessLoad {
+        ProcessLoad {
+            cpu: from_ticks(stat.utime + stat.stime),
+            resident_bytes: stat.rss * procfs::page_size(),
+        }
     }
 }
 
-fn seconds(ticks: u64) -> f64 {
-    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+fn from_ticks(ticks: u64) -> Duration {
+    Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
 }
 
 /// Reads this process's CPU and memory usage from one small file. `None` if `/proc` is unavailable.
 pub fn process_load() -> Option<ProcessLoad> {
-    Stat::read()?.load()
+    Some(ProcessLoad::of(&Process::myself().ok()?.stat().ok()?))
 }
 
 /// Reads the full resource usage of this process. `None` if `/proc` is unavailable.
 pub fn process_usage() -> Option<ProcessUsage> {
-    let stat = Stat::read()?;
-    let boot: f64 = {
-        let text = fs::read_to_string("/proc/stat").ok()?;
-        text.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?
-    };
+    let process = Process::myself().ok()?;
+    let stat = process.stat().ok()?;
+    let boot = Duration::from_secs(KernelStats::current().ok()?.btime);
     Some(ProcessUsage {
-        load: stat.load()?,
-        virtual_bytes: stat.field(23)?,
-        open_files: fs::read_dir("/proc/self/fd").ok()?.count() as u64,
+        load: ProcessLoad::of(&stat),
+        virtual_bytes: stat.vsize,
+        open_files: process.fd_count().ok()? as u64,
         files_max: files_max(),
-        started: Duration::try_from_secs_f64(boot + seconds(stat.field(22)?)).ok()?,
+        started: boot + from_ticks(stat.starttime),
     })
 }
 
@@ -91,9 +79,8 @@ pub(super) fn files_max() -> Option<u64> {
 /// The number of this process's threads that have this name.
 #[cfg(test)]
 pub(crate) fn threads_named(name: &str) -> usize {
-    let threads = fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten();
-    let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
-    names.filter(|it| it.trim_end() == name).count()
+    let threads = Process::myself().and_then(|it| it.tasks()).expect("/proc is mounted");
+    threads.flatten().filter(|thread| thread.stat().is_ok_and(|stat| stat.comm == name)).count()
 }
 
 /// The space of the file system that contains `path`. A reported size of 0 means no known limit.

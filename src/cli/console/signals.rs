@@ -9,8 +9,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use std::{fs, io, ptr};
+use std::{io, ptr};
 
+use procfs::ProcResult;
+use procfs::process::Process;
 use rustix::process::{Pid, Signal as Number};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
@@ -130,9 +132,10 @@ pub(super) fn block_in_child(command: &mut Command) {
     unsafe { command.pre_exec(before_exec) };
 }
 
-/// The mask of the signals that were sent to a process, and that it has blocked.
+/// The mask of the signals that were sent to a process, and that it has blocked. It is empty if the
+/// status cannot be read, which includes a process whose name is not UTF-8.
 pub(super) fn pending_in(pid: Pid) -> u64 {
-    read_mask(&format!("/proc/{pid}/status"), "ShdPnd:")
+    Process::new(pid.as_raw_pid()).and_then(|it| it.status()).map_or(0, |status| status.shdpnd)
 }
 
 /// The bit of a signal in a mask, as in `/proc`.
@@ -158,22 +161,16 @@ fn change_mask(how: libc::c_int, set: &libc::sigset_t) {
 }
 
 fn is_ignored(signal: Number) -> bool {
-    is_ignored_in("/proc/self/status", signal)
+    is_ignored_in(Process::myself(), signal)
 }
 
 pub(super) fn is_ignored_by(pid: Pid, signal: Number) -> bool {
-    is_ignored_in(&format!("/proc/{pid}/status"), signal)
+    is_ignored_in(Process::new(pid.as_raw_pid()), signal)
 }
 
-fn is_ignored_in(status_file: &str, signal: Number) -> bool {
-    read_mask(status_file, "SigIgn:") & mask_of(signal) != 0
-}
-
-/// Reads a signal mask from a status file in `/proc`. The mask is empty if it cannot be read.
-fn read_mask(status_file: &str, field: &str) -> u64 {
-    let status = fs::read_to_string(status_file).unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix(field));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+/// Reads `stat`, which omits the real-time signals, but unlike `status` is parsed for every name.
+fn is_ignored_in(process: ProcResult<Process>, signal: Number) -> bool {
+    process.and_then(|it| it.stat()).is_ok_and(|stat| stat.sigignore & mask_of(signal) != 0)
 }
 
 /// Signals that arrive within this interval are treated as a single shutdown request.

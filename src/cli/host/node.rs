@@ -13,6 +13,7 @@ use std::process::{self, ExitCode};
 use std::sync::{Arc, OnceLock};
 
 use clap::{Arg, Args, Command};
+use procfs::process::Process;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
@@ -415,8 +416,8 @@ fn current_start(is_supervised: bool) -> Start {
 /// Records the systemd unit that launched this node, if there is one.
 pub(crate) fn systemd_start() -> Option<Start> {
     std::env::var_os("NOTIFY_SOCKET")?;
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let words = systemd_unit(&groups).into_iter().collect();
+    let mut groups = Process::myself().and_then(|it| it.cgroups()).into_iter().flatten();
+    let words = groups.find_map(|group| systemd_unit(&group.pathname)).into_iter().collect();
     Some(Start { by: "systemd".to_owned(), words, dir: String::new() })
 }
 
@@ -429,10 +430,9 @@ fn cluster_flags(flags: &[String]) -> Vec<String> {
     data.map_or_else(Vec::new, |data| vec!["--data".to_owned(), data.display().to_string()])
 }
 
-/// Extracts the systemd unit name from the contents of `/proc/self/cgroup`.
-fn systemd_unit(groups: &str) -> Option<String> {
-    let parts = groups.lines().flat_map(|line| line.rsplit('/'));
-    parts.filter_map(|part| part.strip_suffix(".service")).map(str::to_owned).next()
+/// Extracts the systemd unit name from the path of a cgroup.
+fn systemd_unit(group: &str) -> Option<String> {
+    group.rsplit('/').find_map(|part| part.strip_suffix(".service")).map(str::to_owned)
 }
 
 /// Returns the flags needed for a restart, omitting those that apply only to the first start.
@@ -488,10 +488,7 @@ mod tests {
     fn the_supervisor_directory_and_systemd_unit_are_detected() {
         assert_eq!(cluster_flags(&words("--config a --data data/n1 --certs certs")), words(""));
         assert_eq!(cluster_flags(&words("--config a --data /b/c/n1")), words("--data /b/c"));
-        assert_eq!(
-            systemd_unit("0::/system.slice/quicraft@a.service\n").as_deref(),
-            Some("quicraft@a")
-        );
-        assert_eq!(systemd_unit("0::/user.slice/session-1.scope\n"), None);
+        assert_eq!(systemd_unit("/system.slice/quicraft@a.service").as_deref(), Some("quicraft@a"));
+        assert_eq!(systemd_unit("/user.slice/session-1.scope"), None);
     }
 }

@@ -6,9 +6,10 @@
 
 use std::array::from_fn;
 use std::collections::BTreeSet;
-use std::fs;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::path::Path;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use procfs::process::{FDTarget, Process, all_processes};
+use procfs::{CpuTime, CurrentSI, KernelStats, ProcResult, net};
 
 use crate::client::MemberInfo;
 
@@ -19,7 +20,7 @@ const SOCKET_TABLE_READS: usize = 20;
 /// Samples CPU time. Holds the name and PID of each node that runs on this machine.
 #[derive(Debug)]
 pub(super) struct CpuSampler {
-    nodes: Vec<(String, u32)>,
+    nodes: Vec<(String, i32)>,
 }
 
 /// CPU times in microseconds, either cumulative or between two samples.
@@ -56,13 +57,12 @@ impl CpuSampler {
     /// Returns the cumulative CPU times.
     pub(super) fn sample(&self) -> CpuUsage {
         let nodes = self.nodes.iter();
-        let nodes = nodes.filter_map(|(name, pid)| {
-            Some((name.clone(), process_us(&format!("/proc/{pid}/stat"))?))
-        });
+        let nodes =
+            nodes.filter_map(|(name, pid)| Some((name.clone(), process_us(Process::new(*pid))?)));
         CpuUsage {
-            client: process_us("/proc/self/stat"),
+            client: process_us(Process::myself()),
             nodes: nodes.collect(),
-            machine: fs::read_to_string("/proc/stat").ok().and_then(|text| machine(&text)),
+            machine: KernelStats::current().ok().and_then(|stats| machine(&stats.total)),
         }
     }
 }
@@ -85,62 +85,36 @@ impl CpuUsage {
 
 /// Returns the inodes of the UDP sockets bound to the port of `address` on any local interface.
 fn sockets(address: SocketAddr) -> BTreeSet<u64> {
-    let file = match address.ip() {
-        IpAddr::V4(_) => "/proc/net/udp",
-        IpAddr::V6(_) => "/proc/net/udp6",
-    };
     let read = |_| -> BTreeSet<u64> {
-        let text = fs::read_to_string(file).unwrap_or_default();
-        text.lines().filter_map(|line| socket(line, address.port())).collect()
+        let table = if address.is_ipv4() { net::udp() } else { net::udp6() };
+        let all = table.into_iter().flatten();
+        all.filter(|it| it.local_address.port() == address.port()).map(|it| it.inode).collect()
     };
     (0..SOCKET_TABLE_READS).map(read).find(|inodes| !inodes.is_empty()).unwrap_or_default()
 }
 
-/// Parses the inode from a line of `/proc/net/udp`, if the line's local port is `port`.
-fn socket(line: &str, port: u16) -> Option<u64> {
-    let mut fields = line.split_whitespace();
-    let (_, local) = fields.nth(1)?.rsplit_once(':')?;
-    if u16::from_str_radix(local, 16) != Ok(port) {
-        return None;
-    }
-    fields.nth(7)?.parse().ok()
-}
-
 /// Returns the PID that owns a socket with one of these inodes, if this user may inspect it.
-fn holder(inodes: &BTreeSet<u64>) -> Option<u32> {
-    let wanted: BTreeSet<_> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
-    let pids = fs::read_dir("/proc").ok()?.flatten();
-    let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.into_iter().find(|pid| {
-        let files = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd"));
-        files.into_iter().flatten().flatten().any(|file| {
-            fs::read_link(file.path())
-                .is_ok_and(|target| target.to_str().is_some_and(|t| wanted.contains(t)))
-        })
-    })
-}
-
-/// Reads the user and system CPU time of a process from its `stat` file.
-fn process_us(path: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    // The process name may contain anything, so count fields from its closing parenthesis.
-    let mut fields = text.rsplit_once(") ")?.1.split_whitespace();
-    let user: u64 = fields.nth(11)?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(ticks_us(user + system))
-}
-
-fn machine(stat: &str) -> Option<Machine> {
-    let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
-    let fields: Vec<u64> = line.split_whitespace().filter_map(|field| field.parse().ok()).collect();
-    let [user, nice, system, idle, iowait, irq, softirq, steal, ..] = fields[..] else {
-        return None;
+fn holder(inodes: &BTreeSet<u64>) -> Option<i32> {
+    let holds_socket = |process: &Process| {
+        let mut files = process.fd().into_iter().flatten().flatten();
+        files.any(|file| matches!(file.target, FDTarget::Socket(inode) if inodes.contains(&inode)))
     };
-    Some([user + nice + system + irq + softirq, idle + iowait, steal].map(ticks_us))
+    all_processes().ok()?.flatten().find(holds_socket).map(|process| process.pid)
+}
+
+/// Reads the user and system CPU time of a process.
+fn process_us(process: ProcResult<Process>) -> Option<u64> {
+    let stat = process.ok()?.stat().ok()?;
+    Some(ticks_us(stat.utime + stat.stime))
+}
+
+fn machine(time: &CpuTime) -> Option<Machine> {
+    let busy = time.user + time.nice + time.system + time.irq? + time.softirq?;
+    Some([busy, time.idle + time.iowait?, time.steal?].map(ticks_us))
 }
 
 fn ticks_us(ticks: u64) -> u64 {
-    ticks * 1_000_000 / rustix::param::clock_ticks_per_second().max(1)
+    ticks * 1_000_000 / procfs::ticks_per_second()
 }
 
 #[cfg(test)]
@@ -158,7 +132,7 @@ mod tests {
             kind: crate::client::MemberKind::Voter,
         };
         let here = CpuSampler::find(&[member(socket.local_addr().unwrap().to_string())]);
-        assert_eq!(here.nodes, [("n1".to_owned(), std::process::id())]);
+        assert_eq!(here.nodes, [("n1".to_owned(), std::process::id().cast_signed())]);
         let elsewhere = CpuSampler::find(&[member("192.0.2.1:7001".into()), member("no".into())]);
         assert!(elsewhere.nodes.is_empty());
     }
@@ -181,7 +155,7 @@ mod tests {
 
     #[test]
     fn busy_time_shows() {
-        let sampler = CpuSampler { nodes: vec![("n1".into(), std::process::id())] };
+        let sampler = CpuSampler { nodes: vec![("n1".into(), std::process::id().cast_signed())] };
         let before = sampler.sample();
         let started = std::time::Instant::now();
         let mut used = sampler.sample().since(&before);
@@ -190,15 +164,5 @@ mod tests {
         }
         assert!(used.client >= Some(50_000) && used.machine.unwrap()[0] > 0, "{used:?}");
         assert_eq!(used.nodes.len(), 1);
-    }
-
-    #[test]
-    fn the_inode_is_parsed_from_a_socket_line() {
-        let line = "  123: 0100007F:1B59 00000000:0000 07 00000000:00000000 00:00000000 \
-                    00000000     \
-                    0        0 4711 2 0000000000000000 0";
-        assert_eq!(socket(line, 7001), Some(4711));
-        assert_eq!(socket(line, 7002), None);
-        assert_eq!(socket("  sl  local_address rem_address", 7001), None);
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Every call scans all processes, because a command can start new ones at any time.
 
-use std::fs;
+use std::ffi::OsStr;
 
+use procfs::process::{Stat, all_processes};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
 
 /// A process at the time of a scan.
@@ -20,7 +21,18 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn find(pid: Pid) -> Option<Process> {
-        parse(pid, &fs::read(format!("/proc/{pid}/stat")).ok()?)
+        Process::of(&open(pid)?.stat().ok()?)
+    }
+
+    fn of(stat: &Stat) -> Option<Process> {
+        Some(Process {
+            pid: Pid::from_raw(stat.pid)?,
+            parent: Pid::from_raw(stat.ppid),
+            // The group of a dead process is -1.
+            group: Pid::from_raw(stat.pgrp.max(0)),
+            started: stat.starttime,
+            is_zombie: matches!(stat.state, 'Z' | 'X' | 'x'),
+        })
     }
 
     pub(super) fn is_same_as(&self, other: &Process) -> bool {
@@ -71,12 +83,11 @@ pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
 /// Returns the processes that are no older than `oldest`, and in whose initial environment
 /// `variable` has `word` among its space-separated words.
 pub(super) fn find_by_variable(oldest: &Process, variable: &str, word: &str) -> Vec<Pid> {
-    let prefix = format!("{variable}=");
     let has_word = |pid: &Pid| {
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let entries = environment.split(|&byte| byte == 0);
-        let values = entries.filter_map(|entry| entry.strip_prefix(prefix.as_bytes()));
-        values.flat_map(|value| value.split(|&byte| byte == b' ')).any(|it| it == word.as_bytes())
+        let environment = open(*pid).and_then(|process| process.environ().ok()).unwrap_or_default();
+        environment.get(OsStr::new(variable)).is_some_and(|value| {
+            value.as_encoded_bytes().split(|&byte| byte == b' ').any(|it| it == word.as_bytes())
+        })
     };
     let candidates = all().filter(|process| process.started >= oldest.started);
     candidates.map(|process| process.pid).filter(has_word).collect()
@@ -105,41 +116,57 @@ pub(super) fn reap_all() {
 
 /// Returns the name of a process, sanitized for use in a message.
 pub(super) fn name(pid: Pid) -> String {
-    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    crate::text::sanitize_fragment(name.trim_end())
+    let stat = open(pid).and_then(|process| process.stat().ok());
+    crate::text::sanitize_fragment(&stat.map(|stat| stat.comm).unwrap_or_default())
+}
+
+fn open(pid: Pid) -> Option<procfs::process::Process> {
+    procfs::process::Process::new(pid.as_raw_pid()).ok()
 }
 
 fn all() -> impl Iterator<Item = Process> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(Pid::from_raw).filter_map(Process::find)
-}
-
-/// Parses `/proc/PID/stat`: `PID (NAME) STATE PARENT GROUP …`, with the start time as field 22.
-/// The name may contain any byte.
-fn parse(pid: Pid, stat: &[u8]) -> Option<Process> {
-    let name_end = stat.iter().rposition(|&byte| byte == b')')?;
-    let rest = str::from_utf8(&stat[name_end + 1..]).ok()?;
-    let mut fields = rest.split_ascii_whitespace();
-    let is_zombie = matches!(fields.next()?, "Z" | "X" | "x");
-    let parent = Pid::from_raw(fields.next()?.parse().ok()?);
-    // The group of a dead process is -1.
-    let group = Pid::from_raw(fields.next()?.parse::<i32>().ok()?.max(0));
-    let started = fields.nth(16)?.parse().ok()?;
-    Some(Process { pid, parent, group, started, is_zombie })
+    let processes = all_processes().into_iter().flatten().flatten();
+    processes.filter_map(|process| Process::of(&process.stat().ok()?))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::os::unix::ffi::OsStrExt;
+    use std::process::{Command, Stdio};
+
+    use rustix::process::getpgrp;
+
     use super::*;
+    use crate::cli::console::signals;
 
     #[test]
-    fn stat_is_parsed_despite_parentheses_in_the_name() {
-        let stat = b"17 (a) S 3 (b)) Z 42 16 15 0 -1 4194304 9 0 0 0 1 2 0 0 20 0 1 0 777 5 6";
-        let parsed = parse(getpid(), stat).unwrap();
-        assert!(parsed.is_zombie);
-        assert_eq!((parsed.parent, parsed.group), (Pid::from_raw(42), Pid::from_raw(16)));
-        assert_eq!(parsed.started, 777);
-        assert!(parse(getpid(), b"17 (a").is_none());
+    fn a_process_is_inspected_whatever_its_name() {
+        const SCRIPT: &str = r#"trap '' USR1; printf %s "$NAME" >/proc/$$/comm; echo; read line"#;
+        for (bytes, shown) in
+            [(&b"a) Z 3 (b)"[..], "a) Z 3 (b)"), (b"caf\xe9", "caf"), (b"a\nb: c", "b: c")]
+        {
+            let mark = crate::random::number().to_string();
+            let mut shell = Command::new("sh");
+            shell.args(["-c", SCRIPT]).env("NAME", OsStr::from_bytes(bytes));
+            shell.env("MARKS", format!("other {mark}"));
+            let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            BufReader::new(child.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+            let pid = Pid::from_child(&child);
+
+            let process = Process::find(pid).unwrap();
+            assert!(process.is_running());
+            assert_eq!((process.parent, process.group), (Some(getpid()), Some(getpgrp())));
+            assert!(tree(&[getpid()]).contains(&pid));
+            assert_eq!(find_by_variable(&process, "MARKS", &mark), [pid]);
+            assert!(name(pid).contains(shown), "{}", name(pid));
+            assert!(signals::is_ignored_by(pid, Signal::USR1));
+            assert!(!signals::is_ignored_by(pid, Signal::TERM));
+
+            drop(child.stdin.take());
+            waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+            assert!(Process::find(pid).unwrap().is_zombie && !process.is_running());
+            child.wait().unwrap();
+        }
     }
 }
