@@ -196,7 +196,8 @@ pub enum Error {
     },
     /// The token in a file is too short.
     #[error(
-        "{path} must contain a token of at least 16 characters: write a long random string to it"
+        "{path} must contain a token of at least 16 printable ASCII characters on one line: write \
+         a long random string to it"
     )]
     Token {
         /// The file.

@@ -19,15 +19,18 @@ impl Token {
     /// Reads a token from a file, ignoring leading and trailing whitespace.
     ///
     /// # Errors
-    /// [`Error`] if the file is missing or readable by others, or the token is too short.
+    /// [`Error`] if the file is missing or readable by others, or the token is too short, or
+    /// has a character that an HTTP header cannot carry.
     pub fn load(path: &Path) -> Result<Token, Error> {
         let hint = "write a long random string to it, for example with `openssl rand -hex 32`";
         check_key_mode(path, hint)?;
         let text = read(path, hint)?;
-        match text.trim_ascii() {
-            short if short.len() < CHARS_MIN => Err(Error::Token { path: path.to_owned() }),
-            token => Ok(Token(token_digest(token))),
+        let token = text.trim_ascii();
+        let is_printable = |byte: &u8| byte.is_ascii_graphic() || b" \t".contains(byte);
+        if token.len() < CHARS_MIN || !token.iter().all(is_printable) {
+            return Err(Error::Token { path: path.to_owned() });
         }
+        Ok(Token(token_digest(token)))
     }
 
     /// Whether `token` matches this token.
@@ -60,3 +63,25 @@ pub fn generate_token() -> Option<String> {
 
 /// The minimum token length. Shorter tokens could be guessed.
 const CHARS_MIN: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_that_no_client_can_send_is_rejected() {
+        const TOKEN: &str = "0123456789abcdef";
+        let load = |bytes: &[u8]| {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            std::io::Write::write_all(&mut file, bytes).unwrap();
+            Token::load(file.path())
+        };
+        assert!(load(format!("\u{feff} {TOKEN}\r\n").as_bytes()).unwrap().matches(TOKEN));
+
+        let without_mark = TOKEN.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let two_lines = format!("{TOKEN}\n{TOKEN}").into();
+        for bytes in [without_mark, two_lines, format!("{TOKEN}é").into(), Vec::from("short")] {
+            assert!(matches!(load(&bytes), Err(Error::Token { .. })), "{bytes:?}");
+        }
+    }
+}
