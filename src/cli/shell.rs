@@ -96,7 +96,7 @@ fn run_script<'a>(
     Box::pin(async move {
         let mut definition = definition();
         let mut code = 0;
-        let mut input = ScriptInput::new();
+        let mut input = ScriptInput::open().await?;
         loop {
             let line = input.next_line().await?;
             let number = input.number;
@@ -137,9 +137,11 @@ struct ScriptInput {
 }
 
 impl ScriptInput {
-    fn new() -> ScriptInput {
-        let reader = BufReader::new(TextReader::new(io::stdin()));
-        ScriptInput { reader: Arc::new(Mutex::new(reader)), number: 0 }
+    async fn open() -> Result<ScriptInput> {
+        let opened = task::spawn_blocking(|| TextReader::open(io::stdin())).await;
+        let reader = opened.map_err(io::Error::other).flatten();
+        let reader = reader.map_err(|it| Failure::usage(format!("cannot read line 1: {it}")))?;
+        Ok(ScriptInput { reader: Arc::new(Mutex::new(reader)), number: 0 })
     }
 
     /// Reads the next line, including its newline. The result is empty at the end of the input.

@@ -19,6 +19,7 @@ use crate::text_input::RETURN_HINT;
 pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
     let mut rest = line.strip_suffix(b"\n").unwrap_or(line);
+    rest = rest.strip_suffix(b"\r").unwrap_or(rest);
     loop {
         let start = rest.iter().position(|byte| !is_blank(*byte)).unwrap_or(rest.len());
         let is_last = matches!(rest.get(start), None | Some(b'#'));
@@ -309,6 +310,7 @@ mod tests {
             ("put 'a", "missing closing quote (')"),
             ("put \"a", "missing closing quote (\")"),
             ("put a\\\n", "the line ends with a backslash"),
+            ("put a\\\r\n", "the line ends with a backslash"),
             ("# comment\rput a 1", RETURN_HINT),
             ("get a\rget b", RETURN_HINT),
             ("put \\", "the line ends with a backslash"),

@@ -91,10 +91,13 @@ impl Lines {
         let is_utf16 = Arc::new(AtomicBool::new(false));
         let detected = Arc::clone(&is_utf16);
         thread::Builder::new().name("input".into()).spawn(move || {
-            let mut source = BufReader::with_capacity(CHUNK_BYTES, TextReader::new(source));
+            let mut source = match TextReader::open(source) {
+                Ok(source) => source,
+                Err(error) => return drop(sender.blocking_send(Err(error))),
+            };
+            detected.store(source.get_ref().is_utf16(), Ordering::Relaxed);
             loop {
                 let batch = read_batch(&mut source);
-                detected.store(source.get_ref().is_utf16(), Ordering::Relaxed);
                 let is_last = batch.as_ref().map_or(true, Vec::is_empty);
                 if sender.blocking_send(batch).is_err() || is_last {
                     return;
@@ -129,7 +132,7 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
         source.take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line)?;
         match line.pop() {
             None => break,
-            Some(b'\n') => {}
+            Some(b'\n') => drop(line.pop_if(|last| *last == b'\r')),
             Some(_) if line.len() as u64 == LINE_BYTES_MAX => {
                 let error = format!("the line exceeds {LINE_BYTES_MAX} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
@@ -143,8 +146,6 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
 
 /// Maximum line length: the largest key and value, with each byte escaped as six bytes of JSON.
 const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_CEILING + KEY_BYTES_MAX) as u64 + 1024;
-/// Size of the read buffer.
-const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum batches of input lines queued by the reader thread; each is about one read buffer.
 const BATCHES_MAX: usize = 4;
 
@@ -152,7 +153,7 @@ const BATCHES_MAX: usize = 4;
 mod tests {
     use super::*;
 
-    /// A reader that returns one chunk per call, followed by an optional error.
+    /// A reader that returns at most one chunk per call, followed by an optional error.
     struct Chunks(Vec<&'static [u8]>, Option<io::ErrorKind>);
 
     impl Read for Chunks {
@@ -160,9 +161,9 @@ mod tests {
             if self.0.is_empty() {
                 return self.1.take().map_or(Ok(0), |kind| Err(kind.into()));
             }
-            let part = self.0.remove(0);
-            buffer[..part.len()].copy_from_slice(part);
-            Ok(part.len())
+            let bytes = self.0[0].read(buffer)?;
+            self.0.retain(|chunk| !chunk.is_empty());
+            Ok(bytes)
         }
     }
 

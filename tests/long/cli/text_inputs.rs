@@ -18,6 +18,18 @@ fn windows_variants(text: &str) -> [Vec<u8>; 3] {
     [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
 }
 
+/// The text in UTF-16 without a byte order mark, in UTF-16 with unpaired surrogates, and in UTF-32.
+fn unsupported_variants(text: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{text}");
+    let broken = marked.encode_utf16().map(|unit| if unit == 0xfc { 0xd800 } else { unit });
+    [
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        broken.flat_map(u16::to_le_bytes).collect(),
+        marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
+    ]
+}
+
 /// Runs a command with `input` on standard input. Returns its exit code and its standard error.
 fn run_with_input(cluster: &Cluster, args: &[&str], input: &[u8]) -> (Option<i32>, String) {
     fs::write(cluster.path("input"), input).unwrap();
@@ -49,6 +61,10 @@ async fn scripts_and_imports_are_decoded(mode: Bootstrap) {
             assert_eq!(run_with_input(&cluster, args, &input), (Some(0), String::new()), "{text}");
             assert_eq!(client.get("k").await.unwrap().unwrap().bytes, "grüße");
             client.delete("k").await.unwrap();
+        }
+        for input in unsupported_variants(text) {
+            let (code, error) = run_with_input(&cluster, args, &input);
+            assert_eq!((code, client.get("k").await.unwrap()), (Some(2), None), "{error}");
         }
     }
 }
