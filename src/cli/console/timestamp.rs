@@ -1,9 +1,12 @@
 //! Parses a point in the history: a revision, a timestamp, or a duration before now.
 //!
 //! A timestamp without a time zone is rejected, because the user's machine, the logs that the
-//! timestamp was copied from, and the nodes may all use different time zones.
+//! timestamp was copied from, and the nodes may all use different time zones. The only zone names
+//! are `UTC` and `GMT`, because others such as `CST` are ambiguous.
 
 use std::time::{Duration, SystemTime};
+
+use chrono::DateTime;
 
 use crate::client::{Client, Error, Revision};
 use crate::config::{REVISION, ValueFormat, parse_time};
@@ -29,24 +32,17 @@ impl HistoryPoint {
         if let Some(revision) = REVISION.read(text) {
             return Ok(HistoryPoint::Revision(revision));
         }
-        if let Some(ago) = parse_time(text) {
+        if let Some(ago) = parse_time(text.strip_suffix(" ago").unwrap_or(text)) {
             return Ok(HistoryPoint::Ago(ago));
         }
-        let (time, zone) = split_zone(text);
-        let time = humantime::parse_rfc3339_weak(time).map_err(|_| expected)?;
-        let Some(offset_minutes) = zone else {
-            return Err(format!(
+        match parse_timestamp(text) {
+            Some(time) if time <= SystemTime::now() => Ok(HistoryPoint::Time(time)),
+            Some(_) => Err("the timestamp is in the future".to_owned()),
+            None if parse_timestamp(&format!("{text}Z")).is_some() => Err(format!(
                 "the time zone is missing: {text}Z is UTC, and {text}+02:00 is two hours ahead of \
                  UTC"
-            ));
-        };
-        // Convert to UTC by applying the zone's offset.
-        let ahead = Duration::from_secs(offset_minutes.unsigned_abs() * 60);
-        let time =
-            if offset_minutes < 0 { time.checked_add(ahead) } else { time.checked_sub(ahead) };
-        match time {
-            Some(time) if time <= SystemTime::now() => Ok(HistoryPoint::Time(time)),
-            _ => Err("the timestamp is in the future".to_owned()),
+            )),
+            None => Err(expected.to_owned()),
         }
     }
 
@@ -61,57 +57,133 @@ impl HistoryPoint {
     }
 }
 
-/// Splits a timestamp into its local time and its UTC offset in minutes, if it has one.
-fn split_zone(text: &str) -> (&str, Option<i64>) {
-    if let Some(time) = text.strip_suffix(['Z', 'z']) {
-        return (time, Some(0));
-    }
-    // Skip the date, which also contains `-`.
-    let Some((at, sign)) = text.char_indices().skip(DATE_CHARS).find(|(_, c)| "+-".contains(*c))
-    else {
-        return (text, None);
-    };
-    let digits = text[at + 1..].replacen(':', "", 1);
-    let number = |part: Option<&str>| part?.parse::<u8>().ok().map(i64::from);
-    let minutes = match (digits.len(), number(digits.get(..2)), number(digits.get(2..))) {
-        (4, Some(hours @ 0..=23), Some(minutes @ 0..=59)) => hours * 60 + minutes,
-        _ => return (text, None),
-    };
-    (text[..at].trim_end(), Some(if sign == '-' { -minutes } else { minutes }))
+/// Parses a timestamp in one of the [`FORMATS`]. A year before 1970 is a two-digit year or a typo.
+fn parse_timestamp(text: &str) -> Option<SystemTime> {
+    let text = text.trim().to_ascii_uppercase().replace(',', ".");
+    let text = UTC_NAMES.iter().fold(text, |text, name| text.replace(name, "Z"));
+    let time = FORMATS.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
+    (time.timestamp() >= 0).then(|| time.into())
 }
 
-/// Length of a date such as `2026-01-31`.
-const DATE_CHARS: usize = 10;
+/// The accepted forms, after commas have become periods and [`UTC_NAMES`] have become `Z`. A space
+/// is optional, and `%#z` matches `Z`, `+02`, `+0200` and `+02:00`.
+const FORMATS: [&str; 10] = [
+    // RFC 3339 and ISO 8601, as printed by Quicraft, `date -I`, Go and databases.
+    "%Y-%m-%dT%H:%M:%S%.f %#z",
+    "%Y-%m-%d %H:%M:%S%.f %#z",
+    "%Y-%m-%dT%H:%M %#z",
+    "%Y-%m-%d %H:%M %#z",
+    // The name of a backup.
+    "%Y%m%dT%H%M%S%.f%#z",
+    // A message about a certificate, from Quicraft or OpenSSL.
+    "%b %d %H:%M:%S %Y %#z",
+    // `date -u`, with 24 or 12 hours.
+    "%a %b %d %H:%M:%S %#z %Y",
+    "%a %b %d %I:%M:%S %p %#z %Y",
+    // `date -R` and HTTP.
+    "%a. %d %b %Y %H:%M:%S %#z",
+    // systemd.
+    "%a %Y-%m-%d %H:%M:%S%.f %#z",
+];
+/// The first is Go's.
+const UTC_NAMES: [&str; 3] = ["+0000 UTC", "UTC", "GMT"];
 
 #[cfg(test)]
 mod tests {
+    use x509_parser::time::ASN1Time;
+
     use super::*;
+    use crate::backup::format_time;
+
+    /// 2025-02-01T12:05:00Z.
+    const UNIX_S: u64 = 1_738_411_500;
+
+    #[track_caller]
+    fn assert_time(text: &str, fraction_ns: u32) {
+        let time = SystemTime::UNIX_EPOCH + Duration::new(UNIX_S, fraction_ns);
+        assert_eq!(HistoryPoint::parse(text), Ok(HistoryPoint::Time(time)), "{text}");
+    }
 
     #[test]
-    fn a_history_point_is_a_revision_a_timestamp_or_an_age() {
+    fn a_history_point_may_be_a_revision_or_an_age() {
         assert_eq!(HistoryPoint::parse("17"), Ok(HistoryPoint::Revision(17)));
-        assert_eq!(HistoryPoint::parse("10m"), Ok(HistoryPoint::Ago(Duration::from_secs(600))));
-        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
-        for text in [
-            "1970-01-02T00:00:00Z",
-            "1970-01-02 00:00:00z",
-            "1970-01-02T02:00:00+02:00",
-            "1970-01-02 02:00:00 +0200",
-            "1970-01-01T18:30:00.000-05:30",
-        ] {
-            assert_eq!(HistoryPoint::parse(text), Ok(HistoryPoint::Time(time)), "{text}");
+        for text in ["10m", "10 min", "9m 60s ago"] {
+            assert_eq!(HistoryPoint::parse(text), Ok(HistoryPoint::Ago(Duration::from_mins(10))));
         }
-        for (text, reason) in [
-            ("", "such as 10m"),
-            ("yesterday", "such as 10m"),
-            ("-1", "such as 10m"),
-            ("99999999999999999999", "such as 10m"),
-            ("1970-01-02T00:00:00+2", "such as 10m"),
-            ("1970-01-02T00:00:00", "1970-01-02T00:00:00Z is UTC"),
-            ("2999-01-01T00:00:00Z", "in the future"),
+    }
+
+    #[test]
+    fn the_timestamps_of_other_programs_are_accepted() {
+        for text in [
+            "2025-02-01 12:05:00z",
+            " 2025-02-01t12:05:00Z\n",
+            "2025-02-01 12:05:00+00",
+            "2025-02-01 12:05 UTC",
+            "2025-02-01 12:05:00 +0000 UTC",
+            "2025-02-01 14:05:00 +0200",
+            "2025-02-01T14:05+02:00",
+            "2025-02-02T01:05:00+13",
+            "2025-02-01T06:35:00.000-05:30",
+            "20250201T130500+0100",
+            "Feb  1 12:05:00 2025 GMT",
+            "Sat Feb  1 12:05:00 UTC 2025",
+            "Sat Feb  1 12:05:00 PM UTC 2025",
+            "Sat, 01 Feb 2025 13:05:00 +0100",
+            "Sat 2025-02-01 12:05:00 UTC",
         ] {
+            assert_time(text, 0);
+        }
+        assert_time("2025-02-01T13:05:00,123456789+01:00", 123_456_789);
+        assert_time("2025-02-01 12:05:00.5 UTC", 500_000_000);
+    }
+
+    #[test]
+    fn the_timestamps_that_quicraft_prints_are_accepted() {
+        let time = SystemTime::UNIX_EPOCH + Duration::new(UNIX_S, 123_456_000);
+        assert_time(&humantime::format_rfc3339_seconds(time).to_string(), 0);
+        assert_time(&humantime::format_rfc3339_micros(time).to_string(), 123_456_000);
+        assert_time(&format_time(UNIX_S * 1000 + 123), 123_000_000);
+        assert_time(&ASN1Time::from_timestamp(UNIX_S.cast_signed()).unwrap().to_string(), 0);
+        // The name of a backup, the holder of a lock, and the status page.
+        assert_time("20250201T120500.123Z", 123_000_000);
+        assert_time("2025-02-01T12:05Z", 0);
+        assert_time("2025-02-01 07:05:00 -05:00", 0);
+    }
+
+    #[test]
+    fn an_ambiguous_or_invalid_time_is_rejected() {
+        let assert_error = |text: &str, reason: &str| {
             let error = HistoryPoint::parse(text).unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");
+        };
+        for text in [
+            "",
+            "yesterday",
+            "-1",
+            "99999999999999999999",
+            "2025-02-01",
+            "2025-02-01 UTC",
+            "12:05:00 +02:00",
+            "01/02/2025 12:05 UTC",
+            "25-02-01 12:05 UTC",
+            "2025-02-30T12:05:00Z",
+            "2025-02-01T12-05",
+            "2025-02-01T12-05-00.123",
+            "2025-02-01T12:05,5Z",
+            "2025-02-01T12:05:00+2",
+            "2025-02-01T12:05:00+24:00",
+            "2025-02-01T12:05:00Z+02:00",
+            "2025-02-01 12:05:00 CST",
+            "2025-02-01 12:05:00 UTC+02",
+            "2025-02-01 12:05:00 +0200 UTC",
+            "2025-02-01 02:05:00 PM UTC",
+            "Sat Feb  1 09:05:00 -03 2025",
+            "Mon Feb  1 12:05:00 UTC 2025",
+        ] {
+            assert_error(text, "such as 10m");
         }
+        assert_error("2025-02-01T12:05:00", "2025-02-01T12:05:00Z is UTC");
+        assert_error("2025-02-01 12:05", "2025-02-01 12:05Z is UTC");
+        assert_error("2999-01-01T00:00:00Z", "in the future");
     }
 }
