@@ -398,6 +398,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "cli/console/command/terminal.rs",
     "cli/console/command/watchdog.rs",
     "cli/console/signals.rs",
+    "cli/etcd/config_file/libyaml.rs",
     "cli/etcd/supervisor/child.rs",
     "cli/host/allocator.rs",
     "compression/dictionary_format.rs",

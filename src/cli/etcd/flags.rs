@@ -53,6 +53,11 @@ impl Flag {
         named(name).or_else(|| named(name.strip_prefix("experimental-")?))
     }
 
+    /// Like [`Flag::find`], but includes the settings that exist only in the configuration file.
+    pub(super) fn find_setting(name: &str) -> Option<Flag> {
+        Flag::find(name).or_else(|| FILE_ONLY.flags().find(|flag| flag.name == name))
+    }
+
     pub(super) fn is_boolean(self) -> bool {
         self.placeholder.is_empty()
     }
@@ -107,6 +112,9 @@ const fn no_effect(usages: &'static str, note: &'static str) -> Row {
 const fn rejected(usages: &'static str, except: &'static str, note: &'static str) -> Row {
     Row { usages, treatment: Treatment::Rejected(except), note }
 }
+
+static FILE_ONLY: Row =
+    honored("client-cert-allowed-cn NAMES", "`allowed-cn` in `client-transport-security`");
 
 pub(super) static TABLE: &[Row] = &[
     honored("version", "Prints the etcd API version and the Quicraft version"),

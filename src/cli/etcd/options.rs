@@ -61,9 +61,9 @@ pub(super) struct TlsOptions {
     pub(super) auto_tls: bool,
     pub(super) crl_file: Option<PathBuf>,
     pub(super) allowed_hosts: Vec<String>,
-    /// The allowed common names. This field and the following ones are set only for peers.
+    /// The allowed common names.
     pub(super) allowed_names: Vec<String>,
-    /// Set together with `client_key_file`.
+    /// Set together with `client_key_file`. This field and the following ones are only for peers.
     pub(super) client_cert_file: Option<PathBuf>,
     pub(super) client_key_file: Option<PathBuf>,
     pub(super) skip_san_verification: bool,
@@ -147,6 +147,7 @@ impl TlsOptions {
             auto_tls: values.is_true("auto-tls"),
             crl_file: values.path("client-crl-file"),
             allowed_hosts: values.list("client-cert-allowed-hostname"),
+            allowed_names: values.list("client-cert-allowed-cn"),
             ..TlsOptions::default()
         })
     }
@@ -248,8 +249,13 @@ const UNASSIGNED_IP: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The flags that limit which certificates are accepted.
-pub(super) const CLIENT_RESTRICTIONS: [&str; 4] =
-    ["client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname"];
+pub(super) const CLIENT_RESTRICTIONS: [&str; 5] = [
+    "client-cert-auth",
+    "trusted-ca-file",
+    "client-crl-file",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+];
 pub(super) const PEER_RESTRICTIONS: [&str; 5] = [
     "peer-client-cert-auth",
     "peer-trusted-ca-file",

@@ -145,6 +145,7 @@ impl Translation {
         self.set_file("etcd_key", tls.key_file.as_deref());
         self.set_file("etcd_ca", tls.trusted_ca_file.as_deref());
         self.set_file("etcd_crl", tls.crl_file.as_deref());
+        self.set_list("etcd_allowed_names", &tls.allowed_names);
         self.set_list("etcd_allowed_hosts", &tls.allowed_hosts);
         self.set_some("etcd_tls_min", min);
         self.set_some("etcd_tls_max", max);

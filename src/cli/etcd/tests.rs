@@ -284,6 +284,73 @@ peer-transport-security: *tls
     assert_eq!(unknown.messages, ["etcd.yml:1: socket-options is ignored"]);
 }
 
+/// etcd 3.7 reads each of these files as the given flags.
+#[test]
+fn a_configuration_file_has_the_syntax_of_etcd() {
+    for (text, flags) in [
+        ("peer-transport-security:\n  allowed-cn: [\n  ]\nname: a", "--name a"),
+        ("cipher-suites: [\nA,\nB\n]", "--cipher-suites A,B"),
+        ("cipher-suites:\n- A\n- B", "--cipher-suites A,B"),
+        ("cipher-suites: [&a A, !!str B, *a]", "--cipher-suites A,B"),
+        ("name: \"a\\\nb\"", "--name ab"),
+        ("name: 'a'#comment", "--name a"),
+        ("\u{feff}name:\ta\t\r\ndata-dir: b\r\n", "--name a --data-dir b"),
+        ("name: |-\n  a", "--name a"),
+        ("name: !!binary YQ==", "--name a"),
+        ("name: !!str null", "--name null"),
+        ("name: !!null ''", ""),
+        ("name: a\nname: b", "--name b"),
+        ("name: a\nname:", ""),
+        ("name: a\nNAME: b", "--name a"),
+        ("name: ''\nNAME: b", ""),
+        ("x: &key name\n*key : a", "--name a"),
+        ("x: &x {name: a, data-dir: b}\n<<: *x\nname: c", "--name c --data-dir b"),
+        ("name: a\n<<: {name: b}", "--name b"),
+        ("<<: [{name: a}, {name: b, data-dir: c}]", "--name a --data-dir c"),
+        ("'<<': {name: a}", ""),
+        ("peer-transport-security: {cert-file: a}\npeer-transport-security: {}", ""),
+        ("%YAML 1.1\n---\nname: a\n...\n---\nname: [", "--name a"),
+        ("enable-grpc-gateway: Off\nclient-cert-auth: no", "--enable-grpc-gateway=false"),
+        ("max-txn-ops: 0200\nbcrypt-cost: 09", "--max-txn-ops 128 --bcrypt-cost 9"),
+        ("max-txn-ops: 1_0e2\nbcrypt-cost: 0xa", "--max-txn-ops 1000 --bcrypt-cost 10"),
+        ("grpc-keepalive-interval: 5e+09", "--grpc-keepalive-interval 5s"),
+        ("grpc-keepalive-interval: -1", "--grpc-keepalive-interval 0"),
+        ("version: 3.7\ncert-file: a\nproxy-read-timeout: never", ""),
+        ("discovery-config: {token: '', client: {endpoints: []}}", ""),
+    ] {
+        let effect = |outcome: Result<Outcome>| outcome.map(|it| (it.options, it.keys)).unwrap();
+        assert_eq!(effect(from_yaml(text)), effect(from_line(flags)), "{text}");
+    }
+    let second = from_yaml("name: a\n---\nname: b").unwrap();
+    assert_eq!(second.messages, ["etcd.yml:3: only the first document is read"]);
+    assert!(from_yaml("name: a\n---\n").unwrap().messages.is_empty());
+}
+
+#[test]
+fn a_configuration_file_can_restrict_the_common_names_of_clients() {
+    let text = "listen-client-urls: https://127.0.0.1:1
+client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: [a, b]}";
+    assert_eq!(from_yaml(text).unwrap().keys["etcd_allowed_names"], "a,b");
+    let error = from_yaml(&text.replace("trusted-ca-file: ca, ", "")).unwrap_err().to_string();
+    assert!(error.ends_with("allowed-cn: --trusted-ca-file is also required"), "{error}");
+}
+
+#[test]
+fn an_item_of_a_list_may_contain_a_comma() {
+    let text = "peer-transport-security:\n  allowed-cn: ['Example, Inc.', b]";
+    let values = config_file::parse(Path::new("etcd.yml"), text).unwrap();
+    assert_eq!(values.list("peer-cert-allowed-cn"), ["Example, Inc.", "b"]);
+}
+
+#[test]
+fn aliases_cannot_exhaust_the_memory_or_the_stack() {
+    for (items, message) in [("*a", "nested too deeply"), ("*a, *a", "the aliases repeat")] {
+        let text = format!("a: &a b\n{}", format!("a: &a [{items}]\n").repeat(100));
+        let error = from_yaml(&text).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}
+
 #[test]
 fn a_configuration_file_replaces_flags_and_variables() {
     let dir = tempfile::tempdir().unwrap();
@@ -317,13 +384,23 @@ fn errors_in_a_configuration_file_give_the_line() {
     for (text, message) in [
         ("name: a\nelection-timeout: soon", "etcd.yml:2: election-timeout: \"soon\" is invalid"),
         ("name: a\nclient-cert-auth: true", "etcd.yml:2: client-cert-auth is not a top-level key"),
-        ("client-transport-security:\n  allowed-cn: [a]", "etcd.yml:2: allowed-cn is not supp"),
+        ("client-transport-security:\n  allowed-cn: [a]", "etcd.yml:2: allowed-cn: "),
         ("peer-transport-security: true", "etcd.yml:1: peer-transport-security must contain"),
-        ("a: &a {b: c}\n<<: *a", "etcd.yml:2: expected the name of a setting"),
-        ("a: &a b\nname: [*a, *a]", "etcd.yml:2: an alias"),
+        ("a: &a b\n<<: *a", "etcd.yml:2: << needs a mapping"),
+        ("a: b\n[c]: d", "etcd.yml:2: expected the name of a setting"),
+        ("a: b\nname: &a [*a]", "etcd.yml:2: no value before *a"),
+        ("a: b\nname: !!binary '?'", "etcd.yml:2: !!binary"),
+        ("a: b\n\tname: c", "etcd.yml:2: found a tab"),
+        ("a: b\r\nc: d\r\nname: \0", "etcd.yml:3: control characters"),
+        ("peer-transport-security:\n  allowed-cn: ['']", "etcd.yml:2: allowed-cn contains"),
+        ("client-transport-security:\n  allowed-hostname: ['a,b']", "etcd.yml:2: allowed-hostn"),
+        (
+            "peer-transport-security:\n  client-cert-auth: true\npeer-transport-security: {}",
+            "etcd.yml:2: client-cert-auth would be ignored, because line 3",
+        ),
         ("name: {a: b}", "etcd.yml:1: name must be a single value"),
         ("ETCD_NAME=a", "etcd.yml:1: expected lines such as"),
-        ("name: 'a", "etcd.yml:"),
+        ("a: b\nname: 'a\nc: d", "quoted scalar that starts in line 2"),
         (&"- ".repeat(10_000), "nested too deeply"),
     ] {
         let error = from_yaml(text).unwrap_err().to_string();
@@ -406,7 +483,7 @@ proptest! {
             prop_oneof![
                 any_setting().prop_map(|(flag, value)| format!("{}: {value}", flag.name)),
                 "(client|peer)-transport-security:( [&*]a)?",
-                " {0,2}(- |cert-file: |allowed-cn: |[\\[\\]{},:?'\"|#]|[&*]a|---|a){0,5}",
+                " {0,2}(- |cert-file: |allowed-cn: |[\\[\\]{},:?'\"|#]|[&*]a|<<: |!!|---|a){0,5}",
             ],
             0..6,
         ),

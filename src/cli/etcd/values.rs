@@ -20,6 +20,8 @@ pub(super) struct Values {
 struct Value {
     flag: Flag,
     text: String,
+    /// The items of a list in the configuration file, which may contain commas.
+    items: Option<Vec<String>>,
     /// The flag, the variable, or the file's line and key, for messages.
     origin: String,
 }
@@ -44,8 +46,20 @@ impl Values {
             _ if flag.name == "log-level" => text.to_ascii_lowercase(),
             _ => text.to_owned(),
         };
-        self.given.insert(flag.name, Value { flag, text, origin });
+        self.given.insert(flag.name, Value { flag, text, items: None, origin });
         Ok(())
+    }
+
+    /// Like [`Values::set`], for a list whose items are already separated.
+    pub(super) fn set_list(&mut self, flag: Flag, items: &[&str], origin: String) -> Result {
+        self.set(flag, &items.join(","), origin)?;
+        let items = items.iter().map(|item| (*item).to_owned()).collect();
+        self.given.entry(flag.name).and_modify(|value| value.items = Some(items));
+        Ok(())
+    }
+
+    pub(super) fn unset(&mut self, flag: Flag) {
+        self.given.remove(flag.name);
     }
 
     /// Where a flag was set, if it was.
@@ -61,7 +75,8 @@ impl Values {
     /// Fails if a rejected flag was given. Returns a note for each flag that has no effect.
     pub(super) fn check_treatments(&self) -> Result<Vec<String>> {
         let mut notes = Vec::new();
-        for Value { flag, text, origin } in self.given.values().filter(|it| !it.text.is_empty()) {
+        for Value { flag, text, origin, .. } in self.given.values().filter(|it| !it.text.is_empty())
+        {
             let note = flag.row.note;
             match flag.row.treatment {
                 Treatment::NoEffect => notes.push(format!("{origin} has no effect. {note}")),
@@ -88,7 +103,7 @@ impl Values {
     /// The value of an honored flag, unless it is absent or empty.
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(
-            Flag::find(name).is_some_and(|flag| flag.row.treatment == Treatment::Honored),
+            Flag::find_setting(name).is_some_and(|flag| flag.row.treatment == Treatment::Honored),
             "--{name} must be honored in the table of flags"
         );
         self.given.get(name).map(|value| value.text.as_str()).filter(|text| !text.is_empty())
@@ -125,8 +140,12 @@ impl Values {
 
     /// The items of a comma-separated list, without empty and repeated ones.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let all: Vec<&str> = match self.given.get(name).and_then(|value| value.items.as_ref()) {
+            Some(items) => items.iter().map(String::as_str).collect(),
+            None => self.text(name).unwrap_or_default().split(',').map(str::trim).collect(),
+        };
         let mut items = Vec::new();
-        for item in self.text(name).unwrap_or_default().split(',').map(str::trim) {
+        for item in all {
             if !item.is_empty() && !items.iter().any(|known| known == item) {
                 items.push(item.to_owned());
             }
