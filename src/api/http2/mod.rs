@@ -4,6 +4,17 @@
 //! [`Incoming`]. Stream priorities, which clients have abandoned, and server push are not
 //! supported.
 //!
+//! # Why not `h2`
+//!
+//! - **The cost per request.** `h2` queues each frame of a response under a lock for the whole
+//!   connection, and its connection task encodes it later. Here the request's task appends its
+//!   frames to the output buffer, and one write sends the responses of many requests.
+//! - **The memory budget.** `h2` owns its header tables, its queues of received data and its send
+//!   buffers, and limits them only per stream or per connection. Here each of them is charged to
+//!   the node's budget, and the windows of all connections open only as that budget allows.
+//!
+//! # Structure
+//!
 //! `connection` reads from the socket, and `dispatch` processes each frame. `hpack` and
 //! `header_block` decode the request headers, and `incoming` receives the bodies, within the limits
 //! of `uploads`. Each request runs in a task, in which `reply` appends the response to the shared
