@@ -7,6 +7,7 @@ mod es512;
 
 use std::cmp::Ordering;
 use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -182,11 +183,24 @@ impl Jwt {
 }
 
 fn load_key<K>(path: &Path, method: &str, parse: impl Fn(&[u8]) -> Option<K>) -> Result<K, String> {
-    let content = File::open(path).and_then(|file| text_input::read_all(file, SETTINGS_BYTES_MAX));
+    let content = File::open(path).and_then(|file| {
+        if method.parse().is_ok_and(is_hmac) {
+            read_secret(file)
+        } else {
+            text_input::read_all(file, SETTINGS_BYTES_MAX)
+        }
+    });
     let content = content.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let key = content.filter(|it| !it.is_empty()).and_then(|it| parse(&it));
     let size = if method.starts_with(['R', 'P']) { " with at least 2048 bits" } else { "" };
     key.ok_or_else(|| format!("{} does not contain a key for {method}{size}", path.display()))
+}
+
+/// Reads a secret byte for byte, as etcd does. Returns `None` if the file is too large.
+fn read_secret(file: File) -> io::Result<Option<Vec<u8>>> {
+    let mut secret = Vec::new();
+    file.take(SETTINGS_BYTES_MAX + 1).read_to_end(&mut secret)?;
+    Ok((secret.len() as u64 <= SETTINGS_BYTES_MAX).then_some(secret))
 }
 
 fn is_hmac(algorithm: Algorithm) -> bool {
