@@ -4,53 +4,22 @@
 //! bytes pass unchanged, because a script may contain keys and values that are not text. Each
 //! parser accepts CRLF line endings itself.
 
-use std::io::{self, BufReader, Chain, Cursor, Read};
+use std::io::{self, Read};
 
 use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
+pub(crate) type TextReader<R> = DecodeReaderBytes<R, Vec<u8>>;
+
 /// Decodes a source as its bytes arrive, so it also suits a pipe that stays open.
-#[derive(Debug)]
-pub(crate) struct TextReader<R> {
-    decoder: DecodeReaderBytes<Chain<Cursor<Vec<u8>>, R>, Vec<u8>>,
-    is_utf16: bool,
-}
-
-impl<R: Read> TextReader<R> {
-    /// Waits for the first two bytes. The buffer ensures that no read splits a decoded character.
-    pub(crate) fn open(mut source: R) -> io::Result<BufReader<TextReader<R>>> {
-        // The decoder does not report whether it converts its input.
-        let mut mark = Vec::new();
-        source.by_ref().take(2).read_to_end(&mut mark)?;
-        let is_utf16 = matches!(mark[..], [0xff, 0xfe] | [0xfe, 0xff]);
-
-        let source = Cursor::new(mark).chain(source);
-        let decoder =
-            DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source);
-        Ok(BufReader::with_capacity(BUFFER_BYTES, TextReader { decoder, is_utf16 }))
-    }
-
-    #[cfg(feature = "server")]
-    pub(crate) fn is_utf16(&self) -> bool {
-        self.is_utf16
-    }
-}
-
-impl<R: Read> Read for TextReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.decoder.read(buffer)?;
-        // The decoder silently replaces invalid UTF-16 with U+FFFD.
-        if self.is_utf16 && buffer[..bytes].windows(3).any(|it| it == "\u{fffd}".as_bytes()) {
-            return Err(invalid("the text is not valid UTF-16, or has U+FFFD: save it as UTF-8"));
-        }
-        Ok(bytes)
-    }
+pub(crate) fn decode<R: Read>(source: R) -> TextReader<R> {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
 }
 
 /// Reads all of `source`, or returns `None` if the text exceeds `bytes_max`. The limit applies to
 /// what is read, because the size of a pipe or device is unknown.
 pub(crate) fn read_all(source: impl Read, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     let mut text = Vec::new();
-    TextReader::open(source)?.take(bytes_max + 1).read_to_end(&mut text)?;
+    decode(source).take(bytes_max + 1).read_to_end(&mut text)?;
     Ok((text.len() as u64 <= bytes_max).then_some(text))
 }
 
@@ -82,7 +51,6 @@ pub(crate) const RETURN_HINT: &str =
     "the lines end with CR instead of LF: convert them with `tr '\\r' '\\n'`";
 /// Maximum size of a settings file. A larger file was certainly specified by mistake.
 pub(crate) const SETTINGS_BYTES_MAX: u64 = 1 << 20;
-const BUFFER_BYTES: usize = 64 << 10;
 
 #[cfg(all(test, feature = "storage"))]
 mod tests {
@@ -113,16 +81,6 @@ mod tests {
                 prop_assert_eq!(&read_settings(Trickle(&bytes, step))?, &text);
             }
         }
-
-        #[test]
-        fn utf16_is_decoded_exactly_or_rejected(
-            bytes in prop::collection::vec(prop::sample::select(&[0, b'a', 0xd8, 0xdc]), 0..12),
-            step in 1..9_usize,
-        ) {
-            let file = [b"\xff\xfe", &bytes[..]].concat();
-            let text = read_settings(Trickle(&file, step));
-            prop_assert_eq!(text.ok(), String::from_utf16le(&bytes).ok());
-        }
     }
 
     #[test]
@@ -145,20 +103,14 @@ mod tests {
         }
         for bytes in encodings("ls\n").into_iter().chain([b"ls\n".to_vec()]) {
             let mut line = [0; 3];
-            TextReader::open(bytes.chain(Open)).unwrap().read_exact(&mut line).unwrap();
+            decode(bytes.chain(Open)).read_exact(&mut line).unwrap();
             assert_eq!(&line, b"ls\n");
         }
     }
 
     #[test]
     fn an_unreadable_encoding_is_named() {
-        for (bytes, reason) in [
-            (&b"\xff\xfea\0b"[..], "not valid UTF-16"),
-            (b"\xfe\xff\xdc\0\0a", "not valid UTF-16"),
-            (b"a\r\ncaf\xe9", "line 2 is not valid UTF-8; if the file has a Windows encoding"),
-        ] {
-            let error = read_settings(bytes).unwrap_err().to_string();
-            assert!(error.contains(reason), "{error}");
-        }
+        let error = read_settings(&b"a\r\ncaf\xe9"[..]).unwrap_err().to_string();
+        assert!(error.contains("line 2 is not valid UTF-8; if the file has a Windows encoding"));
     }
 }

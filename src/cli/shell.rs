@@ -35,7 +35,7 @@ use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::task::{self, LocalBoxed};
 use crate::text;
-use crate::text_input::TextReader;
+use crate::text_input::{self, TextReader};
 
 /// Maximum line length: the largest value size. Use `@FILE` for values that exceed it when escaped.
 const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
@@ -96,7 +96,7 @@ fn run_script<'a>(
     Box::pin(async move {
         let mut definition = definition();
         let mut code = 0;
-        let mut input = ScriptInput::open().await?;
+        let mut input = ScriptInput::open();
         loop {
             let line = input.next_line().await?;
             let number = input.number;
@@ -137,11 +137,9 @@ struct ScriptInput {
 }
 
 impl ScriptInput {
-    async fn open() -> Result<ScriptInput> {
-        let opened = task::spawn_blocking(|| TextReader::open(io::stdin())).await;
-        let reader = opened.map_err(io::Error::other).flatten();
-        let reader = reader.map_err(|it| Failure::usage(format!("cannot read line 1: {it}")))?;
-        Ok(ScriptInput { reader: Arc::new(Mutex::new(reader)), number: 0 })
+    fn open() -> ScriptInput {
+        let reader = BufReader::new(text_input::decode(io::stdin()));
+        ScriptInput { reader: Arc::new(Mutex::new(reader)), number: 0 }
     }
 
     /// Reads the next line, including its newline. The result is empty at the end of the input.

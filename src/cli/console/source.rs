@@ -7,15 +7,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::{thread, vec};
 
 use tokio::sync::mpsc;
 
 use super::failure::{Failure, Result};
 use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
-use crate::text_input::{self, TextReader};
+use crate::text_input;
 
 /// Opens a file, pipe or device for reading. Fails for a directory.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
@@ -81,21 +79,14 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 pub(crate) struct Lines {
     batches: mpsc::Receiver<io::Result<Vec<Vec<u8>>>>,
     batch: vec::IntoIter<Vec<u8>>,
-    is_utf16: Arc<AtomicBool>,
 }
 
 impl Lines {
     /// Spawns the thread that reads `source`.
     pub(crate) fn start(source: impl Read + Send + 'static) -> io::Result<Lines> {
         let (sender, batches) = mpsc::channel(BATCHES_MAX);
-        let is_utf16 = Arc::new(AtomicBool::new(false));
-        let detected = Arc::clone(&is_utf16);
         thread::Builder::new().name("input".into()).spawn(move || {
-            let mut source = match TextReader::open(source) {
-                Ok(source) => source,
-                Err(error) => return drop(sender.blocking_send(Err(error))),
-            };
-            detected.store(source.get_ref().is_utf16(), Ordering::Relaxed);
+            let mut source = BufReader::with_capacity(BUFFER_BYTES, text_input::decode(source));
             loop {
                 let batch = read_batch(&mut source);
                 let is_last = batch.as_ref().map_or(true, Vec::is_empty);
@@ -104,12 +95,7 @@ impl Lines {
                 }
             }
         })?;
-        Ok(Lines { batches, batch: Vec::new().into_iter(), is_utf16 })
-    }
-
-    /// Whether the lines that have been returned were converted from UTF-16.
-    pub(crate) fn is_utf16(&self) -> bool {
-        self.is_utf16.load(Ordering::Relaxed)
+        Ok(Lines { batches, batch: Vec::new().into_iter() })
     }
 
     /// Returns the next line without its newline, or `None` at the end of the input. Fails with
@@ -146,6 +132,7 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
 
 /// Maximum line length: the largest key and value, with each byte escaped as six bytes of JSON.
 const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_CEILING + KEY_BYTES_MAX) as u64 + 1024;
+const BUFFER_BYTES: usize = 64 << 10;
 /// Maximum batches of input lines queued by the reader thread; each is about one read buffer.
 const BATCHES_MAX: usize = 4;
 

@@ -35,7 +35,6 @@ use crate::config::REVISION;
 const KEYS_MAX: usize = 64 * WRITES_MAX;
 /// Maximum number of in-flight writes during an import.
 const WRITES_MAX: usize = 256;
-const FROM_UTF16: &str = "`iconv -f UTF-16 -t UTF-8 | jq ";
 
 /// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
@@ -202,8 +201,6 @@ async fn import_lines(
             Ok(line) if leased.skips(line.has_lease) => {}
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
-            // `jq` reads only UTF-8.
-            Err(reason) if lines.is_utf16() => break Some(reason.replace("`jq ", FROM_UTF16)),
             Err(reason) => break Some(reason),
         }
         if writes.failed.is_some() {

@@ -8,7 +8,7 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd};
 test_native_and_etcd!(
     scripts_and_imports_are_decoded,
     a_value_is_stored_as_typed_or_rejected_with_the_right_quoting,
-    the_conversion_of_an_import_decodes_utf16_for_jq,
+    a_json_array_gets_the_same_advice_in_every_encoding,
 );
 
 /// The text with CRLF line endings and a byte order mark, in UTF-8 and in both kinds of UTF-16.
@@ -39,12 +39,11 @@ fn run_with_input(cluster: &Cluster, args: &[&str], input: &[u8]) -> (Option<i32
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
-async fn the_conversion_of_an_import_decodes_utf16_for_jq(mode: Bootstrap) {
+async fn a_json_array_gets_the_same_advice_in_every_encoding(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
-    for (input, is_utf16) in windows_variants("[\n]\n").iter().zip([true, true, false]) {
+    for input in &windows_variants("[\n]\n") {
         let (code, error) = run_with_input(&cluster, &["import", "-"], input);
         assert!(code == Some(2) && error.contains("jq -c"), "{error}");
-        assert_eq!(error.contains("`iconv -f UTF-16 -t UTF-8 | jq -c"), is_utf16, "{error}");
     }
 }
 
