@@ -27,6 +27,8 @@ pub(super) enum Event {
     Exited { index: usize, run: u64, last: String },
     /// A request from the control socket, such as `quicraft cluster kill`.
     Request { verb: String, node: String, reply: SyncSender<Result<String, String>> },
+    /// The cluster accepts writes for the first time, or the error prevents finding that out.
+    Writable(Result<(), String>),
     /// The supervisor received SIGINT, SIGTERM or SIGHUP.
     Stop,
 }

@@ -16,6 +16,7 @@ mod control;
 mod files;
 mod members;
 mod ports;
+mod readiness;
 mod show;
 mod supervisor;
 

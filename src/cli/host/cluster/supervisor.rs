@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::child::{self, Event};
 use super::control::Control;
 use super::files::Plan;
+use super::readiness;
 use super::show::{self, format_log_line, shell_word};
 use crate::cli::console::{Failure, Result, Signals, counted, runtime};
 use crate::pki::CA_CERT_FILE;
@@ -26,12 +27,13 @@ pub(super) fn run(plan: Plan, control: Control) -> Result {
     let (sender, events) = sync_channel(EVENTS_MAX);
     watch_signals(sender.clone())?;
     let nodes = plan.nodes.iter().map(|_| NodeProcess::default()).collect();
-    let mut supervisor = Supervisor { plan, nodes, sender };
+    let mut supervisor = Supervisor { plan, nodes, sender, is_starting: true };
     supervisor.plan.reserved.clear();
     for index in 0..supervisor.nodes.len() {
         supervisor.start(index, false)?;
     }
     supervisor.show_help();
+    readiness::report_when_writable(&supervisor.plan, supervisor.sender.clone())?;
     control.serve(supervisor.sender.clone())?;
     let ended = supervisor.run_loop(&events);
     supervisor.stop(&events);
@@ -46,12 +48,16 @@ struct NodeProcess {
     run: u64,
     /// Whether the supervisor stopped or killed the node, as opposed to an unexpected exit.
     stop_requested: bool,
+    /// The line with which the node has reported that it listens, until the cluster accepts writes.
+    ready_line: Option<String>,
 }
 
 struct Supervisor {
     plan: Plan,
     nodes: Vec<NodeProcess>,
     sender: SyncSender<Event>,
+    /// Whether the cluster has yet to accept writes.
+    is_starting: bool,
 }
 
 impl Supervisor {
@@ -59,6 +65,7 @@ impl Supervisor {
         let node = &mut self.nodes[index];
         node.run += 1;
         node.stop_requested = false;
+        node.ready_line = None;
         node.process =
             Some(child::start(&self.plan, index, node.run, rejoins, self.sender.clone())?);
         Ok(())
@@ -161,15 +168,37 @@ impl Supervisor {
                 if run == self.nodes[index].run
                     && let Some(text) = format_log_line(&text)
                 {
-                    self.event(index, &text);
+                    self.on_line(index, text);
                 }
             }
+            Event::Writable(result) => self.on_writable(result),
             Event::Exited { index, run, last } => self.on_exit(index, run, &last),
             Event::Request { verb, node, reply } => {
                 // Ignore the error: the requester may have disconnected.
                 let _ = reply.try_send(self.on_request(&verb, &node));
             }
             Event::Stop => {}
+        }
+    }
+
+    fn on_line(&mut self, index: usize, text: String) {
+        if self.is_starting && text.starts_with("ready: ") {
+            self.nodes[index].ready_line = Some(text);
+        } else {
+            self.event(index, &text);
+        }
+    }
+
+    fn on_writable(&mut self, result: Result<(), String>) {
+        self.is_starting = false;
+        if let Err(error) = result {
+            show::line(format_args!("warning: cannot check that writes succeed: {error}"));
+        }
+        for index in 0..self.nodes.len() {
+            let node = &mut self.nodes[index];
+            if let (Some(text), Some(_)) = (node.ready_line.take(), &node.process) {
+                self.event(index, &text);
+            }
         }
     }
 
