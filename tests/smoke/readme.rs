@@ -30,46 +30,59 @@ async fn an_unoptimized_node_and_benchmark_warn_once() {
 }
 
 #[test]
-fn the_opening_example_of_the_readme_works_as_printed() {
-    let example = &blocks(README, "console")[0];
-    let [changes @ .., restore] = &example[..] else { panic!("{example:?}") };
+fn the_readme_works_from_top_to_bottom() {
+    let commands = blocks(README, "sh");
+    let commands = commands[0].iter().map(|line| line.split('#').next().unwrap().trim());
+    assert!(commands.eq([START, "cargo test"]));
+    let [transcript] = &blocks(README, "console")[..] else { panic!("expected one transcript") };
+
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     let _supervisor = Supervisor::start(dir);
-    // The example's revisions are those of a new cluster, so this must not write a key.
-    run_until(dir, "quicraft status --check", |_| true);
-
-    run_transcript(dir, changes);
+    run_until(dir, "cat cluster.out", |output| output.contains(" ready"));
+    let status = shell(dir, "quicraft status").output().unwrap();
+    assert!(!String::from_utf8_lossy(&status.stdout).contains("no leader"), "{status:?}");
+    run_transcript(dir, transcript);
     assert_eq!(run_until(dir, "quicraft get config/db", |_| true), "primary");
+}
+
+#[test]
+fn a_local_cluster_is_restored_next_to_the_original() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    let _supervisor = Supervisor::start(dir);
+    run_until(dir, "quicraft status --check", |_| true);
+    run_transcript(
+        dir,
+        &["$ mkdir backups && quicraft backup enable backups", "$ quicraft backup now"],
+    );
+    let revision = run_until(dir, "quicraft put config/db primary", |_| true);
     run_until(dir, "quicraft put config/db later", |_| true);
-    // This returns once all writes are archived, even if that outlasts the example's pause.
+    // This returns once all writes are archived.
     run_until(dir, "quicraft backup disable", |_| true);
 
-    // The last command runs the restored cluster until Ctrl-C.
     let log = dir.join("old.log");
-    let mut command = shell(dir, &restore.replacen("$ ", "exec ", 1));
+    let flags = format!("--revision {} --data old --certs old/certs", revision.trim());
+    let mut command = shell(dir, &format!("exec quicraft cluster --restore backups {flags}"));
     command.env("QUICRAFT_BASE_PORT", base_port().to_string()).stdout(open_log(&log));
     let mut restored = Process::spawn(&mut command, &log);
+    run_until(dir, "cat old.log", |output| output.contains(" ready"));
+    assert!(!restored.log().contains("cannot check"), "{}", restored.log());
     assert_eq!(run_until(dir, "quicraft get config/db --certs old/certs", |_| true), "primary");
     restored.signal(Signal::INT);
     assert_eq!(restored.wait().code(), Some(0));
 }
 
 #[test]
-fn transcripts_in_the_readme_and_the_quick_start_are_accurate() {
-    assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
-    let transcripts = blocks(README, "console");
-    assert_eq!(transcripts.len(), 2);
-
+fn the_transcripts_of_the_quick_start_are_accurate() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
     supervisor.wait_until_complete();
-    run_transcript(dir.path(), &transcripts[1]);
     for transcript in blocks(QUICK_START, "console") {
         run_transcript(dir.path(), &transcript);
     }
     run_until(dir.path(), "quicraft put note text", |_| true);
-    let events = supervisor.log();
+    let events = run_until(dir.path(), "cat cluster.out", |output| output.contains("n1 ready"));
     for event in ["n1 ready", "n1 down (killed by signal 9)", "n1 restarted"] {
         assert!(events.contains(event), "{event} is not in {events}");
     }
