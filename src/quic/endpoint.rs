@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::backpressure::WithBackpressure;
 use super::fallback::{self, FallbackSocket, UdpPort};
+use super::handshake_queue::HandshakeQueue;
 use super::network::{ANY_SOURCE, Network, OsNetwork, canonical};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
@@ -58,7 +59,7 @@ pub fn server_endpoint(
     ignored: &Arc<AtomicU64>,
 ) -> Result<Endpoint, Error> {
     let server = server_config(kind, credentials)?;
-    open(addr, Some(server), secret, ignored, Mtu::Discovered)
+    open(addr, Some((kind, server)), secret, ignored, Mtu::Discovered)
 }
 
 /// Opens an endpoint for dialing, on an ephemeral port and dual-stack if possible. Must be called
@@ -182,7 +183,7 @@ pub(super) fn serving(
 
 pub(super) fn open(
     addr: SocketAddr,
-    server: Option<quinn::ServerConfig>,
+    server: Option<(PortKind, quinn::ServerConfig)>,
     secret: Option<[u8; 32]>,
     ignored: &Arc<AtomicU64>,
     mtu: Mtu,
@@ -207,20 +208,24 @@ pub(crate) fn simulated_endpoint(
     let mut config = transport::endpoint(Some(&seed), Mtu::Discovered).unwrap();
     config.rng_seed(Some(seed));
     let server = server_config(kind, credentials).unwrap();
-    assemble(udp, network, config, Some(server), Some(seed), &Arc::default()).unwrap()
+    assemble(udp, network, config, Some((kind, server)), Some(seed), &Arc::default()).unwrap()
 }
 
 fn assemble(
     udp: Arc<dyn AsyncUdpSocket>,
     network: Arc<dyn Network>,
     config: EndpointConfig,
-    server: Option<quinn::ServerConfig>,
+    server: Option<(PortKind, quinn::ServerConfig)>,
     secret: Option<[u8; 32]>,
     ignored: &Arc<AtomicU64>,
 ) -> io::Result<Endpoint> {
     let mut socket: Arc<dyn AsyncUdpSocket> = FallbackSocket::new(udp, network, server.is_some())?;
-    if let Some(secret) = &secret {
-        socket = Arc::new(RateLimit::new(socket, transport::id_key(secret), Arc::clone(ignored)));
+    let (kind, server) = server.unzip();
+    if let Some(id_key) = secret.as_ref().map(transport::id_key) {
+        socket = Arc::new(RateLimit::new(socket, id_key, Arc::clone(ignored)));
+        if kind == Some(PortKind::Client) {
+            socket = Arc::new(HandshakeQueue::new(socket, id_key, Arc::clone(ignored)));
+        }
     }
     let runtime = Arc::new(WithBackpressure(EndpointRuntime));
     Endpoint::new_with_abstract_socket(config, server, socket, runtime)

@@ -73,7 +73,7 @@ impl EtcdPeers {
         ignored: &Arc<AtomicU64>,
     ) -> Result<Endpoint, Error> {
         let server = serving(PortKind::Peer, self.tls.server(PEER_ALPN).map_err(refused)?)?;
-        open(addr, Some(server), Some(secret), ignored, Mtu::Discovered)
+        open(addr, Some((PortKind::Peer, server)), Some(secret), ignored, Mtu::Discovered)
     }
 
     /// Dials all URLs in these comma-separated lists, and returns the first connection. The member

@@ -30,6 +30,7 @@ mod endpoint;
 mod etcd_peers;
 mod explain;
 pub(crate) mod fallback;
+mod handshake_queue;
 mod ids;
 mod meter;
 pub(crate) mod network;

@@ -55,22 +55,15 @@ impl RateLimit {
         RateLimit { socket, ids, budgets: Mutex::new([budget; 2]), dropped }
     }
 
-    /// Filters a batch of coalesced datagrams in place, and returns the remaining length. Each
-    /// datagram is `stride` bytes long, except that the last may be shorter.
+    /// Filters a batch of coalesced datagrams in place, and returns the remaining length.
     fn filter(&self, datagrams: &mut [u8], stride: usize) -> usize {
-        let mut kept = 0;
-        for start in (0..datagrams.len()).step_by(stride.max(1)) {
-            let end = (start + stride).min(datagrams.len());
-            if !self.allows(&datagrams[start..end]) {
+        retain_datagrams(datagrams, stride, |datagram| {
+            let is_allowed = self.allows(datagram);
+            if !is_allowed {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
-                continue;
             }
-            if kept < start {
-                datagrams.copy_within(start..end, kept);
-            }
-            kept += end - start;
-        }
-        kept
+            is_allowed
+        })
     }
 
     /// Whether to pass a datagram on to QUIC.
@@ -82,22 +75,41 @@ impl RateLimit {
 
     /// Which side chose the connection ID of an Initial packet; `None` for other datagrams.
     fn initial_id(&self, datagram: &[u8]) -> Option<IdOrigin> {
-        // The header starts with the flags (form, fixed bit, type), the version, and the length of
-        // the destination connection ID. Only an ID of `ID_BYTES` can be ours.
-        let [first, _, _, _, _, length, id @ ..] = datagram else { return None };
-        if first & 0xf0 != 0xc0 {
+        if datagram.first()? & 0xf0 != 0xc0 {
             return None;
         }
-        match id.get(..ID_BYTES) {
-            Some(id)
-                if usize::from(*length) == ID_BYTES
-                    && self.ids.validate(&ConnectionId::new(id)).is_ok() =>
-            {
-                Some(IdOrigin::Local)
-            }
-            _ => Some(IdOrigin::Peer),
-        }
+        Some(if has_local_id(&self.ids, datagram) { IdOrigin::Local } else { IdOrigin::Peer })
     }
+}
+
+/// Removes the datagrams of a batch for which `keep` is false, and returns the remaining length.
+/// Each datagram is `stride` bytes long, except that the last may be shorter.
+pub(super) fn retain_datagrams(
+    datagrams: &mut [u8],
+    stride: usize,
+    mut keep: impl FnMut(&[u8]) -> bool,
+) -> usize {
+    let mut kept = 0;
+    for start in (0..datagrams.len()).step_by(stride.max(1)) {
+        let end = (start + stride).min(datagrams.len());
+        if !keep(&datagrams[start..end]) {
+            continue;
+        }
+        if kept < start {
+            datagrams.copy_within(start..end, kept);
+        }
+        kept += end - start;
+    }
+    kept
+}
+
+/// Whether this node has chosen the destination connection ID of a packet with a long header.
+pub(super) fn has_local_id(ids: &HashedConnectionIdGenerator, datagram: &[u8]) -> bool {
+    // The header starts with the flags (form, fixed bit, type), the version, and the length of the
+    // destination connection ID. Only an ID of `ID_BYTES` can be ours.
+    let [_, _, _, _, _, length, rest @ ..] = datagram else { return false };
+    usize::from(*length) == ID_BYTES
+        && rest.get(..ID_BYTES).is_some_and(|id| ids.validate(&ConnectionId::new(id)).is_ok())
 }
 
 /// Which side chose the destination connection ID of an Initial packet.
