@@ -58,7 +58,8 @@ impl PathMonitor {
                 Delivery::Progressing => routes.on_progress(addr),
                 Delivery::Unknown => {}
             }
-            if now >= self.tested_at + TEST_INTERVAL && counters.usage != self.tested_usage {
+            let usage = counters.usage - self.tested_usage;
+            if usage > 0 && now >= self.tested_at + routes.test_interval(usage) {
                 (self.tested_at, self.tested_usage) = (now, counters.usage);
                 routes.test(addr, rtt);
             }
@@ -86,6 +87,7 @@ impl Counters {
         let without_mtu_probes = |frames: u64| frames.saturating_sub(path.sent_plpmtud_probes);
         Counters {
             sent: frame_tx.stream
+                + frame_tx.datagram
                 + without_mtu_probes(frame_tx.ping)
                 + without_mtu_probes(frame_tx.immediate_ack),
             acks: frame_rx.acks,
@@ -133,7 +135,6 @@ impl Detector {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const TEST_INTERVAL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -50,15 +50,26 @@ struct Policy {
     /// not cause a fallback.
     early_repeats: u32,
     last_repeats: u32,
+    /// The time between the periodic tests for a connection that carries little more than pings.
+    quiet_test_interval: Duration,
 }
 
 impl Policy {
     /// A node soon starts a new attempt, because TCP doubles the delay between retransmissions.
-    const NODE: Policy =
-        Policy { connect_timeout: Duration::from_secs(1), early_repeats: 10, last_repeats: 10 };
+    const NODE: Policy = Policy {
+        connect_timeout: Duration::from_secs(1),
+        early_repeats: 10,
+        last_repeats: 10,
+        quiet_test_interval: TEST_INTERVAL,
+    };
     /// On a client's link, the first response may only be slow, and more probes would congest it.
-    const CLIENT: Policy =
-        Policy { connect_timeout: Duration::from_secs(3), early_repeats: 0, last_repeats: 4 };
+    /// A node may have thousands of idle clients.
+    const CLIENT: Policy = Policy {
+        connect_timeout: Duration::from_secs(3),
+        early_repeats: 0,
+        last_repeats: 4,
+        quiet_test_interval: Duration::from_secs(10),
+    };
 }
 
 struct Route {
@@ -137,6 +148,11 @@ impl Routes {
     /// Moves the connections to `addr` to TCP, unless it responds over UDP.
     pub(crate) fn test(self: &Arc<Self>, addr: SocketAddr, rtt: Duration) {
         self.get_or_start(addr, Test { rtt, ..Test::DATA });
+    }
+
+    /// The time between two periodic tests, for a connection that has used this many frames since.
+    pub(super) fn test_interval(&self, frames: u64) -> Duration {
+        if frames > QUIET_FRAMES_MAX { TEST_INTERVAL } else { self.policy.quiet_test_interval }
     }
 
     /// Like [`Routes::test`], but a lasting stall moves the connections despite the responses.
@@ -222,7 +238,7 @@ impl Routes {
     }
 
     /// Completes when `addr` responds to any probe from the endpoint's socket.
-    pub(super) async fn wait_for_probe_response(&self, addr: SocketAddr) {
+    pub(crate) async fn wait_for_probe_response(&self, addr: SocketAddr) {
         let mut responders = self.responders.subscribe();
         while responders.recv().await != Ok(self.as_sent(addr)) {}
     }
@@ -511,6 +527,9 @@ async fn reconnect(
     race(&[(); RECONNECT_ATTEMPTS], attempt).await.ok()
 }
 
+const TEST_INTERVAL: Duration = Duration::from_secs(2);
+/// Exceeds the frames of a client's pings between two tests.
+const QUIET_FRAMES_MAX: u64 = 32;
 /// The time from the start of a dial to its first probe, and from a probe to the TCP connection.
 pub(super) const UDP_HEAD_START: Duration = Duration::from_millis(50);
 /// Limits the delay of a test, because a pause inflates the estimate of the round-trip time.
