@@ -143,6 +143,18 @@ pub struct Frame {
     pub body: Bytes,
 }
 
+impl Frame {
+    /// Decodes a QUIC datagram, which holds exactly one frame.
+    pub(crate) fn from_datagram(datagram: &[u8]) -> Result<Frame, Malformed> {
+        let mut decoder = FrameDecoder::new(datagram.len());
+        decoder.push(datagram);
+        match decoder.next_frame()? {
+            Some(frame) if decoder.is_at_frame_boundary() => Ok(frame),
+            _ => Err(Malformed("datagram")),
+        }
+    }
+}
+
 /// Appends a frame whose body is written by `body` to `buffer`.
 ///
 /// # Panics
@@ -174,6 +186,15 @@ pub fn encode_header(kind: FrameKind, request_id: u64, body_bytes: usize) -> [u8
     out.put_u8(0);
     out.put_u64_le(request_id);
     header
+}
+
+/// The request ID of an encoded frame.
+///
+/// # Panics
+/// If the frame is shorter than a header.
+#[cfg(feature = "server")]
+pub(crate) fn request_id_of(frame: &[u8]) -> u64 {
+    (&frame[HEADER_BYTES - size_of::<u64>()..]).get_u64_le()
 }
 
 /// Reassembles frames from a byte stream that is split at arbitrary points.

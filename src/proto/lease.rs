@@ -44,7 +44,8 @@ pub enum LeaseRequest {
         /// The lease to look up.
         id: LeaseId,
     },
-    /// Lists the keys attached to a lease, in order.
+    /// Lists the keys attached to a lease, in order. On a dedicated stream, the request for the
+    /// first page gets all pages, which are read at one revision.
     Keys {
         /// The lease to look up.
         id: LeaseId,

@@ -13,9 +13,16 @@ pub const VALUE_BYTES_CEILING: usize = 64 << 20;
 pub const FRAME_OVERHEAD_BYTES_MAX: usize = 64 << 10;
 /// Maximum frame size that a node or client accepts.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_CEILING + FRAME_OVERHEAD_BYTES_MAX;
-/// Requests and replies above this size use a separate stream, so that they do not block small
-/// ones.
+/// Requests and values above this size use a connection's bulk streams, so that small ones do not
+/// wait behind them.
+pub const SMALL_BYTES: usize = 1 << 10;
+/// Requests and replies above this size each use a dedicated stream.
 pub const LARGE_BYTES: usize = 64 << 10;
+/// Maximum total size of a connection's pending large requests. The client sends a larger request
+/// alone, and a node can always receive this much from one connection at a time.
+pub const PENDING_LARGE_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of pending keep-alives that a connection carries in QUIC datagrams.
+pub const PENDING_KEEP_ALIVES_MAX: usize = 256;
 /// Maximum number of outstanding writes per session. The client queues further writes.
 pub const SESSION_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum number of open sessions (at most 40 MiB). Opening another evicts a session of the

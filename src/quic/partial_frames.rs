@@ -17,7 +17,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::meter::Meter;
 use crate::lock::Mutex;
-use crate::proto::limits::LARGE_BYTES;
+use crate::proto::limits::{LARGE_BYTES, PENDING_LARGE_BYTES_MAX};
 
 /// Accounts for the partially received frames of one connection.
 #[derive(Debug)]
@@ -60,15 +60,16 @@ impl PartialFrames {
     }
 
     /// Whether a stream reader that has buffered `own_bytes` of a frame may keep reading. With the
-    /// permit to exceed the memory limit, the other streams may together buffer up to that limit.
+    /// permit to exceed the memory limit, the other streams may together buffer up to that limit,
+    /// and at least what a client sends at a time, or its requests would block each other.
     pub(super) fn may_read(&self, own_bytes: usize) -> bool {
         if !self.meter.is_full() || self.has_ended.load(Ordering::SeqCst) {
             return true;
         }
         let bytes = self.bytes.load(Ordering::SeqCst);
         let others = bytes.saturating_sub(own_bytes);
-        bytes < LARGE_BYTES
-            || self.has_overdraft.load(Ordering::SeqCst) && others < self.meter.bytes_max()
+        let others_max = self.meter.bytes_max().max(PENDING_LARGE_BYTES_MAX + LARGE_BYTES);
+        bytes < LARGE_BYTES || (self.has_overdraft.load(Ordering::SeqCst) && others < others_max)
     }
 
     /// Waits until a stream reader that has buffered `own_bytes` may keep reading. Only a reader in
@@ -133,13 +134,13 @@ mod tests {
 
     use super::*;
 
-    const KIB: usize = 1 << 10;
+    const MIB: usize = 1 << 20;
 
     /// Two connections whose partial frames together reach their shared memory limit.
     fn full() -> [Arc<PartialFrames>; 2] {
-        let meter = Meter::new(1000 * KIB);
+        let meter = Meter::new(10 * MIB);
         let both = [(); 2].map(|()| PartialFrames::new(Arc::clone(&meter)));
-        both.iter().for_each(|it| it.count(0, 500 * KIB));
+        both.iter().for_each(|it| it.count(0, 5 * MIB));
         both
     }
 
@@ -151,38 +152,45 @@ mod tests {
     async fn the_overdraft_covers_all_streams_until_it_is_repaid() {
         let [first, second] = full();
         assert!(!can_read(&first, 0).await, "a reader between two frames may have nothing to read");
-        assert!(can_read(&first, 500 * KIB).await && can_read(&first, 0).await);
-        assert!(!can_read(&second, 500 * KIB).await);
+        assert!(can_read(&first, 5 * MIB).await && can_read(&first, 0).await);
+        assert!(!can_read(&second, 5 * MIB).await);
         // Meanwhile, another stream of the first connection starts a frame.
-        first.count(0, 600 * KIB);
-        first.count(500 * KIB, 0);
+        first.count(0, 6 * MIB);
+        first.count(5 * MIB, 0);
         first.settle();
-        assert!(can_read(&first, 600 * KIB).await && !can_read(&second, 500 * KIB).await);
-        first.count(600 * KIB, 500 * KIB);
+        assert!(can_read(&first, 6 * MIB).await && !can_read(&second, 5 * MIB).await);
+        first.count(6 * MIB, 5 * MIB);
         first.settle();
-        assert!(can_read(&second, 500 * KIB).await && !can_read(&first, 500 * KIB).await);
+        assert!(can_read(&second, 5 * MIB).await && !can_read(&first, 5 * MIB).await);
     }
 
     #[tokio::test]
     async fn an_overdraft_is_at_most_the_limit_plus_one_frame() {
         let [first, _second] = full();
-        assert!(can_read(&first, 500 * KIB).await);
-        first.count(0, 1000 * KIB);
-        assert!(!first.may_read(500 * KIB), "the other streams are at the limit");
-        assert!(first.may_read(1000 * KIB), "one frame may be longer than the limit");
+        assert!(can_read(&first, 5 * MIB).await);
+        first.count(0, 10 * MIB);
+        assert!(!first.may_read(5 * MIB), "the other streams are at the limit");
+        assert!(first.may_read(10 * MIB), "one frame may be longer than the limit");
         assert!(!first.may_read(0));
+    }
+
+    #[tokio::test]
+    async fn the_large_requests_of_one_client_complete_under_a_lower_limit() {
+        let connection = PartialFrames::new(Meter::new(PENDING_LARGE_BYTES_MAX / 2));
+        connection.count(0, PENDING_LARGE_BYTES_MAX);
+        assert!(can_read(&connection, PENDING_LARGE_BYTES_MAX / 16).await);
     }
 
     #[tokio::test]
     async fn readers_of_a_closed_connection_are_unblocked() {
         let [first, _second] = full();
-        assert!(can_read(&first, 500 * KIB).await);
+        assert!(can_read(&first, 5 * MIB).await);
         // Two streams each buffer as much as the memory limit, so each blocks the other.
-        first.count(0, 1000 * KIB);
-        first.count(500 * KIB, 1000 * KIB);
-        assert!(!can_read(&first, 1000 * KIB).await);
+        first.count(0, 10 * MIB);
+        first.count(5 * MIB, 10 * MIB);
+        assert!(!can_read(&first, 10 * MIB).await);
         first.end();
-        assert!(can_read(&first, 1000 * KIB).await);
+        assert!(can_read(&first, 10 * MIB).await);
     }
 
     #[tokio::test]
@@ -193,7 +201,7 @@ mod tests {
             async move { first.wait_for_capacity(0).await }
         });
         tokio::task::yield_now().await;
-        assert!(can_read(&first, 500 * KIB).await);
+        assert!(can_read(&first, 5 * MIB).await);
         timeout(Duration::from_secs(5), waiting).await.expect("it is notified").expect("it ends");
     }
 

@@ -39,6 +39,8 @@ struct PartialFrame {
     connection: Arc<PartialFrames>,
     /// The bytes of this partial frame that are counted against the connection's memory limit.
     counted: usize,
+    /// A shorter partial frame is read regardless of the connection's memory limit.
+    exempt_bytes: usize,
     progress: Arc<Progress>,
     /// The time spent so far waiting for the rest of the current partial frame.
     current_wait: Duration,
@@ -90,11 +92,21 @@ impl FrameReader {
         let partial = PartialFrame {
             connection,
             counted: 0,
+            exempt_bytes: 0,
             progress: Arc::default(),
             current_wait,
             last_wait,
         };
         FrameReader { partial: Some(partial), ..FrameReader::new(stream, frame_bytes_max) }
+    }
+
+    /// Lets a [`FrameReader::limited`] reader read frames of up to `bytes` while other streams of
+    /// its connection wait for memory.
+    #[cfg(feature = "server")]
+    pub(crate) fn exempt_frames_up_to(&mut self, bytes: usize) {
+        if let Some(partial) = &mut self.partial {
+            partial.exempt_bytes = bytes;
+        }
     }
 
     /// The reader's progress. Only a [`FrameReader::limited`] reader updates it.
@@ -164,8 +176,7 @@ impl FrameReader {
             // Time only the waits in the middle of a frame; between frames the sender is idle.
             let since = (partial.is_some() && decoder.partial_bytes() > 0).then(Instant::now);
             let polled = poll_fn(|context| {
-                let buffered = decoder.partial_bytes();
-                if partial.as_ref().is_some_and(|partial| !partial.connection.may_read(buffered)) {
+                if partial.as_ref().is_some_and(|it| !it.may_read(decoder.partial_bytes())) {
                     return Poll::Ready(None);
                 }
                 let polled = read.as_mut().poll(context);
@@ -197,6 +208,10 @@ impl FrameReader {
 }
 
 impl PartialFrame {
+    fn may_read(&self, partial_bytes: usize) -> bool {
+        partial_bytes < self.exempt_bytes || self.connection.may_read(partial_bytes)
+    }
+
     /// Records newly completed frames, and the buffered bytes of the next frame.
     fn count(&mut self, complete: usize, partial_bytes: usize) {
         // Skip accounting for small partial frames: the cap on streams bounds their total size.

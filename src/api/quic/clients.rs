@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use quinn::{Connection, Endpoint, SendStream};
+use tokio::runtime::Handle;
 
-use super::streams::{CONNECTION_REPLY_BYTES, Stream, StreamLimits, Streams, send_replies};
-use super::{Frontend, requests};
+use super::streams::{
+    BulkStream, RESERVED_REPLY_BYTES, Stream, StreamKind, StreamLimits, Streams, send_replies,
+};
+use super::{Frontend, keep_alives, requests};
 use crate::proto::audit::AuditPort;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
-use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX};
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX, SMALL_BYTES};
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, Meter, PartialFrames};
-use crate::server::{Caller, ConnectionGuard, Remote, WindowReservation};
+use crate::server::{Caller, ConnectionGuard, Remote, Service, WindowReservation};
 use crate::task;
 
 /// Accepts clients until the endpoint is closed.
@@ -55,15 +59,22 @@ async fn serve(frontend: &Frontend, connection: Connection) {
     }
 }
 
-/// Accepts the streams of a connection until it is closed.
+/// Accepts the streams and the keep-alives of a connection until it is closed.
 pub(super) async fn serve_streams(
     frontend: &Frontend,
     connection: &Connection,
     caller: &Arc<Caller>,
 ) {
-    let (streams, service) = (&frontend.streams, &frontend.streams.service);
-    let limits = StreamLimits::new(connection.clone());
-    let unread = Meter::child_of(&caller.account.replies, CONNECTION_REPLY_BYTES);
+    let service = &frontend.streams.service;
+    let client = Client {
+        streams: Arc::clone(&frontend.streams),
+        connection: connection.clone(),
+        caller: Arc::clone(caller),
+        limits: StreamLimits::new(connection.clone()),
+        unread: Meter::child_of(&caller.account.replies, RESERVED_REPLY_BYTES),
+    };
+    task::spawn(client.clone().serve_keep_alives());
+
     let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
     // On exit, wake stream readers that are waiting for memory, so that they free their buffers.
     let _end =
@@ -73,26 +84,78 @@ pub(super) async fn serve_streams(
         service.limits.value_bytes_max.max(2 * KEY_BYTES_MAX) + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = WindowReservation::new(Arc::clone(&caller.account));
     widen(&mut window, connection);
-    // Small requests share the first stream. Large ones and scans use others.
-    let mut is_shared = true;
+
+    let mut is_first = true;
     while let Ok((send, recv)) = connection.accept_bi().await {
         widen(&mut window, connection);
-        let stream = start(streams, send, is_shared, caller, &limits, &unread);
-        let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
+        let mut reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
+        let kind = if std::mem::take(&mut is_first) {
+            reader.exempt_frames_up_to(SMALL_FRAME_BYTES_MAX);
+            StreamKind::First(client.bulk_stream())
+        } else {
+            StreamKind::Dedicated
+        };
+        let stream = client.start(send, kind);
         let (connection, site) = (connection.clone(), Arc::clone(&frontend.site));
         task::spawn(async move {
             if let Err(error) = requests::serve(&stream, site, reader).await {
-                on_error(&connection, &stream, &error);
+                on_error(&connection, &stream.service, &stream.caller, &error);
             }
         });
-        is_shared = false;
+    }
+}
+
+/// What the streams of one connection share.
+#[derive(Clone)]
+struct Client {
+    streams: Arc<Streams>,
+    connection: Connection,
+    caller: Arc<Caller>,
+    limits: Arc<StreamLimits>,
+    unread: Arc<Meter>,
+}
+
+impl Client {
+    /// Registers a stream and spawns its writer and reply tasks.
+    fn start(&self, send: SendStream, kind: StreamKind) -> Arc<Stream> {
+        let Client { streams, caller, limits, unread, .. } = self.clone();
+        let limit_bytes = REPLY_BYTES_MAX + streams.service.limits.value_bytes_max;
+        let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(&unread));
+        let writing = task::spawn(driver.drive(send));
+        let stream = streams.open(writer, unread, kind, caller, limits);
+        // A first stream refers to the registry, so it must leave it even if the runtime stops.
+        let registered = scopeguard::guard(Arc::clone(&stream), move |it| streams.forget(&it));
+        task::spawn(async move {
+            send_replies(&registered).await;
+            // The last replies can stall too. An error means that the stream is closed, which the
+            // reader also sees.
+            let _ = writing.await;
+        });
+        stream
+    }
+
+    /// Reserves the bulk stream, if the client accepts one. Nothing is sent until it is used.
+    fn bulk_stream(&self) -> Option<BulkStream> {
+        let send = self.connection.open_uni().now_or_never()?.ok()?;
+        let (client, runtime) = (self.clone(), Handle::current());
+        Some(BulkStream::new(Box::new(move || {
+            // The results of a transaction may be sent from another thread.
+            let _context = runtime.enter();
+            client.start(send, StreamKind::Bulk)
+        })))
+    }
+
+    async fn serve_keep_alives(self) {
+        let Client { streams, connection, caller, .. } = &self;
+        let on_malformed = |error| on_error(connection, &streams.service, caller, &error);
+        keep_alives::serve(connection, &streams.service, caller, on_malformed).await;
     }
 }
 
 /// Handles a stream error, and closes the connection unless the client merely reset the stream.
-fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
-    let client = &stream.caller.identity;
-    let refusals = &stream.service.limits.gates.client.refusals;
+fn on_error(connection: &Connection, service: &Service, caller: &Caller, error: &quic::Error) {
+    let client = &caller.identity;
+    let refusals = &service.limits.gates.client.refusals;
     let message = format!("disconnecting {client}: {error}");
     match error {
         // The client has reset this stream; its other streams are unaffected.
@@ -110,30 +173,6 @@ fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
     connection.close(Closing::Malformed.into(), b"malformed frame");
 }
 
-/// Registers a stream and spawns its writer and reply tasks.
-fn start(
-    streams: &Arc<Streams>,
-    send: SendStream,
-    is_shared: bool,
-    caller: &Arc<Caller>,
-    limits: &Arc<StreamLimits>,
-    unread: &Arc<Meter>,
-) -> Arc<Stream> {
-    let limit_bytes = REPLY_BYTES_MAX + streams.service.limits.value_bytes_max;
-    let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(unread));
-    // Ignore the writer task's error: it means the stream is closed, which the reader also sees.
-    task::spawn(driver.drive(send));
-    let stream =
-        streams.open(writer, Arc::clone(unread), is_shared, Arc::clone(caller), Arc::clone(limits));
-    let streams = Arc::clone(streams);
-    let responding = Arc::clone(&stream);
-    task::spawn(async move {
-        send_replies(&responding).await;
-        streams.forget(&responding);
-    });
-    stream
-}
-
 /// Grows a connection's flow-control windows as far as the memory limits allow.
 fn widen(window: &mut WindowReservation, connection: &Connection) {
     if window.grow() {
@@ -144,3 +183,5 @@ fn widen(window: &mut WindowReservation, connection: &Connection) {
 
 /// The limit on unread replies per stream, in addition to one value of the maximum size.
 const REPLY_BYTES_MAX: usize = 16 << 20;
+/// A small request with its encoding, which a client does not count.
+const SMALL_FRAME_BYTES_MAX: usize = 4 * SMALL_BYTES;

@@ -6,7 +6,7 @@ use crate::node::ReadView;
 use crate::proto;
 use crate::proto::client::{Get, Refusal, Reply};
 use crate::proto::frame::{FrameKind, encode_frame};
-use crate::proto::limits::LARGE_BYTES;
+use crate::proto::limits::{LARGE_BYTES, SMALL_BYTES};
 use crate::proto::usage::Load;
 use crate::quic::MeterGuard;
 use crate::server::{Account, Caller, PrefixSampler};
@@ -31,6 +31,8 @@ pub(super) struct Gets {
 pub(super) struct Recipient<'a> {
     pub(super) caller: &'a Caller,
     pub(super) is_shared: bool,
+    /// Collects the gets whose values belong on the connection's bulk stream, if it has one.
+    pub(super) bulk: Option<&'a mut Gets>,
     pub(super) prefixes: &'a PrefixSampler,
 }
 
@@ -42,10 +44,12 @@ struct PendingGet {
 
 impl Gets {
     pub(super) fn add(&mut self, request_id: u64, get: &Get<'_>) {
-        self.keys.extend_from_slice(get.key);
-        let key_end = self.keys.len();
-        let revision = get.revision;
-        self.requests.push(PendingGet { request_id, key_end, revision });
+        self.push(request_id, get.key, get.revision);
+    }
+
+    fn push(&mut self, request_id: u64, key: &[u8], revision: Option<u64>) {
+        self.keys.extend_from_slice(key);
+        self.requests.push(PendingGet { request_id, key_end: self.keys.len(), revision });
     }
 
     /// Counts the batch's memory against the client's memory limit until the batch is dropped.
@@ -71,8 +75,8 @@ impl Gets {
         self.replied = self.requests.len();
     }
 
-    /// Encodes replies to the gets, in order, until they reach `capacity` bytes. On the stream that
-    /// small requests share, a large value is replaced by [`Reply::Large`]. Stops and sets
+    /// Encodes replies to the gets, in order, until they reach `capacity` bytes. On a stream that
+    /// many requests share, a large value is replaced by [`Reply::Large`]. Stops and sets
     /// `file_reads` instead of waiting for the disk.
     pub(super) fn read(
         &mut self,
@@ -82,7 +86,7 @@ impl Gets {
         capacity: usize,
         buffer: &mut Vec<u8>,
     ) {
-        let Recipient { caller, is_shared, prefixes } = recipient;
+        let Recipient { caller, is_shared, mut bulk, prefixes } = recipient;
         let full = buffer.len() + capacity;
         let mut start = self.key_start(self.replied);
         let is_restricted = caller.is_restricted_at(view);
@@ -99,6 +103,15 @@ impl Gets {
             let value;
             let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
+                Ok(Some(found))
+                    if found.value.len() > SMALL_BYTES
+                        && let Some(bulk) = &mut bulk =>
+                {
+                    bulk.push(request.request_id, key, request.revision);
+                    start = request.key_end;
+                    self.replied += 1;
+                    continue;
+                }
                 Ok(Some(found)) => {
                     value = match loaded.try_read(found.value) {
                         Some(value) => value,

@@ -2,9 +2,10 @@
 //!
 //! A [`Frontend`] serves the native port, and the upgraded connections of the etcd port.
 //!
-//! The first stream of a connection carries all small requests.
-//! Large requests, scans, watches and snapshots each use a dedicated stream. No stream has
-//! priority, because a client can keep any of them busy.
+//! The first stream of a connection carries all small requests and replies. Longer values are sent
+//! on a *bulk stream*, which the node opens. Large requests, scans, watches and snapshots each use
+//! a dedicated stream. No stream has strict priority, because a client can keep any of them busy.
+//! Keep-alives use no stream at all (`keep_alives`).
 //!
 //! Each stream has two tasks: `requests` reads frames and calls the service, and `streams` sends
 //! the responses. While a client does not read its replies, its requests are not read either, and
@@ -15,6 +16,8 @@
 mod clients;
 mod gets;
 mod history;
+mod keep_alives;
+mod lease_keys;
 mod load;
 mod page;
 mod read_ahead;

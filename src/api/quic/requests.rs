@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::gets::Gets;
 use super::streams::{Stream, code_label, op_label};
-use super::{history, load, page, scan, snapshot, txn, watch};
+use super::{history, lease_keys, load, page, scan, snapshot, txn, watch};
 use crate::api::http::Site;
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
@@ -16,6 +16,7 @@ use crate::proto::client::{Consistency, Get, Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::handshake::{Hello, VERSIONS, Versions};
 use crate::proto::inspect::AdminRequest;
+use crate::proto::lease::LeaseRequest;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::{ChangeRefused, NodeId};
@@ -156,11 +157,14 @@ impl Dispatcher {
             FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => {
                 task::spawn(txn::run(frame, Arc::clone(stream)));
             }
-            FrameKind::Lease => {
-                let request = decode(&frame, "lease request")?;
-                let responder = stream.mailbox.responder(number);
-                self.requests.add_lease(caller, responder, request);
-            }
+            FrameKind::Lease => match decode(&frame, "lease request")? {
+                LeaseRequest::Keys { id, after } if after.is_empty() && stream.reserve() => {
+                    task::spawn(lease_keys::run(number, id, Arc::clone(stream)));
+                }
+                request => {
+                    self.requests.add_lease(caller, stream.mailbox.responder(number), request)
+                }
+            },
             FrameKind::Hello => {
                 let theirs = Versions::at_start_of(&frame.body);
                 let theirs = theirs.map_err(invalid)?;
@@ -245,6 +249,14 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
     if !stream.reserve() {
         return Err(invalid("scans, watches and snapshots require a dedicated stream"));
     }
+    if matches!(frame.kind, FrameKind::Scan | FrameKind::Watch) {
+        stream.set_resumable();
+    }
+    // A watch is charged and exempted once it has started.
+    if frame.kind == FrameKind::Scan {
+        stream.exempt_from_stream_limit(frame.body.len());
+    }
+
     let number = frame.request_id;
     let stream = Arc::clone(stream);
     match frame.kind {

@@ -3,14 +3,15 @@
 //! # Invariants
 //!
 //! - A stream with too many unread replies accepts no more requests.
-//! - A connection that reads its replies waits for other connections only if memory is short.
+//! - A stream whose client reads it waits for other streams only if memory is short.
 //! - A get whose reply does not fit is deferred; its value is read later and never buffered.
-//! - A stream is reset if its client stops reading or leaves a request incomplete for too long.
+//! - A stream is reset if its client stops reading or leaves a request incomplete for too long. An
+//!   unread scan or watch is reset early if memory is short, because its client can resume it.
 //! - A request is charged to its principal until it completes, even after its stream is closed.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
@@ -22,10 +23,13 @@ use crate::lock::Mutex;
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Mailbox, ReadView, Response};
 use crate::proto::client::{Refusal, Reply};
-use crate::proto::frame::FrameKind;
+use crate::proto::frame::{FrameKind, request_id_of};
+use crate::proto::limits::SMALL_BYTES;
 use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
-use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Meter, Progress, PushError};
+use crate::quic::{
+    CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Meter, MeterGuard, Progress, PushError,
+};
 use crate::server::{Awaited, Caller, Service};
 use crate::store::{LoadedValues, ReadAhead};
 
@@ -35,6 +39,19 @@ pub(super) struct Streams {
     open: Mutex<IdMap<Arc<Stream>>>,
     next_id: AtomicU64,
 }
+
+/// What a stream carries.
+pub(super) enum StreamKind {
+    /// A connection's first stream, with its bulk stream unless the client does not accept one.
+    First(Option<BulkStream>),
+    /// The values and transaction results for the first stream's requests, unless they are small.
+    Bulk,
+    /// Any later stream that the client opens.
+    Dedicated,
+}
+
+/// A bulk stream, whose tasks are started by its first value.
+pub(super) type BulkStream = LazyLock<Arc<Stream>, Box<dyn FnOnce() -> Arc<Stream> + Send>>;
 
 /// A client's QUIC stream.
 pub(super) struct Stream {
@@ -46,6 +63,7 @@ pub(super) struct Stream {
     pub(super) caller: Arc<Caller>,
     /// Whether many requests share this stream, so that it must not carry large replies.
     pub(super) is_shared: bool,
+    bulk: Option<BulkStream>,
     /// The stream limit of the connection that this stream belongs to.
     pub(super) limits: Arc<StreamLimits>,
     /// The queue on which the node's event loop delivers responses for this stream.
@@ -65,6 +83,10 @@ struct State {
     ending: bool,
     /// Whether the stream is reserved for a scan, a watch or a snapshot.
     is_reserved: bool,
+    /// Whether the client continues on another stream if this one is reset.
+    is_resumable: bool,
+    /// Keeps the stream from counting toward the connection's limit, until it has been sent.
+    exemption: Option<(StreamPermit, MeterGuard)>,
     /// Batches of gets that are waiting for a read view, oldest first.
     waiting: VecDeque<Gets>,
     /// Batches of gets that are waiting for the disk or for buffer space, oldest first.
@@ -74,6 +96,7 @@ struct State {
     progress: Arc<Progress>,
     /// The partial request frame observed last, and the time at which it was first observed.
     partial_frame: Option<(Option<u64>, Instant)>,
+    /// The bytes that QUIC had accepted when replies were last seen waiting, and since when.
     taken: Option<(u64, Instant)>,
 }
 
@@ -87,10 +110,15 @@ impl Streams {
         &self,
         writer: FrameWriter,
         unread: Arc<Meter>,
-        is_shared: bool,
+        kind: StreamKind,
         caller: Arc<Caller>,
         limits: Arc<StreamLimits>,
     ) -> Arc<Stream> {
+        let (is_shared, bulk) = match kind {
+            StreamKind::First(bulk) => (true, bulk),
+            StreamKind::Bulk => (true, None),
+            StreamKind::Dedicated => (false, None),
+        };
         let stream = Arc::new(Stream {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             writer,
@@ -98,6 +126,7 @@ impl Streams {
             service: Arc::clone(&self.service),
             caller,
             is_shared,
+            bulk,
             limits,
             mailbox: Arc::default(),
             state: Mutex::default(),
@@ -107,7 +136,7 @@ impl Streams {
         stream
     }
 
-    /// Unregisters a stream that has finished.
+    /// Unregisters a stream that has sent its last reply, or has been reset.
     pub(super) fn forget(&self, stream: &Stream) {
         self.open.lock().remove(&stream.id);
         self.report_slow(stream);
@@ -126,14 +155,14 @@ impl Streams {
         let counts = &self.service.limits.accounts.counts;
         for stream in self.open.lock().values() {
             self.report_slow(stream);
-            let Some(code) = stream.stall_code(now) else { continue };
+            let Some((code, waited)) = stream.check_stall(now) else { continue };
             let is_unread = code == STREAM_REPLIES_UNREAD;
             let count = if is_unread { &counts.unread_streams } else { &counts.frame_timeouts };
             count.fetch_add(1, Ordering::Relaxed);
             // Log the slow client here, because only completed waits are logged elsewhere.
             let awaited = if is_unread { Awaited::Response } else { Awaited::Request };
             let client = &stream.caller.identity;
-            self.service.monitoring.slow_clients.waited(client, awaited, STALL_TIMEOUT);
+            self.service.monitoring.slow_clients.waited(client, awaited, waited);
             stream.writer.abort(code);
             stream.wake();
         }
@@ -204,6 +233,19 @@ impl Stream {
         !self.is_shared && !std::mem::replace(&mut self.state.lock().is_reserved, true)
     }
 
+    /// Lets the stream be reset early if its client does not read it while memory is short.
+    pub(super) fn set_resumable(&self) {
+        self.state.lock().is_resumable = true;
+    }
+
+    /// Keeps a stream that the application reads at its own pace from reducing the streams that are
+    /// available for requests. It is charged like a watch, and has no effect if that memory is
+    /// full.
+    pub(super) fn exempt_from_stream_limit(&self, request_bytes: usize) {
+        let charge = self.caller.account.charge_watch(None, request_bytes);
+        self.state.lock().exemption = charge.map(|charge| (self.limits.take(), charge));
+    }
+
     /// Marks the end of the client's requests. The stream closes after the last reply.
     pub(super) fn end(&self) {
         self.state.lock().ending = true;
@@ -223,14 +265,22 @@ impl Stream {
             if let Some(code) = ended {
                 return Err(code);
             }
-            if !has_deferred && self.has_capacity(STREAM_REPLY_BYTES) || self.writer.is_closed() {
+            if (!has_deferred && self.accepts_requests()) || self.writer.is_closed() {
                 return Ok(());
             }
+            let has_memory = || self.memory_below(SMALL_REPLIES_PERCENT) > 0;
             tokio::select! {
                 () = self.reader_wakeup.notified() => {}
-                _ = self.wait_for_capacity(STREAM_REPLY_BYTES / 2), if !has_deferred => {}
+                _ = self.wait_for(STREAM_REPLY_BYTES / 2, has_memory), if !has_deferred => {}
             }
         }
+    }
+
+    /// Whether there is space for small replies. A request with a large reply waits again later,
+    /// because unread requests would fill the flow-control window that all streams share.
+    fn accepts_requests(&self) -> bool {
+        self.writer.available_bytes(STREAM_REPLY_BYTES) > 0
+            && self.memory_below(SMALL_REPLIES_PERCENT) > 0
     }
 }
 
@@ -241,16 +291,19 @@ impl Stream {
     /// # Errors
     /// [`PushError::Closed`] if the client has disconnected.
     pub(super) async fn wait_for_capacity(&self, bytes: usize) -> Result<(), PushError> {
-        while !self.has_capacity(bytes) {
+        self.wait_for(bytes, || self.reply_memory() > 0).await
+    }
+
+    async fn wait_for(&self, bytes: usize, has_memory: impl Fn() -> bool) -> Result<(), PushError> {
+        while self.writer.available_bytes(bytes) == 0 || !has_memory() {
             if self.writer.is_closed() {
                 return Err(PushError::Closed);
             }
             self.writer.wait_for_capacity(bytes).await;
-            let has_memory = || self.reply_memory() > 0;
             tokio::select! {
                 () = self.caller.account.replies.wait_for_capacity() => {}
-                () = self.caller.account.replies.wait_until(has_memory) => {}
-                () = self.unread.wait_until(has_memory) => {}
+                () = self.caller.account.replies.wait_until(&has_memory) => {}
+                () = self.unread.wait_until(&has_memory) => {}
                 // Waiting for fewer than 0 queued bytes ends only when the stream is closed.
                 () = self.writer.wait_for_capacity(0) => {}
             }
@@ -258,18 +311,35 @@ impl Stream {
         Ok(())
     }
 
-    /// Whether fewer than `bytes` are queued and the client is below its unread-reply limit.
-    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
-        self.writer.available_bytes(bytes) > 0 && self.reply_memory() > 0
-    }
-
     /// The bytes of replies that the memory limits allow now. One reply may exceed them.
     pub(super) fn reply_memory(&self) -> usize {
+        if self.is_shared {
+            self.memory_below(SMALL_REPLIES_PERCENT)
+        } else if self.unread.bytes() < RESERVED_REPLY_BYTES || !self.is_memory_short() {
+            self.memory_below(LARGE_REPLIES_PERCENT)
+        } else {
+            0
+        }
+    }
+
+    /// Whether the dedicated streams of a connection must wait for each other's unread replies.
+    fn is_memory_short(&self) -> bool {
+        let principal = &self.caller.account.replies;
+        let node = &self.service.limits.accounts.etcd;
+        principal.is_full()
+            && (principal.bytes() >= principal.bytes_max() + BACKLOG_BYTES_MAX
+                || !node.has_native_headroom(BACKLOG_PERCENT))
+    }
+
+    /// The memory for replies that may use this percentage of the node's limit. Beyond the limit of
+    /// the principal, only the stream's own backlog counts: the application may be waiting for this
+    /// stream before it reads the others.
+    fn memory_below(&self, percent: usize) -> usize {
         let principal = &self.caller.account.replies;
         if !principal.is_full() {
             principal.available_bytes()
-        } else if self.service.limits.accounts.etcd.has_native_headroom(self.is_shared) {
-            CONNECTION_REPLY_BYTES.saturating_sub(self.unread.bytes())
+        } else if self.service.limits.accounts.etcd.has_native_headroom(percent) {
+            RESERVED_REPLY_BYTES.saturating_sub(self.writer.queued_bytes())
         } else {
             0
         }
@@ -285,30 +355,72 @@ impl Stream {
 
     /// Replies to as many gets as there is buffer space for, and defers the rest.
     pub(super) fn read(&self, gets: Gets, view: &ReadView) {
-        self.read_with(gets, view, LoadedValues::NONE);
+        let Some(rest) = self.try_read(gets, view, LoadedValues::NONE) else { return };
+        self.count_deferred(&rest);
+        self.state.lock().deferred.push_back(rest);
     }
 
-    fn read_with(&self, mut gets: Gets, view: &ReadView, loaded: &LoadedValues) {
+    /// Replies to as many gets as there is buffer space for, and returns the rest.
+    fn try_read(&self, mut gets: Gets, view: &ReadView, loaded: &LoadedValues) -> Option<Gets> {
         gets.warm_up(view);
         while gets.remaining() > 0 {
             let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
             let capacity = capacity.min(self.reply_memory());
             if (capacity == 0 || gets.file_reads.is_some()) && !self.writer.is_closed() {
-                let deferred = &self.service.limits.accounts.counts.deferred_reads;
-                deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
-                self.state.lock().deferred.push_back(gets);
-                // The request task may have deferred the gets while the reply task is idle.
-                return self.mailbox.notifier().notify_one();
+                return Some(gets);
             }
+
             let before = gets.remaining();
-            let prefixes = &self.service.monitoring.prefixes;
-            let recipient = Recipient { caller: &self.caller, is_shared: self.is_shared, prefixes };
+            let mut bulk_gets = Gets::default();
+            let recipient = Recipient {
+                caller: &self.caller,
+                is_shared: self.is_shared,
+                bulk: self.bulk.as_ref().map(|_| &mut bulk_gets),
+                prefixes: &self.service.monitoring.prefixes,
+            };
             let read = |buffer: &mut Vec<u8>| gets.read(view, loaded, recipient, capacity, buffer);
             if self.push(read).is_err() {
-                return self.complete(before);
+                self.complete(before);
+                return None;
             }
-            self.complete(before - gets.remaining());
+
+            let replied = before - gets.remaining() - bulk_gets.remaining();
+            self.pass_to_bulk_stream(bulk_gets, view);
+            self.complete(replied);
         }
+        None
+    }
+
+    /// Has the bulk stream reply to these gets, or rejects them if its backlog would take the
+    /// capacity that small requests need.
+    fn pass_to_bulk_stream(&self, mut gets: Gets, view: &ReadView) {
+        let count = gets.remaining();
+        let Some(bulk) = self.bulk.as_ref().filter(|_| count > 0) else { return };
+        let account = &self.caller.account;
+        let backlog = bulk.state.lock().pending;
+        let is_full = backlog >= BULK_GETS_MAX.min(account.request_capacity())
+            || account.deferred.has_reached(50);
+        if backlog > 0 && is_full {
+            self.service.limits.accounts.count_busy();
+            return self.reject(gets, &Refusal::BUSY);
+        }
+
+        bulk.add_pending(count);
+        gets.charge(account);
+        if bulk.has_deferred() {
+            bulk.count_deferred(&gets);
+            bulk.state.lock().deferred.push_back(gets);
+        } else {
+            bulk.read(gets, view);
+        }
+        self.complete(count);
+    }
+
+    /// Counts gets that are being deferred, and wakes the reply task, which may be idle.
+    fn count_deferred(&self, gets: &Gets) {
+        let deferred = &self.service.limits.accounts.counts.deferred_reads;
+        deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
+        self.mailbox.notifier().notify_one();
     }
 
     /// Whether any gets are waiting for buffer space.
@@ -317,24 +429,26 @@ impl Stream {
     }
 
     fn take_file_reads(&self) -> Option<ReadAhead> {
-        self.state.lock().deferred.iter_mut().find_map(|gets| gets.file_reads.take())
+        self.state.lock().deferred.front_mut()?.file_reads.take()
     }
 
     /// Reads the deferred gets from the current state. That state is at least as new as the view
     /// that they were granted, so linearizability is preserved.
     pub(super) fn read_deferred(&self, loaded: &LoadedValues) {
-        let deferred = std::mem::take(&mut self.state.lock().deferred);
-        for gets in deferred {
+        let oldest = || self.state.lock().deferred.pop_front();
+        while let Some(gets) = oldest() {
             let count = &self.service.limits.accounts.counts.deferred_reads;
             count.fetch_sub(gets.remaining() as u64, Ordering::Relaxed);
             match self.service.read_now(&self.caller, &[]) {
-                Ok(view) => self.read_with(gets, &view, loaded),
+                Ok(view) => {
+                    let Some(rest) = self.try_read(gets, &view, loaded) else { continue };
+                    self.count_deferred(&rest);
+                    return self.state.lock().deferred.push_front(rest);
+                }
                 Err(refusal) => self.reject(gets, &refusal),
             }
         }
-        if !self.has_deferred() {
-            self.reader_wakeup.notify_one();
-        }
+        self.reader_wakeup.notify_one();
     }
 
     pub(super) fn reject(&self, mut gets: Gets, refusal: &Refusal) {
@@ -397,7 +511,8 @@ impl Stream {
         self.writer.push(counted).inspect_err(|_| self.writer.close())
     }
 
-    /// Like [`Stream::push`], for a response that counts as load on the prefix of `key`.
+    /// Like [`Stream::push`], for a response that counts as load on the prefix of `key`. On the
+    /// first stream, it must be the only reply to its request, which may be sent on another stream.
     ///
     /// # Errors
     /// As [`Stream::push`].
@@ -406,11 +521,26 @@ impl Stream {
         key: &[u8],
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), PushError> {
+        let mut for_bulk = None;
         self.push(|buffer| {
             let before = buffer.len();
             encode(buffer);
-            self.service.monitoring.prefixes.record(key, Load::response(buffer.len() - before));
-        })
+            let bytes = buffer.len() - before;
+            self.service.monitoring.prefixes.record(key, Load::response(bytes));
+            if bytes > SMALL_BYTES {
+                for_bulk = self.bulk.as_ref().map(|bulk| (bulk, buffer.split_off(before)));
+            }
+        })?;
+        let Some((bulk, frame)) = for_bulk else { return Ok(()) };
+
+        let has_capacity =
+            bulk.writer.available_bytes(STREAM_REPLY_BYTES) > 0 && bulk.reply_memory() > 0;
+        if has_capacity && !bulk.has_deferred() {
+            bulk.push(|buffer| buffer.extend_from_slice(&frame))
+        } else {
+            // Unlike a get, a reply that has been built cannot wait without taking memory.
+            self.reply(request_id_of(&frame), &Reply::Large)
+        }
     }
 
     /// Marks requests as completed. Closes the stream if none remain and no more will arrive.
@@ -423,6 +553,9 @@ impl Stream {
         if is_finished {
             self.writer.close();
             self.mailbox.notifier().notify_one();
+            if let Some(bulk) = self.bulk.as_ref().and_then(LazyLock::get) {
+                bulk.end();
+            }
         }
     }
 
@@ -437,32 +570,55 @@ impl Stream {
         self.mailbox.notifier().notify_one();
     }
 
-    /// Returns the error code with which to reset the stream, if it has been stalled for too long.
-    fn stall_code(&self, now: Instant) -> Option<u32> {
+    /// If the stream has been stalled for too long, returns the error code with which to reset it
+    /// and the duration of the stall.
+    fn check_stall(&self, now: Instant) -> Option<(u32, Duration)> {
         let mut state = self.state.lock();
         if state.ended.is_some() {
             return None;
         }
+
         let waits = self.writer.queued_bytes() > 0 || !state.deferred.is_empty();
         let taken = self.writer.accepted_bytes();
-        if !waits || state.taken.is_none_or(|(before, _)| before != taken) {
+        let has_advanced = state.taken.is_some_and(|(before, _)| before != taken);
+        if has_advanced && state.is_resumable {
+            *self.limits.advanced_at.lock() = Some(now);
+        }
+        if !waits {
+            state.taken = None;
+        } else if has_advanced || state.taken.is_none() {
             state.taken = Some((taken, now));
         }
+
         let partial_frame = state.progress.partial_frame();
         // A partial request does not time out while backpressure keeps the stream from being read.
-        let is_read = self.has_capacity(STREAM_REPLY_BYTES) && partial_frame.is_some();
+        let is_read = self.accepts_requests() && partial_frame.is_some();
         if !is_read || state.partial_frame.is_none_or(|(before, _)| before != partial_frame) {
             state.partial_frame = Some((partial_frame, now));
         }
-        let is_long = |seen: Option<Instant>| {
-            seen.is_some_and(|since| now.duration_since(since) >= STALL_TIMEOUT)
-        };
-        state.ended = if is_long(state.taken.map(|(_, since)| since)) {
-            Some(STREAM_REPLIES_UNREAD)
+
+        let unread = state.taken.map_or(Duration::ZERO, |(_, since)| now - since);
+        let incomplete = state.partial_frame.map_or(Duration::ZERO, |(_, since)| now - since);
+        let is_evicted = state.is_resumable && self.must_evict(unread, now);
+        let stall = if unread >= STALL_TIMEOUT || is_evicted {
+            (STREAM_REPLIES_UNREAD, unread)
+        } else if incomplete >= STALL_TIMEOUT {
+            (STREAM_PARTIAL_FRAME, incomplete)
         } else {
-            is_long(state.partial_frame.map(|(_, since)| since)).then_some(STREAM_PARTIAL_FRAME)
+            return None;
         };
-        state.ended
+        state.ended = Some(stall.0);
+        Some(stall)
+    }
+
+    /// Whether a stream that has been unread for this long holds memory that other streams need.
+    /// While another stream of the connection advances, this one may only be waiting for the link.
+    fn must_evict(&self, unread: Duration, now: Instant) -> bool {
+        if unread < EVICTION_TIMEOUT || !self.is_memory_short() {
+            return false;
+        }
+        let idle = self.limits.advanced_at.lock().map_or(unread, |at| unread.min(now - at));
+        idle >= EVICTION_TIMEOUT + 2 * self.limits.rtt()
     }
 }
 
@@ -572,33 +728,38 @@ pub(super) fn code_label(refusal: &Refusal) -> RequestResult {
     }
 }
 
-/// The concurrent stream limit of one connection: a fixed number for requests, plus one per watch.
-/// quinn allocates state for every permitted stream, so the limit is raised only as needed.
+/// The concurrent stream limit of one connection: a fixed number for requests, plus one per scan or
+/// watch. quinn allocates state for every permitted stream, so the limit is raised only as needed.
 #[derive(Default)]
 pub(super) struct StreamLimits {
     /// The connection; `None` in tests without a network.
     connection: Option<Connection>,
-    watches: AtomicU32,
+    exempt: AtomicU32,
     permitted: AtomicU32,
+    /// When a scan or a watch was last seen to advance while its replies were waiting.
+    advanced_at: Mutex<Option<Instant>>,
 }
 
-/// Counts a stream as a watch stream until dropped.
+/// Exempts a stream from the limit of its connection until dropped.
 pub(super) struct StreamPermit {
     limits: Arc<StreamLimits>,
 }
 
 impl StreamLimits {
     pub(super) fn new(connection: Connection) -> Arc<StreamLimits> {
-        let watches = AtomicU32::new(0);
         let permitted = AtomicU32::new(CLIENT_STREAMS_MAX);
-        Arc::new(StreamLimits { connection: Some(connection), watches, permitted })
+        Arc::new(StreamLimits { connection: Some(connection), permitted, ..Default::default() })
     }
 
-    /// Counts a stream as a watch stream while the permit lives, and raises the connection's limit
-    /// so that the watch does not reduce the streams available for requests.
+    fn rtt(&self) -> Duration {
+        self.connection.as_ref().map_or(Duration::ZERO, Connection::rtt)
+    }
+
+    /// Raises the connection's limit, so that a stream does not reduce the streams available for
+    /// requests while the permit lives.
     pub(super) fn take(self: &Arc<StreamLimits>) -> StreamPermit {
-        let watches = self.watches.fetch_add(1, Ordering::Relaxed) + 1;
-        let needed = watches + CLIENT_STREAMS_MAX;
+        let exempt = self.exempt.fetch_add(1, Ordering::Relaxed) + 1;
+        let needed = exempt + CLIENT_STREAMS_MAX;
         // quinn announces new stream credit only in batches of 1/8 of the limit, so always keep 25%
         // of headroom.
         if self.permitted.load(Ordering::Relaxed) < needed + needed / 4 {
@@ -614,17 +775,31 @@ impl StreamLimits {
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        self.limits.watches.fetch_sub(1, Ordering::Relaxed);
+        self.limits.exempt.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The unread reply bytes at which a stream stops accepting requests. One reply may exceed it.
 pub(super) const STREAM_REPLY_BYTES: usize = 1 << 20;
-/// The unread reply bytes that a connection may have while its principal is at its limit.
-pub(super) const CONNECTION_REPLY_BYTES: usize = 16 << 10;
+/// The unread reply bytes that a stream may have while its principal is at its limit.
+pub(super) const RESERVED_REPLY_BYTES: usize = 16 << 10;
+/// How far the streams of one connection can take their principal beyond its limit, and the share
+/// of the node's memory for unread replies at which they stop in any case.
+const BACKLOG_BYTES_MAX: usize = 8 << 20;
+const BACKLOG_PERCENT: usize = 25;
+/// The shares of the node's memory for unread replies up to which [`RESERVED_REPLY_BYTES`] applies
+/// to dedicated streams and to small replies. The rest is left to other principals.
+const LARGE_REPLIES_PERCENT: usize = 50;
+const SMALL_REPLIES_PERCENT: usize = 75;
+/// The limit on gets that wait for a bulk stream. Further ones are rejected with `Busy`, which
+/// leaves half of the Rust client's pending requests to small values.
+pub(super) const BULK_GETS_MAX: usize = STREAM_REQUESTS_MAX / 4;
 /// The limit on pending requests per stream, which accumulate while there is no quorum. Further
 /// requests are rejected with `Busy`. The Rust client stops at half of this limit.
 pub(super) const STREAM_REQUESTS_MAX: usize = 16_384;
 /// How long a client may leave pending replies unread, and how long it may leave a request frame
 /// incomplete.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may leave a scan or a watch unread while memory is short, in addition to two
+/// round trips.
+pub(super) const EVICTION_TIMEOUT: Duration = Duration::from_millis(1500);

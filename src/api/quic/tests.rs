@@ -8,14 +8,16 @@ use tokio::time::timeout;
 
 use super::requests::Dispatcher;
 use super::streams::{
-    CONNECTION_REPLY_BYTES, STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream,
-    Streams, send_replies,
+    BULK_GETS_MAX, BulkStream, EVICTION_TIMEOUT, RESERVED_REPLY_BYTES, STALL_TIMEOUT,
+    STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, StreamKind, StreamLimits, Streams,
+    send_replies,
 };
 use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::client::{Consistency, Get, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use crate::proto::frame::{Frame, FrameKind};
+use crate::proto::limits::SMALL_BYTES;
 use crate::proto::txn::Filter;
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
@@ -56,10 +58,24 @@ impl Frontend {
 
     /// Opens a stream on a new connection.
     fn open(&self, is_shared: bool) -> TestStream {
-        let caller = Arc::clone(&self.caller);
-        let unread = Meter::child_of(&caller.account.replies, CONNECTION_REPLY_BYTES);
+        let unread = Meter::child_of(&self.caller.account.replies, RESERVED_REPLY_BYTES);
+        let kind = if is_shared { StreamKind::First(None) } else { StreamKind::Dedicated };
+        self.open_with(kind, unread, Arc::default())
+    }
+
+    /// Opens another stream on the connection of `other`.
+    fn open_beside(&self, other: &TestStream, kind: StreamKind) -> TestStream {
+        self.open_with(kind, Arc::clone(&other.stream.unread), Arc::clone(&other.stream.limits))
+    }
+
+    fn open_with(
+        &self,
+        kind: StreamKind,
+        unread: Arc<Meter>,
+        limits: Arc<StreamLimits>,
+    ) -> TestStream {
         let (writer, driver) = FrameWriter::metered(8 << 20, Arc::clone(&unread));
-        let stream = self.streams.open(writer, unread, is_shared, caller, Arc::default());
+        let stream = self.streams.open(writer, unread, kind, Arc::clone(&self.caller), limits);
         let dispatcher = Dispatcher::new(Arc::clone(&stream));
         let streams = Arc::clone(&self.streams);
         let responding = Arc::clone(&stream);
@@ -102,6 +118,10 @@ impl TestStream {
     /// Polls whether the stream may be read; `None` if the request task would have to wait.
     async fn poll_readable(&self) -> Option<Result<(), u32>> {
         timeout(Duration::ZERO, self.stream.until_readable()).await.ok()
+    }
+
+    fn has_reply_memory(&self) -> bool {
+        self.stream.reply_memory() > 0
     }
 
     fn fill(&self) {
@@ -159,6 +179,8 @@ fn put(store: &mut Store, seq: u64, key: &[u8], value: &[u8]) {
 }
 
 const OWNER: Principal = Principal(7);
+/// The node's limit on unread replies.
+const NODE_REPLY_BYTES: usize = 512 << 20;
 
 /// Lets all tasks run until they block.
 async fn settle() {
@@ -186,9 +208,9 @@ async fn a_get_without_buffer_space_is_deferred_and_then_reads_the_latest_value(
     let (mut frontend, _dir) = Frontend::new();
     let mut open = frontend.open(true);
     open.send([get(1, b"k", Consistency::Linearizable)]);
-    // Other streams of the same connection have exhausted the principal's reply limit.
+    // Other streams have exhausted the node's memory for replies.
     let replies = Arc::clone(&open.stream.unread);
-    replies.add(16 << 20);
+    replies.add(NODE_REPLY_BYTES);
     assert_eq!(open.poll_readable().await, None);
     assert_eq!(frontend.respond(), 1);
     settle().await;
@@ -196,7 +218,7 @@ async fn a_get_without_buffer_space_is_deferred_and_then_reads_the_latest_value(
     assert_eq!(open.stream.writer.queued_bytes(), 0, "read without buffer space");
     put(&mut frontend.store, 10, b"k", &[2; 1000]);
     frontend.service.publish_view(&ReadView::of(&frontend.store));
-    replies.remove(16 << 20);
+    replies.remove(NODE_REPLY_BYTES);
     settle().await;
     assert_eq!(
         (frontend.deferred(), frontend.respond()),
@@ -217,7 +239,7 @@ async fn deferred_gets_are_limited_and_dropped_with_their_stream() {
     assert_eq!((frontend.respond(), frontend.service.status().doors.busy), (0, 1));
     account.deferred.remove(8 << 20);
     let unread = Arc::clone(&open.stream.unread);
-    unread.add(16 << 20);
+    unread.add(NODE_REPLY_BYTES);
     open.send([get(2, b"k", Consistency::Linearizable)]);
     assert_eq!(frontend.respond(), 1);
     settle().await;
@@ -226,7 +248,7 @@ async fn deferred_gets_are_limited_and_dropped_with_their_stream() {
     drop(open);
     settle().await;
     assert_eq!(frontend.deferred(), (0, 0));
-    unread.remove(16 << 20);
+    unread.remove(NODE_REPLY_BYTES);
 }
 
 #[tokio::test]
@@ -258,22 +280,25 @@ async fn stuck_connections_block_their_principal_only_if_memory_is_short() {
         assert_eq!(open.poll_readable().await, Some(Ok(())));
         open.fill();
     }
-    // A connection waits only until its own replies have been read.
-    let mut reading = frontend.open(true);
-    let earlier = reading.stream.unread.track(CONNECTION_REPLY_BYTES);
-    reading.send([get(1, b"k", Consistency::Local)]);
-    settle().await;
-    assert_eq!(frontend.deferred().0, 1);
-    drop(earlier);
-    settle().await;
-    assert!(frontend.deferred().0 == 0 && reading.stream.writer.queued_bytes() > 0);
+    // A stream waits only until its own replies have been read, and not for its connection's.
+    assert!(!streams[0].has_reply_memory());
+    let mut small = frontend.open_beside(&streams[0], StreamKind::First(None));
+    small.send([get(1, b"k", Consistency::Local)]);
+    assert!(frontend.deferred().0 == 0 && small.stream.writer.queued_bytes() > 0);
 
-    assert_eq!(frontend.open(false).poll_readable().await, Some(Ok(())));
-    let _half = frontend.caller.account.replies.track(256 << 20);
-    assert_eq!(frontend.open(false).poll_readable().await, None);
-    assert_eq!(frontend.open(true).poll_readable().await, Some(Ok(())));
-    let _quarter = frontend.caller.account.replies.track(128 << 20);
-    assert_eq!(frontend.open(true).poll_readable().await, None);
+    let backlogged = frontend.open_beside(&streams[0], StreamKind::Dedicated);
+    let large = frontend.open(false);
+    let excess = frontend.caller.account.replies.track(8 << 20);
+    assert!(!backlogged.has_reply_memory() && large.has_reply_memory());
+    drop(excess);
+    let mut charges = Vec::new();
+    for expected in [[true; 3], [false, true, true], [false, false, true], [false; 3]] {
+        assert_eq!([&backlogged, &large, &small].map(TestStream::has_reply_memory), expected);
+        // The requests of any stream are read while small replies fit.
+        assert_eq!(backlogged.poll_readable().await.is_some(), expected[2]);
+        charges.push(frontend.caller.account.replies.track(NODE_REPLY_BYTES / 4));
+    }
+    charges.pop();
     let other = Arc::new(frontend.service.caller(Identity::client("demo-1", "b", Role::Admin)));
     let frontend = Frontend { caller: other, ..frontend };
     assert_eq!(
@@ -298,6 +323,52 @@ async fn an_unread_stream_is_reset_with_its_error_code() {
     assert_eq!(idle.poll_readable().await, Some(Ok(())));
     assert!(stuck.stream.push(|_| ()).is_err());
     assert_eq!(frontend.service.status().doors.not_taken, 1);
+}
+
+#[tokio::test]
+async fn only_an_unread_scan_or_watch_is_reset_early_and_only_if_memory_is_short() {
+    let (frontend, _dir) = Frontend::new();
+    let mut scanning = frontend.open(false);
+    scanning.send([scan()]);
+    let other = frontend.open_beside(&scanning, StreamKind::Dedicated);
+    scanning.fill();
+    other.fill();
+    let now = Instant::now();
+    let check_at = |elapsed| {
+        frontend.streams.reset_stalled(now + elapsed);
+        [&scanning, &other].map(|it| it.stream.writer.is_closed())
+    };
+    assert_eq!([Duration::ZERO, EVICTION_TIMEOUT].map(check_at), [[false; 2]; 2]);
+    let _quarter = frontend.caller.account.replies.track(NODE_REPLY_BYTES / 4);
+    assert_eq!(check_at(EVICTION_TIMEOUT), [true, false]);
+}
+
+#[tokio::test]
+async fn small_gets_pass_the_backlog_of_the_bulk_stream() {
+    let (mut frontend, _dir) = Frontend::new();
+    put(&mut frontend.store, 10, b"bulk", &[2; SMALL_BYTES + 1]);
+    frontend.service.publish_view(&ReadView::of(&frontend.store));
+    let bulk = frontend.open_beside(&frontend.open(false), StreamKind::Bulk);
+    let stream = Arc::clone(&bulk.stream);
+    let kind = StreamKind::First(Some(BulkStream::new(Box::new(|| stream))));
+    let mut first = frontend.open_beside(&bulk, kind);
+    first.send([get(1, b"bulk", Consistency::Local)]);
+    assert!(first.stream.writer.queued_bytes() == 0 && bulk.stream.writer.queued_bytes() > 0);
+
+    bulk.fill();
+    first.send((0..BULK_GETS_MAX as u64).map(|id| get(id, b"bulk", Consistency::Local)));
+    assert_eq!(frontend.deferred().0, BULK_GETS_MAX as u64);
+    assert_eq!(first.poll_readable().await, Some(Ok(())));
+    first.send([get(1, b"k", Consistency::Local)]);
+    assert!(first.stream.writer.queued_bytes() > 0);
+    first.send([get(2, b"bulk", Consistency::Local)]);
+    assert_eq!(frontend.service.status().doors.busy, 1, "one too many");
+
+    // The bulk stream ends with the first stream.
+    drop(first);
+    bulk.stream.writer.close();
+    settle().await;
+    assert!(bulk.stream.is_finished() && frontend.deferred() == (0, 0));
 }
 
 #[tokio::test]

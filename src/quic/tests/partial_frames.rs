@@ -70,3 +70,20 @@ async fn large_frames_complete_on_many_connections_of_one_client() {
     sent.await.expect("deadlock: no connection completes a frame");
     assert_eq!(meter.bytes(), 0);
 }
+
+#[tokio::test]
+async fn an_exempt_frame_is_read_while_a_large_one_is_over_the_limit() {
+    let pair = connect_to(PortKind::Client, "alice").await;
+    let partial_frames = PartialFrames::new(Meter::new(LIMIT_BYTES));
+    partial_frames.count(0, LIMIT_BYTES);
+    let (mut send, _receive) = pair.dialler.open_bi().await.unwrap();
+    let mut frame = Vec::new();
+    encode_frame(&mut frame, FrameKind::Write, 1, |body| body.resize(100, 7));
+    send.write_all(&frame).await.unwrap();
+
+    let (_send, receive) = pair.acceptor.accept_bi().await.unwrap();
+    let mut reader = FrameReader::limited(receive, BODY_BYTES, partial_frames);
+    reader.exempt_frames_up_to(frame.len());
+    let read = timeout(Duration::from_secs(60), reader.read_batch(&mut Vec::new())).await;
+    assert!(read.expect("the frame waits for no memory").unwrap());
+}

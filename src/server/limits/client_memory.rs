@@ -94,12 +94,10 @@ impl ClientMemory {
         self.responses.bytes() + self.native_responses.bytes()
     }
 
-    /// Whether a native connection that reads its responses may exceed its principal's limit. Large
-    /// responses stop at 50% of the node's limit and small ones at 75%, which leaves the rest to
-    /// other principals.
-    pub fn has_native_headroom(&self, is_small: bool) -> bool {
+    /// Whether the unread native responses are below this percentage of the node's limit.
+    pub fn has_native_headroom(&self, percent: usize) -> bool {
         // The node's limit is 8 times the meter's limit.
-        !self.native_responses.has_reached(if is_small { 600 } else { 400 })
+        !self.native_responses.has_reached(8 * percent)
     }
 
     /// The size of the unread responses from which large ones wait. It is half of the free memory,
