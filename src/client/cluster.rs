@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::connections::dial_error::{DialError, Target};
 use crate::client::connections::response::Response;
-use crate::client::connections::retry::{self, Attempts, NodeResponse, Request};
+use crate::client::connections::retry::{self, Attempts, Exchange, NodeResponse, Request};
 use crate::client::connections::routes::Routes;
 use crate::client::connections::send_once::send_once;
 use crate::client::{Client, Error, LogLevel, Status, unexpected};
@@ -134,6 +134,7 @@ impl Client {
             let deadline = Instant::now() + self.timeout;
             let encode = |body: &mut Vec<u8>| crate::proto::encode(change, body);
             let request = Request {
+                exchange: Exchange::Single,
                 kind,
                 to: Target::Leader,
                 bytes: 0,
@@ -146,7 +147,7 @@ impl Client {
                 Ok(Ok(response)) => Ok(response),
                 Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
                 Ok(Err(error)) => Err(error),
-                Err(_) => Err(attempts.timeout()),
+                Err(_) => Err(attempts.timeout(&self.inner.routes)),
             }
         })
     }

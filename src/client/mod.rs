@@ -66,7 +66,7 @@ use tracing::{Instrument, debug_span};
 
 use self::connections::dial_error::Target;
 use self::connections::response::Response;
-use self::connections::retry::{self, Attempts, NodeResponse, Request};
+use self::connections::retry::{self, Attempts, Exchange, NodeResponse, Request};
 use self::connections::routes::Routes;
 use self::connections::timeline::Binding;
 use self::coordination::lock::LOCK_TTL;
@@ -312,8 +312,8 @@ impl Client {
             if to == Target::Leader { Consistency::Linearizable } else { Consistency::Local };
         let encode = |body: &mut Vec<u8>| encode(&Get { key, consistency, revision }, body);
         let bindings = [self.binding.as_deref(), None];
-        let request =
-            Request { kind: FrameKind::Get, to, bytes: key.len(), encode: &encode, bindings };
+        let (kind, exchange) = (FrameKind::Get, Exchange::Single);
+        let request = Request { kind, exchange, to, bytes: key.len(), encode: &encode, bindings };
         let response = self.send_read(&request).await?;
         match response.first {
             Response::Value(value) => Ok(Some(value)),
@@ -426,11 +426,23 @@ impl Client {
         to: Target,
         request: &impl Serialize,
     ) -> Result<NodeResponse, Error> {
+        self.send_as(Exchange::of(kind), kind, to, request).await
+    }
+
+    /// Like [`Client::send`], for a kind of request that has several forms.
+    async fn send_as(
+        &self,
+        exchange: Exchange,
+        kind: FrameKind,
+        to: Target,
+        request: &impl Serialize,
+    ) -> Result<NodeResponse, Error> {
         let mut body = Vec::new();
         encode(request, &mut body);
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&body);
         let bindings = [self.binding.as_deref(), None];
-        self.send_read(&Request { kind, to, bytes: body.len(), encode: &encode, bindings }).await
+        let request = Request { kind, exchange, to, bytes: body.len(), encode: &encode, bindings };
+        self.send_read(&request).await
     }
 
     /// Sends a read-only request and retries it until the client's timeout.
@@ -442,7 +454,10 @@ impl Client {
             let attempt = retry::send_with_retry(&self.inner.routes, request, &mut attempts);
             match timeout_at(deadline, attempt.instrument(span)).await {
                 Ok(result) => result,
-                Err(_) => Err(Error::Timeout { may_have_happened: false, last: attempts.last }),
+                Err(_) => {
+                    let last = attempts.last_error(&self.inner.routes);
+                    Err(Error::Timeout { may_have_happened: false, last })
+                }
             }
         })
     }

@@ -16,6 +16,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::congestion::{CEILING_BYTES_MAX, DRAIN_PACKETS, PeerCubicFactory};
 use super::{Error, PortKind};
+use crate::proto::limits::PENDING_KEEP_ALIVES_MAX;
 
 /// The datagram size that every path must support (RFC 9000, 14.1).
 const MTU_BYTES_MIN: u16 = 1200;
@@ -35,13 +36,16 @@ const UNKNOWN_PEER_WINDOW_BYTES: u32 = 1 << 20;
 /// The send and receive window of a peer connection. Log entries and a snapshot can each fill a
 /// stream's window, and heartbeats must still get through.
 const PEER_WINDOW_BYTES: u32 = 2 * PEER_STREAM_WINDOW_BYTES + (4 << 20);
-/// The connection window that a client grants to a node.
-const CLIENT_WINDOW_BYTES: u32 = 2 << 20;
+/// The unacknowledged data that a client buffers per connection.
+const CLIENT_SEND_WINDOW_BYTES: u32 = 2 << 20;
+/// The buffer for the QUIC datagrams of a client connection, in each direction. A keep-alive takes
+/// less than 64 bytes of it, including quinn's overhead.
+const DATAGRAM_BUFFER_BYTES: usize = 64 * PENDING_KEEP_ALIVES_MAX;
 /// The initial connection window that a node grants to a client: a few full-size datagrams, because
 /// there are many such connections. The server widens it after authenticating the client, if memory
 /// allows.
 pub const CLIENT_WINDOW_BYTES_MIN: u32 = 16 << 10;
-/// The maximum concurrent streams of a client connection, excluding watch streams. It is small
+/// The maximum concurrent streams of a client connection, excluding scans and watches. It is small
 /// because quinn allocates a slot for each permitted stream.
 pub const CLIENT_STREAMS_MAX: u32 = 32;
 /// The maximum bidirectional streams per peer, which carry snapshots and forwarded writes.
@@ -86,8 +90,7 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool, mtu: Mtu) -> Arc<Trans
         // A count of later packets would take reordering for loss. Time alone decides, with the
         // reordering window of TCP's RACK (RFC 8985, 6.2).
         .packet_threshold(u32::MAX)
-        .time_threshold(1.25)
-        .datagram_receive_buffer_size(None);
+        .time_threshold(1.25);
     match kind {
         PortKind::Peer => {
             let window = if is_dialler { PEER_WINDOW_BYTES } else { UNKNOWN_PEER_WINDOW_BYTES };
@@ -103,21 +106,32 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool, mtu: Mtu) -> Arc<Trans
                 .send_window(PEER_WINDOW_BYTES.into())
                 .max_concurrent_bidi_streams(VarInt::from_u32(PEER_BIDI_STREAMS_MAX))
                 .max_concurrent_uni_streams(VarInt::from_u32(PEER_UNI_STREAMS_MAX))
+                .datagram_receive_buffer_size(None)
                 .initial_rtt(Duration::from_millis(10))
                 .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(3000))))
                 .keep_alive_interval(Some(PEER_KEEP_ALIVE));
         }
         PortKind::Client => {
-            // A server never opens streams to a client.
-            let streams_max = if is_dialler { 0 } else { CLIENT_STREAMS_MAX };
-            let window = if is_dialler { CLIENT_WINDOW_BYTES } else { CLIENT_WINDOW_BYTES_MIN };
+            if is_dialler {
+                // Only the windows of the streams limit what a client buffers. An application reads
+                // scans and watches at its own pace, and they would exhaust a connection window.
+                config
+                    .receive_window(VarInt::MAX)
+                    .send_window(CLIENT_SEND_WINDOW_BYTES.into())
+                    .max_concurrent_bidi_streams(VarInt::from_u32(0))
+                    .max_concurrent_uni_streams(VarInt::from_u32(1));
+            } else {
+                config
+                    .receive_window(VarInt::from_u32(CLIENT_WINDOW_BYTES_MIN))
+                    .send_window(CLIENT_WINDOW_BYTES_MIN.into())
+                    .max_concurrent_bidi_streams(VarInt::from_u32(CLIENT_STREAMS_MAX))
+                    .max_concurrent_uni_streams(VarInt::from_u32(0));
+            }
             config
                 .congestion_controller_factory(Arc::new(CubicConfig::default()))
                 .stream_receive_window(VarInt::from_u32(CLIENT_STREAM_WINDOW_BYTES))
-                .receive_window(VarInt::from_u32(window))
-                .send_window(window.into())
-                .max_concurrent_bidi_streams(VarInt::from_u32(streams_max))
-                .max_concurrent_uni_streams(VarInt::from_u32(0))
+                .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
+                .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
                 .initial_rtt(Duration::from_millis(50))
                 .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(15_000))))
                 .keep_alive_interval(is_dialler.then_some(Duration::from_secs(4)));

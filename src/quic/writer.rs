@@ -264,10 +264,12 @@ impl WriterDriver {
             if self.shared.take(&mut batch) {
                 while !batch.is_empty() {
                     let chunks = batch.make_contiguous();
+                    let bytes = chunks.iter().map(Bytes::len).sum();
+                    let write = shuffler.write(bytes, guard.stream.write_chunks(chunks));
                     let start = Instant::now();
                     let written = tokio::select! {
                         biased;
-                        written = shuffler.write(guard.stream.write_chunks(chunks)) => written,
+                        written = write => written,
                         // The abort code is handled at the top of the loop.
                         () = self.shared.aborted.notified() => break,
                     };

@@ -1,17 +1,31 @@
 //! A connection to one node, which multiplexes requests and routes each reply to its caller.
 //!
-//! Small requests share one stream: they are written in batches, and replies are matched by request
-//! ID. Large requests and scans each get a dedicated stream. Large requests share a budget of
-//! [`LARGE_BYTES_MAX`], because too many partial requests would fill the connection's flow-control
-//! window and none could complete.
+//! Replies are matched by request ID. Each class of traffic has its own carrier, so that none waits
+//! behind a class with more data:
+//!
+//! | Traffic | Carrier |
+//! |---|---|
+//! | Keep-alives | QUIC datagrams (`datagrams`) |
+//! | Requests and values of up to [`SMALL_BYTES`] | The first stream |
+//! | Requests and values of up to [`LARGE_BYTES`] | One bulk stream in each direction (`bulk`) |
+//! | Larger requests and values, scans and watches | A dedicated stream each |
+//!
+//! Large requests share a budget of [`PENDING_LARGE_BYTES_MAX`], because too many partial requests
+//! would fill the connection's flow-control window and none could complete.
 //!
 //! # Invariants
 //!
 //! - A request ends with its reply, with [`ConnectionLost`], or when its caller cancels it.
-//! - At most [`IN_FLIGHT_MAX`] requests are pending; further callers wait.
+//! - At most [`IN_FLIGHT_MAX`] requests are pending, apart from pings and keep-alives; further
+//!   callers wait.
 //! - The caller's `is_sent` is set as soon as the node may receive the complete request.
+//! - A *bypassed* connection fails all requests except pings, as a closed one does. It is usable
+//!   again as soon as the node responds, without a new handshake.
 //!
 //! See `routes` for node selection, `retry` for retries, and `watchdog` for failure detection.
+
+mod bulk;
+mod datagrams;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,24 +34,30 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
 
 use super::dial_error::DialError;
 use super::timeline::Timeline;
 use crate::lock::Mutex;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::proto::frame::{Frame, FrameKind, encode_frame, encode_header};
-use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
+use crate::proto::limits::{
+    FRAME_BYTES_MAX, LARGE_BYTES, PENDING_KEEP_ALIVES_MAX, PENDING_LARGE_BYTES_MAX, SMALL_BYTES,
+};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError};
 use crate::{task, text};
 
 /// The maximum number of pending requests per connection. Further callers wait.
 const IN_FLIGHT_MAX: usize = 8192;
-/// The maximum total size of pending large requests. A single larger request is sent alone. A node
-/// buffers up to 4 × this size in partial requests per client.
-const LARGE_BYTES_MAX: u32 = 4 << 20;
-/// The delay before retrying when the send queue is full.
-const FULL_WAIT: Duration = Duration::from_millis(1);
+/// The maximum number of large requests and values in transit. The remaining streams of the
+/// connection are enough to start scans and watches, for which the node then permits more.
+const TRANSFERS_MAX: usize = quic::CLIENT_STREAMS_MAX as usize * 3 / 4;
+/// The capacity of a stream's send queue. Callers wait while the queue is full.
+pub(super) const QUEUE_BYTES_MAX: usize = 4 << 20;
+pub(super) const CLOSED_BY_NODE: &str = "the node closed the connection";
+pub(super) const SILENT: &str = "the node stopped responding";
+
+/// Appends the body of a request.
+pub(in crate::client) type Encode<'a> = &'a (dyn Fn(&mut Vec<u8>) + Send + Sync);
 
 /// The connection closed before a request got its response.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -61,10 +81,18 @@ pub(in crate::client) struct Link {
     connection: quinn::Connection,
     /// A limit on the round-trip time after a pause of this process, and when it expires.
     rtt_limit: Mutex<Option<(Duration, Instant)>>,
-    writer: FrameWriter,
+    first_queue: SendQueue,
+    bulk_queue: SendQueue,
+    /// Notified when the bulk stream is needed.
+    bulk_used: Notify,
     is_open: AtomicBool,
+    is_bypassed: AtomicBool,
+    bypass_started: Notify,
     pending: Mutex<PendingRequests>,
     request_permits: Semaphore,
+    keep_alive_permits: Semaphore,
+    transfer_permits: Semaphore,
+    /// One permit per byte of the pending large requests.
     large_permits: Semaphore,
     request_added: Notify,
     /// The task that pings the node while this connection has watches.
@@ -80,34 +108,63 @@ struct PendingRequests {
     replies: IdMap<(Purpose, oneshot::Sender<Frame>)>,
     /// The number of pending requests that have their own QUIC stream (large requests and scans).
     dedicated: usize,
-    received_at: Instant,
+    /// When the last reply arrived, or a request was added while none was pending. A reply to a
+    /// ping counts only while no other request is pending.
     progress_at: Instant,
+    /// Whether the watchdog has found the node silent, and no reply has arrived since.
+    is_silent: bool,
 }
 
-/// What a request on the shared stream is for.
+impl PendingRequests {
+    fn is_empty(&self) -> bool {
+        self.replies.is_empty() && self.dedicated == 0
+    }
+
+    fn has_only_pings(&self) -> bool {
+        self.dedicated == 0 && self.replies.values().all(|(purpose, _)| *purpose == Purpose::Ping)
+    }
+}
+
+/// The frames that wait for a stream which many requests share.
+#[derive(Debug)]
+struct SendQueue {
+    writer: FrameWriter,
+    /// Orders the callers that wait for space.
+    waiters: tokio::sync::Mutex<()>,
+}
+
+impl SendQueue {
+    fn new(writer: FrameWriter) -> SendQueue {
+        SendQueue { writer, waiters: tokio::sync::Mutex::new(()) }
+    }
+
+    /// Queues a frame once there is space. Fails only if the stream is closed.
+    async fn push_when_free(&self, frame: impl Fn(&mut Vec<u8>)) -> Result<(), PushError> {
+        let _turn = self.waiters.lock().await;
+        loop {
+            match self.writer.push(&frame) {
+                Err(PushError::Full) => self.writer.wait_for_capacity(QUEUE_BYTES_MAX).await,
+                pushed => return pushed,
+            }
+        }
+    }
+}
+
+/// What a request without a dedicated stream is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Purpose {
     /// A request that its caller retries, possibly on another node.
     Retried,
-    /// A request that is sent only once, to this node, whichever node is the leader.
-    Once,
+    /// A request that only this node can serve, whichever node is the leader.
+    Direct,
     /// A liveness check.
     Ping,
-}
-
-/// How long a connection with pending requests has received nothing.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::client) struct IdleTimes {
-    /// The time since the last frame of any kind, including replies to watchdog pings.
-    pub(in crate::client) since_frame: Duration,
-    /// The time since the last reply to a caller's request; `None` if only pings are pending.
-    pub(in crate::client) progress: Option<Duration>,
 }
 
 /// The counters that show a connection's progress before a reply is complete.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::client) struct Traffic {
-    /// The received QUIC frames with data of any stream.
+    /// The received QUIC frames with data of any stream, or with a datagram.
     pub(in crate::client) received_frames: u64,
     pub(in crate::client) acks: u64,
     pub(in crate::client) sent_bytes: u64,
@@ -115,7 +172,7 @@ pub(in crate::client) struct Traffic {
 
 impl Link {
     /// Wraps a QUIC connection that has completed the `Hello` exchange. The caller must run
-    /// [`Link::read`] and the task that writes the send queue to the stream.
+    /// [`Link::read`] and the driver of `writer`, which belong to the first stream.
     pub(in crate::client) fn new(
         address: String,
         node_name: String,
@@ -123,30 +180,39 @@ impl Link {
         connection: quinn::Connection,
         writer: FrameWriter,
     ) -> Arc<Link> {
-        let now = Instant::now();
         let pending = PendingRequests {
             close_reason: None,
             next_id: 1,
             replies: IdMap::default(),
             dedicated: 0,
-            received_at: now,
-            progress_at: now,
+            progress_at: Instant::now(),
+            is_silent: false,
         };
-        Arc::new(Link {
+        let (bulk_writer, bulk_driver) = FrameWriter::new(QUEUE_BYTES_MAX);
+        let link = Arc::new(Link {
             address,
             node_name,
             hello,
             timeline: OnceLock::new(),
             connection,
             rtt_limit: Mutex::default(),
-            writer,
+            first_queue: SendQueue::new(writer),
+            bulk_queue: SendQueue::new(bulk_writer),
+            bulk_used: Notify::new(),
             is_open: AtomicBool::new(true),
+            is_bypassed: AtomicBool::new(false),
+            bypass_started: Notify::new(),
             pending: Mutex::new(pending),
             request_permits: Semaphore::new(IN_FLIGHT_MAX),
-            large_permits: Semaphore::new(LARGE_BYTES_MAX as usize),
+            keep_alive_permits: Semaphore::new(PENDING_KEEP_ALIVES_MAX),
+            transfer_permits: Semaphore::new(TRANSFERS_MAX),
+            large_permits: Semaphore::new(PENDING_LARGE_BYTES_MAX),
             request_added: Notify::new(),
             pinger: SharedTask::default(),
-        })
+        });
+        task::spawn(bulk::run(Arc::clone(&link), bulk_driver));
+        task::spawn(datagrams::receive(Arc::clone(&link)));
+        link
     }
 
     pub(in crate::client) fn node_id(&self) -> u64 {
@@ -183,7 +249,7 @@ impl Link {
     pub(in crate::client) fn traffic(&self) -> Traffic {
         let stats = self.connection.stats();
         Traffic {
-            received_frames: stats.frame_rx.stream,
+            received_frames: stats.frame_rx.stream + stats.frame_rx.datagram,
             acks: stats.frame_rx.acks,
             sent_bytes: stats.udp_tx.bytes,
         }
@@ -193,83 +259,153 @@ impl Link {
         self.connection.stats().udp_tx.datagrams
     }
 
-    /// Whether requests can still be sent.
+    /// Whether the connection has not been closed.
     pub(in crate::client) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
     }
 
-    /// Sends a request on the shared stream and waits for its reply. `encode` appends the body.
+    /// Whether requests can be sent now.
+    pub(in crate::client) fn is_usable(&self) -> bool {
+        self.is_open() && !self.is_bypassed.load(Ordering::Acquire)
+    }
+
+    /// Sends a request of about `bytes` bytes on a shared stream, and waits for its reply.
     pub(in crate::client) async fn call(
         &self,
         kind: FrameKind,
-        encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
+        encode: Encode<'_>,
+        bytes: usize,
         purpose: Purpose,
         is_sent: &mut bool,
     ) -> Result<Frame, ConnectionLost> {
         let _permit = self.request_permits.acquire().await.map_err(|_| self.lost())?;
-        self.exchange(kind, encode, purpose, is_sent).await
+        let queue = if bytes > SMALL_BYTES {
+            self.bulk_used.notify_one();
+            &self.bulk_queue
+        } else {
+            &self.first_queue
+        };
+        self.exchange(queue, kind, encode, purpose, is_sent).await
+    }
+
+    /// Sends a small request that only this node can serve, and waits for its reply.
+    pub(in crate::client) async fn call_direct(
+        &self,
+        kind: FrameKind,
+        encode: Encode<'_>,
+    ) -> Result<Frame, ConnectionLost> {
+        self.call(kind, encode, 0, Purpose::Direct, &mut false).await
     }
 
     /// Sends a status request as a liveness check, bypassing the limit on pending requests.
     pub(in crate::client) async fn ping(&self) -> Result<Frame, ConnectionLost> {
-        self.exchange(FrameKind::Status, &|_| (), Purpose::Ping, &mut false).await
+        let queue = &self.first_queue;
+        self.exchange(queue, FrameKind::Status, &|_| (), Purpose::Ping, &mut false).await
     }
 
     async fn exchange(
         &self,
+        queue: &SendQueue,
         kind: FrameKind,
-        encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
+        encode: Encode<'_>,
         purpose: Purpose,
         is_sent: &mut bool,
     ) -> Result<Frame, ConnectionLost> {
-        let (id, reply) = self.register(purpose)?;
-        let mut guard = CancelGuard { link: self, id, is_done: false };
-        self.push(kind, id, encode).await?;
+        let mut request = self.register(purpose)?;
+        let id = request.id;
+        let frame = |buffer: &mut Vec<u8>| encode_frame(buffer, kind, id, encode);
+        let mut pushed = queue.writer.push(frame);
+        if pushed == Err(PushError::Full) {
+            tokio::select! {
+                biased;
+                aborted = request.reply() => return aborted,
+                later = Box::pin(queue.push_when_free(frame)) => pushed = later,
+            }
+        }
+        pushed.map_err(|_| self.lost())?;
+
         *is_sent = true;
-        let result = reply.await;
-        // The request was removed from the pending map when it was completed or aborted.
-        guard.is_done = true;
-        result.map_err(|_| self.lost())
+        request.reply().await
     }
 
-    /// Sends a request on a dedicated stream, and returns the stream for reading replies.
+    /// Sends a request on a dedicated stream, and returns the first frames of its reply with the
+    /// reader for the rest. Only until then does the request count as pending.
     pub(in crate::client) async fn open(
         &self,
         kind: FrameKind,
         body: &[u8],
         is_sent: &mut bool,
-    ) -> Result<DedicatedStream<'_>, ConnectionLost> {
-        let permit = match u32::try_from(body.len()).unwrap_or(u32::MAX).min(LARGE_BYTES_MAX) {
-            // Small requests, such as scans, do not wait behind large writes.
-            bytes if bytes as usize <= LARGE_BYTES => None,
-            bytes => Some(self.large_permits.acquire_many(bytes).await.map_err(|_| self.lost())?),
-        };
-        let (send, receive) = self.connection.open_bi().await.map_err(|error| lost(&error))?;
-        let mut guard = ResetOnDrop { send, is_complete: false };
-        let send = &mut guard.send;
-        let dedicated = DedicatedStream {
-            guard: self.register_dedicated(),
-            reader: reader(receive),
-            _permit: permit,
-        };
-        let header = encode_header(kind, 1, body.len());
-        let mut shuffler = quic::Shuffler::new(send.id());
-        for part in [&header, body] {
-            shuffler.write(send.write_all(part)).await.map_err(|error| lost(&error))?;
+    ) -> Result<(Vec<Frame>, FrameReader), ConnectionLost> {
+        if !self.is_usable() {
+            return Err(self.lost());
         }
-        // The node may now execute the request. Until here, it had only a part, which it discards.
-        *is_sent = true;
-        send.finish().map_err(|error| lost(&error))?;
-        guard.is_complete = true;
-        Ok(dedicated)
+        let _pending = self.register_dedicated();
+        let exchange = async {
+            let _permit = self.reserve_bytes(body.len()).await?;
+            let (send, receive) = self.connection.open_bi().await.map_err(|error| lost(&error))?;
+            write_request(send, kind, body, is_sent).await?;
+            let mut reader = reader(receive);
+            match read(&mut reader).await {
+                Ok(Some(frames)) => Ok((frames, reader)),
+                Ok(None) => Err(lost(&"the response was truncated")),
+                Err(reason) => Err(ConnectionLost { reason }),
+            }
+        };
+        let response = self.unless_bypassed(exchange).await??;
+        self.on_reply(&mut self.pending.lock(), true);
+        Ok(response)
     }
 
-    /// Dispatches replies to their callers until the connection closes.
+    /// Like [`Link::open`], for a large request or value that has a single reply.
+    pub(in crate::client) async fn transfer(
+        &self,
+        kind: FrameKind,
+        body: &[u8],
+        is_sent: &mut bool,
+    ) -> Result<Frame, ConnectionLost> {
+        let _permit = self.transfer_permits.acquire().await.map_err(|_| self.lost())?;
+        let (mut frames, _) = self.open(kind, body, is_sent).await?;
+        Ok(frames.swap_remove(0))
+    }
+
+    /// Waits until a request fits within the budget for large requests.
+    async fn reserve_bytes(
+        &self,
+        bytes: usize,
+    ) -> Result<Option<SemaphorePermit<'_>>, ConnectionLost> {
+        // Small requests, such as scans, do not wait behind large writes.
+        if bytes <= LARGE_BYTES {
+            return Ok(None);
+        }
+        let permits = bytes.min(PENDING_LARGE_BYTES_MAX) as u32;
+        self.large_permits.acquire_many(permits).await.map(Some).map_err(|_| self.lost())
+    }
+
+    /// Runs work on a dedicated stream, and fails if it has to wait for a bypassed connection.
+    pub(super) async fn unless_bypassed<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ConnectionLost> {
+        let bypassed = async {
+            let started = self.bypass_started.notified();
+            if !self.is_bypassed.load(Ordering::Acquire) {
+                started.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            () = bypassed => Err(lost(&SILENT)),
+        }
+    }
+
+    /// Dispatches the replies of a shared stream to their callers, and closes the connection when
+    /// the stream ends.
     pub(in crate::client) async fn read(&self, mut reader: FrameReader) {
         let reason = loop {
             match read(&mut reader).await {
                 Ok(Some(frames)) => self.dispatch(frames),
-                Ok(None) => break "the node closed the connection".to_owned(),
+                Ok(None) => break CLOSED_BY_NODE.to_owned(),
                 Err(reason) => break reason,
             }
         };
@@ -287,76 +423,76 @@ impl Link {
         drop(abandoned);
         self.connection.close(crate::proto::closing::Closing::Done.into(), b"");
         self.request_permits.close();
+        self.keep_alive_permits.close();
+        self.transfer_permits.close();
         self.large_permits.close();
         self.request_added.notify_one();
     }
 
-    /// Aborts the pending requests on the shared stream that can be retried on another node. The
-    /// connection stays open.
-    pub(in crate::client) fn abort_pending(&self) {
-        self.pending.lock().replies.retain(|_, (purpose, _)| *purpose == Purpose::Once);
+    /// Aborts the pending requests without a dedicated stream that can be retried on another node.
+    pub(super) fn abort_pending(&self) {
+        self.pending.lock().replies.retain(|_, (purpose, _)| *purpose != Purpose::Retried);
     }
 
-    /// Waits until a request is pending. Returns false if the connection has closed.
-    pub(in crate::client) async fn wait_for_request(&self) -> bool {
+    /// Records that the node has been silent for too long. Its requests stay pending.
+    pub(super) fn set_silent(&self) {
+        self.pending.lock().is_silent = true;
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.pending.lock().is_silent
+    }
+
+    /// Fails all requests and streams except pings, until the node responds.
+    pub(super) fn bypass(&self) {
+        let mut pending = self.pending.lock();
+        pending.is_silent = true;
+        self.is_bypassed.store(true, Ordering::Release);
+        pending.replies.retain(|_, (purpose, _)| *purpose == Purpose::Ping);
+        drop(pending);
+        self.bypass_started.notify_waiters();
+    }
+
+    /// Waits until the node owes a reply. Returns false if the connection has closed.
+    pub(super) async fn wait_for_request(&self) -> bool {
         loop {
             let noticed = self.request_added.notified();
             if !self.is_open() {
                 return false;
             }
-            if self.idle_times().is_some() {
+            if self.waiting_since().is_some() {
                 return true;
             }
             noticed.await;
         }
     }
 
-    /// How long nothing has been received, or `None` if no request is pending.
-    pub(in crate::client) fn idle_times(&self) -> Option<IdleTimes> {
+    /// The time of the last progress, if the node owes a reply. A silent node always does.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
         let pending = self.pending.lock();
-        if pending.replies.is_empty() && pending.dedicated == 0 {
-            return None;
-        }
-        let has_request = pending.dedicated > 0
-            || pending.replies.values().any(|(purpose, _)| *purpose != Purpose::Ping);
-        Some(IdleTimes {
-            since_frame: pending.received_at.elapsed(),
-            progress: has_request.then(|| pending.progress_at.elapsed()),
-        })
+        let is_waiting = pending.is_silent || !pending.is_empty();
+        (is_waiting && pending.close_reason.is_none()).then_some(pending.progress_at)
     }
 
-    async fn push(
-        &self,
-        kind: FrameKind,
-        id: u64,
-        encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
-    ) -> Result<(), ConnectionLost> {
-        loop {
-            match self.writer.push(|buffer| encode_frame(buffer, kind, id, encode)) {
-                Ok(()) => return Ok(()),
-                Err(PushError::Full) => sleep(FULL_WAIT).await,
-                Err(PushError::Closed) => return Err(self.lost()),
-            }
-        }
+    /// The time of the last progress, whether or not a request is pending.
+    pub(super) fn progress_at(&self) -> Instant {
+        self.pending.lock().progress_at
     }
 
-    fn register(
-        &self,
-        purpose: Purpose,
-    ) -> Result<(u64, oneshot::Receiver<Frame>), ConnectionLost> {
+    fn register(&self, purpose: Purpose) -> Result<PendingRequest<'_>, ConnectionLost> {
         let (sender, receiver) = oneshot::channel();
+        let is_ping = purpose == Purpose::Ping;
         let mut pending = self.pending.lock();
-        if pending.close_reason.is_some() {
+        if pending.close_reason.is_some() || (!is_ping && !self.is_usable()) {
             drop(pending);
             return Err(self.lost());
         }
         // Pings get even IDs, so that their replies can be told from replies to callers' requests.
-        let ping = purpose == Purpose::Ping;
-        let id = pending.next_id * 2 + u64::from(!ping);
+        let id = pending.next_id * 2 + u64::from(!is_ping);
         pending.next_id += 1;
         self.on_request(&mut pending);
         pending.replies.insert(id, (purpose, sender));
-        Ok((id, receiver))
+        Ok(PendingRequest { link: self, id, receiver, is_done: false })
     }
 
     fn register_dedicated(&self) -> PendingGuard<'_> {
@@ -366,57 +502,94 @@ impl Link {
         PendingGuard(self)
     }
 
-    /// Wakes the watchdog (the failure detector). If no other request is pending, also resets the
-    /// idle timers, because the node was not expected to send anything until now.
+    /// Wakes the watchdog (the failure detector). If no reply was owed, the wait starts now.
     fn on_request(&self, pending: &mut PendingRequests) {
-        if pending.replies.is_empty() && pending.dedicated == 0 {
-            pending.received_at = Instant::now();
-            pending.progress_at = pending.received_at;
+        if pending.is_empty() && !pending.is_silent {
+            pending.progress_at = Instant::now();
         }
         self.request_added.notify_one();
     }
 
-    fn dispatch(&self, frames: Vec<Frame>) {
-        let now = Instant::now();
+    fn on_reply(&self, pending: &mut PendingRequests, is_progress: bool) {
+        if is_progress {
+            pending.progress_at = Instant::now();
+        }
+        if std::mem::take(&mut pending.is_silent) {
+            self.is_bypassed.store(false, Ordering::Release);
+        }
+    }
+
+    fn dispatch(&self, frames: impl IntoIterator<Item = Frame>) {
         let mut pending = self.pending.lock();
-        pending.received_at = now;
-        for frame in frames {
-            if frame.kind != FrameKind::Reply {
-                continue;
-            }
-            if frame.request_id % 2 == 1 {
-                pending.progress_at = now;
-            }
+        let mut serves_caller = false;
+        for frame in frames.into_iter().filter(|frame| frame.kind == FrameKind::Reply) {
+            serves_caller |= frame.request_id % 2 == 1;
             // The caller may have canceled the request, so an unknown ID is not an error.
             if let Some((_, sender)) = pending.replies.remove(&frame.request_id) {
                 let _ = sender.send(frame);
             }
         }
+        let is_progress = serves_caller || pending.has_only_pings();
+        self.on_reply(&mut pending, is_progress);
     }
 
     fn lost(&self) -> ConnectionLost {
-        let reason = self.pending.lock().close_reason.clone();
+        let pending = self.pending.lock();
+        let (reason, is_silent) = (pending.close_reason.clone(), pending.is_silent);
+        drop(pending);
         let reason = reason
             .or_else(|| self.connection.close_reason().map(|why| quic::explain(&why).to_string()));
-        ConnectionLost {
-            reason: reason.unwrap_or_else(|| "the request was redirected to another node".into()),
-        }
+        let aborted = if is_silent { SILENT } else { "the request was redirected to another node" };
+        ConnectionLost { reason: reason.unwrap_or_else(|| aborted.into()) }
     }
 }
 
-/// Removes a request from the pending map if its caller cancels it.
-struct CancelGuard<'a> {
+/// An entry of the pending map, which is removed if its caller cancels the request.
+struct PendingRequest<'a> {
     link: &'a Link,
     id: u64,
+    receiver: oneshot::Receiver<Frame>,
     is_done: bool,
 }
 
-impl Drop for CancelGuard<'_> {
+impl PendingRequest<'_> {
+    /// Waits for the reply. Cancel safe.
+    async fn reply(&mut self) -> Result<Frame, ConnectionLost> {
+        let result = (&mut self.receiver).await;
+        // The request was removed from the pending map when it was completed or aborted.
+        self.is_done = true;
+        result.map_err(|_| self.link.lost())
+    }
+}
+
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if !self.is_done {
             self.link.pending.lock().replies.remove(&self.id);
         }
     }
+}
+
+/// Writes the only request of a dedicated stream.
+async fn write_request(
+    send: quinn::SendStream,
+    kind: FrameKind,
+    body: &[u8],
+    is_sent: &mut bool,
+) -> Result<(), ConnectionLost> {
+    let mut guard = ResetOnDrop { send, is_complete: false };
+    let send = &mut guard.send;
+    let header = encode_header(kind, 1, body.len());
+    let mut shuffler = quic::Shuffler::new(send.id());
+    for part in [&header, body] {
+        shuffler.write(part.len(), send.write_all(part)).await.map_err(|error| lost(&error))?;
+    }
+
+    // The node may now execute the request. Until here, it had only a part, which it discards.
+    *is_sent = true;
+    send.finish().map_err(|error| lost(&error))?;
+    guard.is_complete = true;
+    Ok(())
 }
 
 fn lost(error: &dyn std::fmt::Display) -> ConnectionLost {
@@ -456,34 +629,8 @@ impl Drop for ResetOnDrop {
     }
 }
 
-/// A request on a dedicated stream.
-pub(in crate::client) struct DedicatedStream<'a> {
-    guard: PendingGuard<'a>,
-    reader: FrameReader,
-    /// This request's reservation against the connection's size limit for pending large requests.
-    _permit: Option<SemaphorePermit<'a>>,
-}
-
 /// Counts a request on a dedicated stream as pending on its connection, until dropped.
 struct PendingGuard<'a>(&'a Link);
-
-impl DedicatedStream<'_> {
-    /// Reads the next frames. The end of the stream is an error, because a reply is still expected.
-    pub(in crate::client) async fn read(&mut self) -> Result<Vec<Frame>, ConnectionLost> {
-        let frames = read(&mut self.reader).await;
-        self.guard.0.pending.lock().received_at = Instant::now();
-        match frames {
-            Ok(Some(frames)) => Ok(frames),
-            Ok(None) => Err(ConnectionLost { reason: "the response was truncated".into() }),
-            Err(reason) => Err(ConnectionLost { reason }),
-        }
-    }
-
-    /// Returns the underlying reader. The request no longer counts as pending.
-    pub(in crate::client) fn into_reader(self) -> FrameReader {
-        self.reader
-    }
-}
 
 impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::connection::{ConnectionLost, Link, Purpose};
+use super::connection::{ConnectionLost, Link};
 use super::dial_error::{DialError, Target};
 use super::response::{Failure, Response};
 use super::routes::Routes;
@@ -57,7 +57,7 @@ pub(in crate::client) async fn call(
     }
     let relay = AdminRequest::Relay { to, request };
     let encode_relay = |body: &mut Vec<u8>| encode(&relay, body);
-    let frame = link.call(FrameKind::Inspect, &encode_relay, Purpose::Once, &mut false).await?;
+    let frame = link.call_direct(FrameKind::Inspect, &encode_relay).await?;
     match Response::from_frame(&frame)? {
         Response::Relayed(Ok(body)) => Ok(Ok(Response::from_frame(&Frame { body, ..frame })?)),
         Response::Relayed(Err(failure)) => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use super::connection::{ConnectionLost, TaskGuard, read};
+use super::connection::{ConnectionLost, Link, TaskGuard, read};
 use crate::client::Deleted;
 use crate::client::data::rows::{Change, Row, Value, owned_row};
 use crate::client::data::steps::{StepResult, Transacted};
@@ -190,8 +190,8 @@ pub(in crate::client) struct Replies {
     pub(in crate::client) reader: FrameReader,
     /// Frames that have been received but not yet decoded.
     pub(in crate::client) arrived: IntoIter<Frame>,
-    /// The ID of the responding node.
-    pub(in crate::client) node_id: u64,
+    /// The connection to the responding node.
+    pub(in crate::client) link: Arc<Link>,
     /// For a watch, a guard that keeps the node being pinged, so that its failure is detected.
     pub(in crate::client) _guard: Option<Arc<TaskGuard>>,
 }
@@ -206,6 +206,11 @@ pub(in crate::client) enum Failure {
 }
 
 impl Replies {
+    /// The ID of the responding node.
+    pub(in crate::client) fn node_id(&self) -> u64 {
+        self.link.node_id()
+    }
+
     /// Like [`Replies::next`], but fails if no part of the reply arrives for `limit`.
     pub(in crate::client) async fn next_within(
         &mut self,
@@ -226,7 +231,7 @@ impl Replies {
             if let Some(frame) = self.arrived.next() {
                 return Ok(Some(Response::from_frame(&frame)?));
             }
-            match read(&mut self.reader).await {
+            match self.link.unless_bypassed(read(&mut self.reader)).await? {
                 Ok(Some(frames)) => self.arrived = frames.into_iter(),
                 Ok(None) => return Ok(None),
                 Err(reason) => return Err(ConnectionLost { reason }.into()),

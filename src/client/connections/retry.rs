@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::connection::{ConnectionLost, Link, Purpose};
+use super::connection::{ConnectionLost, Encode, Link, Purpose};
 use super::dial_error::Target;
 use super::relay;
 use super::response::{Failure, Replies, Response};
@@ -61,25 +61,59 @@ impl Attempts {
     }
 
     /// The error for a request whose deadline has passed.
-    pub(in crate::client) fn timeout(self) -> Error {
-        Error::Timeout { may_have_happened: self.may_have_happened(), last: self.last }
+    pub(in crate::client) fn timeout(self, routes: &Routes) -> Error {
+        let may_have_happened = self.may_have_happened();
+        Error::Timeout { may_have_happened, last: self.last_error(routes) }
+    }
+
+    /// Why the request has got no response, as far as that is known.
+    pub(in crate::client) fn last_error(self, routes: &Routes) -> Option<String> {
+        routes.silence().or(self.last)
+    }
+}
+
+/// The form of a request and its response, which decides how a connection carries them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Exchange {
+    /// A request with one reply.
+    Single,
+    /// A request with any number of replies, which the caller reads at its own pace.
+    Streamed,
+    KeepAlive,
+}
+
+impl Exchange {
+    /// The usual form of this kind of request.
+    pub(in crate::client) fn of(kind: FrameKind) -> Exchange {
+        use FrameKind::{GetSnapshot, History, Page, Scan, Watch};
+        match kind {
+            Scan | History | GetSnapshot | Watch | Page => Exchange::Streamed,
+            _ => Exchange::Single,
+        }
     }
 }
 
 /// One request, ready to be sent any number of times.
 pub(in crate::client) struct Request<'a> {
     pub(in crate::client) kind: FrameKind,
+    pub(in crate::client) exchange: Exchange,
     pub(in crate::client) to: Target,
     /// A lower estimate of the encoded size.
     pub(in crate::client) bytes: usize,
     /// Encodes the request body. Called per attempt, as the lowest pending sequence number changes.
-    pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
+    pub(in crate::client) encode: Encode<'a>,
     /// The timelines of the earlier responses that the request depends on: those to its client, and
     /// the one that opened its session.
     pub(in crate::client) bindings: [Option<&'a Binding>; 2],
 }
 
 impl Request<'_> {
+    fn body(&self) -> Vec<u8> {
+        let mut body = Vec::with_capacity(self.bytes);
+        (self.encode)(&mut body);
+        body
+    }
+
     /// Whether the request may be sent on this connection, and if so, the timeline to bind to.
     ///
     /// # Errors
@@ -267,49 +301,60 @@ async fn send(
         })?;
         return Ok(NodeResponse { first, rest: None, node_id });
     }
-    let is_sent = &mut attempts.in_flight;
+
     let node_id = link.node_id();
-    let is_long = matches!(
-        kind,
-        FrameKind::Scan
-            | FrameKind::History
-            | FrameKind::GetSnapshot
-            | FrameKind::Watch
-            | FrameKind::Page
-    );
-    let mut is_found = false;
-    if !is_long && request.bytes <= LARGE_BYTES {
-        let frame = link.call(kind, request.encode, Purpose::Retried, is_sent).await?;
+    let first = match request.exchange {
+        Exchange::Single => call(link, kind, request, attempts).await?,
+        Exchange::KeepAlive => {
+            Response::from_frame(&Box::pin(link.keep_alive(request.encode)).await?)?
+        }
+        Exchange::Streamed => return Box::pin(open(link, kind, request, attempts)).await,
+    };
+    Ok(NodeResponse { first, rest: None, node_id })
+}
+
+/// Sends a request that has a single reply.
+async fn call(
+    link: &Link,
+    kind: FrameKind,
+    request: &Request<'_>,
+    attempts: &mut Attempts,
+) -> Result<Response, Failure> {
+    let is_sent = &mut attempts.in_flight;
+    let body = if request.bytes > LARGE_BYTES {
+        request.body()
+    } else {
+        let purpose =
+            if matches!(request.to, Target::Node(_)) { Purpose::Direct } else { Purpose::Retried };
+        let frame = link.call(kind, request.encode, request.bytes, purpose, is_sent).await?;
         match Response::from_frame(&frame)? {
             Response::Large => {
                 // If this is a transaction, it was applied, even if the refetch below is rejected.
                 attempts.unresolved = true;
-                is_found = true;
+                as_local(kind, request.body())?
             }
-            first => return Ok(NodeResponse { first, rest: None, node_id }),
-        }
-    }
-    let mut body = Vec::with_capacity(request.bytes);
-    (request.encode)(&mut body);
-    if is_found {
-        body = as_local(kind, body)?;
-    }
-    let mut dedicated = link.open(kind, &body, is_sent).await?;
-    let mut arrived = Vec::new().into_iter();
-    let first = loop {
-        match arrived.next() {
-            Some(frame) => break Response::from_frame(&frame)?,
-            None => arrived = dedicated.read().await?.into_iter(),
+            response => return Ok(response),
         }
     };
-    let rest = is_long.then(|| {
-        let reader = dedicated.into_reader();
-        let is_watch = matches!(kind, FrameKind::Watch | FrameKind::Page);
-        let reader = if is_watch { reader.quiet() } else { reader };
-        let _guard = is_watch.then(|| Routes::guard(link));
-        Replies { reader, arrived, node_id, _guard }
-    });
-    Ok(NodeResponse { first, rest, node_id })
+    Ok(Response::from_frame(&Box::pin(link.transfer(kind, &body, is_sent)).await?)?)
+}
+
+/// Sends a request whose replies are streamed, and waits for the first one.
+async fn open(
+    link: &Arc<Link>,
+    kind: FrameKind,
+    request: &Request<'_>,
+    attempts: &mut Attempts,
+) -> Result<NodeResponse, Failure> {
+    let (frames, reader) = link.open(kind, &request.body(), &mut attempts.in_flight).await?;
+    let mut arrived = frames.into_iter();
+    let first = Response::from_frame(&arrived.next().expect("a batch has a frame"))?;
+
+    let is_watch = matches!(kind, FrameKind::Watch | FrameKind::Page);
+    let reader = if is_watch { reader.quiet() } else { reader };
+    let _guard = is_watch.then(|| Routes::guard(link));
+    let rest = Replies { reader, arrived, link: Arc::clone(link), _guard };
+    Ok(NodeResponse { first, rest: Some(rest), node_id: link.node_id() })
 }
 
 /// Rewrites a request so that it refetches a large result from the same node. A read skips the
@@ -342,12 +387,12 @@ async fn on_lost(
 ) {
     attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
     attempts.last = Some(format!("{}: {}", link.address, lost.reason));
-    if !link.is_open() {
+    if !link.is_usable() {
         routes.forget_leader(link.node_id());
     }
     routes.rotate();
     let is_leader = *routes.leader.borrow() == Some(link.node_id());
-    if is_leader || !link.is_open() || matches!(to, Target::Node(_)) {
+    if is_leader || !link.is_usable() || matches!(to, Target::Node(_)) {
         pause(routes, to, attempts).await;
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! Hints in replies (`Hello`, `NotLeader`) update the routes. Each address has at most one dial in
 //! progress, shared by all tasks that need it. An address that just failed is not redialed for a
-//! while, so waiting requests do not cause a dial storm.
+//! while, so waiting requests do not cause a dial storm. A connection that `watchdog` has bypassed
+//! keeps its address down until the node responds.
 //!
 //! A timeout for a step of an operation is the time that a node needs, plus a number of measured
 //! round trips ([`Routes::within`]). The caller's deadline limits all steps together.
@@ -16,15 +17,15 @@ mod watchdog;
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{timeout, timeout_at};
 
-use super::connection::{Link, TaskGuard};
+use super::connection::{Link, SILENT, TaskGuard};
 use super::dial_error::{Cause, DialError, ForeignCluster, Target};
 use super::timeline::Timeline;
 use super::transport::{self, Transport};
@@ -36,8 +37,10 @@ use crate::{task, text};
 /// How long to wait for a dial to a possible leader before trying other nodes. The dial continues
 /// in the background.
 const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long a dial continues with no task waiting for it, in case the next request needs it.
+/// How long a dial continues with no task waiting for it, in case the next request needs it. It
+/// doubles with each consecutive timeout, so that a slow node does not get ever new handshakes.
 const ABANDONED_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const ABANDONED_DIAL_DOUBLINGS_MAX: u32 = 2;
 const CLOSED: &str = "the client was closed";
 const FOREIGN_CLUSTER: &str = "it belongs to another cluster";
 /// The dial timeout for a node other than the leader. After it, a pending dial is treated as failed
@@ -214,7 +217,7 @@ impl Routes {
 
     /// Dials all endpoints until there is a connection to this member, whose endpoint is unknown.
     async fn dial_endpoints(self: &Arc<Self>, node: u64) {
-        let is_connected = || self.state.lock().open_links().any(|link| link.node_id() == node);
+        let is_connected = || self.state.lock().usable_links().any(|link| link.node_id() == node);
         if is_connected() {
             return;
         }
@@ -232,14 +235,14 @@ impl Routes {
     fn known_link(&self, leader: Option<u64>) -> Option<Arc<Link>> {
         let mut state = self.state.lock();
         if self.is_pinned {
-            return state.leader_link.as_ref().filter(|link| link.is_open()).cloned();
+            return state.leader_link.as_ref().filter(|link| link.is_usable()).cloned();
         }
         let leader = leader?;
-        let leads = |link: &&Arc<Link>| link.node_id() == leader && link.is_open();
+        let leads = |link: &&Arc<Link>| link.node_id() == leader && link.is_usable();
         if let Some(link) = state.leader_link.as_ref().filter(leads) {
             return Some(Arc::clone(link));
         }
-        let found = state.open_links().find(leads).cloned();
+        let found = state.usable_links().find(leads).cloned();
         state.leader_link.clone_from(&found);
         found
     }
@@ -271,9 +274,12 @@ impl Routes {
                 return Err(DialError::unreachable(address, CLOSED));
             }
             match state.slots.get(&address) {
-                Some(Slot::Up(link)) if link.is_open() => return Ok(Arc::clone(link)),
+                Some(Slot::Up(link)) if link.is_usable() => return Ok(Arc::clone(link)),
+                Some(Slot::Up(link)) if link.is_open() => {
+                    return Err(DialError::new(&address, SILENT, Cause::TimedOut));
+                }
                 Some(Slot::Dialling { done, .. }) => done.subscribe(),
-                Some(Slot::Down { until, error }) if Instant::now() < *until => {
+                Some(Slot::Down { until, error, .. }) if Instant::now() < *until => {
                     return Err(error.clone());
                 }
                 Some(Slot::Up(_) | Slot::Down { .. }) | None => {
@@ -307,8 +313,11 @@ impl Routes {
         let (done, dialled) = watch::channel(None);
         let slot =
             Slot::Dialling { since: Instant::now(), rtt: Duration::ZERO, done: done.clone() };
-        state.slots.insert(address.clone(), slot);
-        task::spawn(Arc::clone(self).dial(address, name, done));
+        let timeouts = match state.slots.insert(address.clone(), slot) {
+            Some(Slot::Down { timeouts, .. }) => timeouts,
+            _ => 0,
+        };
+        task::spawn(Arc::clone(self).dial(address, name, timeouts, done));
         dialled
     }
 
@@ -317,6 +326,7 @@ impl Routes {
         self: Arc<Self>,
         address: String,
         name: Option<String>,
+        timeouts: u32,
         done: watch::Sender<Dialled>,
     ) {
         let on_handshake = |measured| {
@@ -326,12 +336,41 @@ impl Routes {
         };
         let result = tokio::select! {
             result = self.transport.dial(&address, name.as_deref(), &on_handshake) => result,
-            () = self.abandoned(&done) => Err(DialError::silent(&address)),
+            () = self.abandoned(&address, &done, timeouts) => Err(DialError::silent(&address)),
         };
-        let mut state = self.state.lock();
+        let result = self.finish_dial(self.state.lock(), address, result, timeouts);
+        done.send_replace(Some(result));
+    }
+
+    /// Dials the address of a silent connection, which stays open until the dial has succeeded or
+    /// has been rejected.
+    async fn replace(self: &Arc<Self>, old: &Arc<Link>) {
+        let result = self.transport.dial(&old.address, None, &|_| ()).await;
+        if result.as_ref().is_err_and(|error| !error.is_permanent()) {
+            return;
+        }
+
+        let state = self.state.lock();
+        if !matches!(state.slots.get(&old.address), Some(Slot::Up(link)) if Arc::ptr_eq(link, old))
+        {
+            return result.iter().for_each(|link| link.close(CLOSED));
+        }
+        old.close(SILENT);
+        // The requests find the result in its slot.
+        let _ = self.finish_dial(state, old.address.clone(), result, 0);
+    }
+
+    /// Records the result of a dial, after this many consecutive timeouts of its address.
+    fn finish_dial(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        address: String,
+        result: Result<Arc<Link>, DialError>,
+        timeouts: u32,
+    ) -> Result<Arc<Link>, DialError> {
         if state.closed {
             result.iter().for_each(|link| link.close(CLOSED));
-            return;
+            return Err(DialError::unreachable(address, CLOSED));
         }
         let mut foreign_links = Vec::new();
         let result = result.and_then(|link| {
@@ -342,7 +381,7 @@ impl Routes {
         });
         match &result {
             Ok(link) => {
-                task::spawn(watchdog::watch(Arc::downgrade(&self), Arc::clone(link)));
+                task::spawn(watchdog::watch(Arc::downgrade(self), Arc::clone(link)));
                 state.slots.insert(address, Slot::Up(Arc::clone(link)));
             }
             Err(error) => {
@@ -350,7 +389,9 @@ impl Routes {
                     tracing::warn!("ignoring node at {error}");
                 }
                 let until = Instant::now() + error.backoff();
-                state.slots.insert(address, Slot::Down { until, error: error.clone() });
+                let is_timeout = error.cause == Cause::TimedOut;
+                let timeouts = if is_timeout { timeouts.saturating_add(1) } else { 0 };
+                state.slots.insert(address, Slot::Down { until, error: error.clone(), timeouts });
             }
         }
         drop(state);
@@ -361,15 +402,19 @@ impl Routes {
         {
             self.set_leader(leader);
         }
-        done.send_replace(Some(result));
+        result
     }
 
     /// Completes once no task has been waiting for the dial for [`ABANDONED_DIAL_TIMEOUT`].
-    async fn abandoned(&self, dial: &watch::Sender<Dialled>) {
+    async fn abandoned(&self, address: &str, dial: &watch::Sender<Dialled>, mut timeouts: u32) {
         loop {
             dial.closed().await;
-            self.within(ABANDONED_DIAL_TIMEOUT, DIAL_ROUND_TRIPS, pending::<()>()).await;
-            if dial.is_closed() {
+            let limit = ABANDONED_DIAL_TIMEOUT * (1 << timeouts.min(ABANDONED_DIAL_DOUBLINGS_MAX));
+            self.within(limit, DIAL_ROUND_TRIPS, pending::<()>()).await;
+            // A node that has completed the handshake gets the longest time for its `Hello`.
+            if timeouts < ABANDONED_DIAL_DOUBLINGS_MAX && self.state.lock().is_greeting(address) {
+                timeouts = ABANDONED_DIAL_DOUBLINGS_MAX;
+            } else if dial.is_closed() {
                 return;
             }
         }
@@ -384,7 +429,7 @@ impl Routes {
         }
     }
 
-    /// Pings the node while the returned guard exists, and closes the connection if it is dead.
+    /// Pings the node while the returned guard exists, so that its failure is detected.
     pub(in crate::client) fn guard(link: &Arc<Link>) -> Arc<TaskGuard> {
         link.pinger.hold(|| watchdog::guard(Arc::clone(link)))
     }
@@ -482,7 +527,7 @@ impl Routes {
     /// An open connection. After a failed request, it is another one.
     pub(super) fn any_link(&self) -> Option<Arc<Link>> {
         let state = self.state.lock();
-        state.open_links().nth(state.next.checked_rem(state.open_links().count())?).cloned()
+        state.usable_links().nth(state.next.checked_rem(state.usable_links().count())?).cloned()
     }
 
     /// An open connection to a member through an endpoint that the member does not advertise, such
@@ -494,12 +539,41 @@ impl Routes {
             state.endpoints.contains(&link.address)
                 && member.is_some_and(|member| member.client_address != link.address)
         };
-        state.open_links().find(is_proxy).cloned()
+        state.usable_links().find(is_proxy).cloned()
     }
 
-    /// The open connections.
+    /// Describes a node for which requests are waiting although it has been silent for too long.
+    pub(super) fn silence(&self) -> Option<String> {
+        let links = self.links();
+        let silent = links.iter().find(|link| link.is_silent())?;
+        Some(format!("{}: {SILENT}", silent.address))
+    }
+
+    /// The addresses of the nodes that could serve the requests of this connection instead.
+    fn alternatives(&self, link: &Link) -> Vec<Candidate> {
+        let state = self.state.lock();
+        let own = state.members.get(&link.node_id()).map(|member| &member.client_address);
+        let mut others = state.candidates(self.is_pinned);
+        others.retain(|(address, _)| {
+            *address != link.address && (self.is_pinned || Some(address) != own)
+        });
+        others
+    }
+
+    /// Whether the client's only endpoint may be a load balancer, which could pass another
+    /// connection to another node.
+    fn is_balanced(&self, link: &Link) -> bool {
+        let state = self.state.lock();
+        let is_advertised =
+            |member: &MemberInfo| member.client_address.split(',').any(|it| it == link.address);
+        state.endpoints == [link.address.as_str()]
+            && state.members.len() > 1
+            && !state.members.values().any(is_advertised)
+    }
+
+    /// The usable connections.
     pub(in crate::client) fn links(&self) -> Vec<Arc<Link>> {
-        self.state.lock().open_links().cloned().collect()
+        self.state.lock().usable_links().cloned().collect()
     }
 
     fn close_links(&self) {
@@ -517,23 +591,12 @@ impl Routes {
         }
     }
 
-    fn address(&self, leader: Option<u64>) -> Result<(String, Option<String>), DialError> {
+    fn address(&self, leader: Option<u64>) -> Result<Candidate, DialError> {
         let state = self.state.lock();
         if let Some(member) = leader.and_then(|leader| state.members.get(&leader)) {
             return Ok((member.client_address.clone(), Some(member.name.clone())));
         }
-        // Rotate through the candidates. Include the endpoints, because the members' advertised
-        // addresses may be unreachable from here.
-        let mut choices: Vec<(String, Option<String>)> = Vec::new();
-        let members = state.members.values().filter(|_| !self.is_pinned);
-        choices.extend(
-            members.map(|member| (member.client_address.clone(), Some(member.name.clone()))),
-        );
-        for endpoint in &state.endpoints {
-            if choices.iter().all(|(address, _)| address != endpoint) {
-                choices.push((endpoint.clone(), None));
-            }
-        }
+        let mut choices = state.candidates(self.is_pinned);
         if choices.is_empty() {
             return Err(DialError::unreachable(String::new(), "no known endpoints"));
         }
@@ -565,6 +628,8 @@ impl Drop for Routes {
 /// above this index. No other cluster reaches it.
 const SUCCESSOR_INDEX_MIN: u64 = 1 << 50;
 
+/// An address to dial, with the name of its node if that is known.
+type Candidate = (String, Option<String>);
 type Dialled = Option<Result<Arc<Link>, DialError>>;
 
 #[derive(Debug)]
@@ -579,6 +644,8 @@ enum Slot {
     Down {
         until: Instant,
         error: DialError,
+        /// The number of consecutive dials that have timed out.
+        timeouts: u32,
     },
 }
 
@@ -603,20 +670,43 @@ struct State {
 }
 
 impl State {
-    /// Whether a dial to this address failed recently, or has been pending for too long.
+    /// The addresses to which requests may be sent. They include the endpoints, because the
+    /// members' advertised addresses may be unreachable from here.
+    fn candidates(&self, is_pinned: bool) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        if !is_pinned {
+            let members = self.members.values();
+            candidates.extend(members.map(|it| (it.client_address.clone(), Some(it.name.clone()))));
+        }
+        for endpoint in &self.endpoints {
+            if candidates.iter().all(|(address, _)| address != endpoint) {
+                candidates.push((endpoint.clone(), None));
+            }
+        }
+        candidates
+    }
+
+    /// Whether a dial to this address has completed its handshake.
+    fn is_greeting(&self, address: &str) -> bool {
+        matches!(self.slots.get(address), Some(Slot::Dialling { rtt, .. }) if !rtt.is_zero())
+    }
+
+    /// Whether a dial to this address failed recently or has been pending for too long, or its
+    /// connection is bypassed.
     fn is_down(&self, address: &str) -> bool {
         match self.slots.get(address) {
             Some(Slot::Down { until, .. }) => Instant::now() < *until,
             Some(Slot::Dialling { since, .. }) => {
                 since.elapsed() >= DIAL_TIMEOUT + DIAL_ROUND_TRIPS * self.rtt()
             }
-            Some(Slot::Up(_)) | None => false,
+            Some(Slot::Up(link)) => link.is_open() && !link.is_usable(),
+            None => false,
         }
     }
 
     fn rtt(&self) -> Duration {
         let each = self.slots.values().filter_map(|slot| match slot {
-            Slot::Up(link) if link.is_open() => Some(link.rtt()),
+            Slot::Up(link) if link.is_usable() => Some(link.rtt()),
             Slot::Dialling { rtt, .. } => Some(*rtt),
             Slot::Up(_) | Slot::Down { .. } => None,
         });
@@ -624,7 +714,7 @@ impl State {
     }
 
     /// Returns the version mismatch error if all these nodes have incompatible protocol versions.
-    fn version_mismatch(&self, nodes: &[(String, Option<String>)]) -> Option<DialError> {
+    fn version_mismatch(&self, nodes: &[Candidate]) -> Option<DialError> {
         let errors = nodes.iter().map(|(address, _)| match self.slots.get(address)? {
             Slot::Down { error, .. } if matches!(error.cause, Cause::Versions(_)) => {
                 Some(error.clone())
@@ -654,10 +744,15 @@ impl State {
                 let foreign = ForeignCluster { mark: fingerprint.clone(), found, known };
                 return Err(DialError::foreign_cluster(address, foreign));
             }
-            foreign_links = self.open_links().cloned().collect();
+            for slot in std::mem::take(&mut self.slots).into_values() {
+                if let Slot::Up(link) = slot
+                    && link.is_open()
+                {
+                    foreign_links.push(link);
+                }
+            }
             (self.fingerprint, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
-            self.slots.clear();
             self.timeline = self.timeline.next(hello.applied_index >= SUCCESSOR_INDEX_MIN);
         }
         if fingerprint.bootstrap != 0 {
@@ -693,8 +788,8 @@ impl State {
             return !self.covers_endpoints() && self.covers_known_addresses(address, hello);
         }
         // The cluster that was restored later wins, unless the older one is still serving.
-        let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_open())
-            || self.has_leader && self.open_links().next().is_some();
+        let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_usable())
+            || self.has_leader && self.usable_links().next().is_some();
         !is_serving
             && (hello.applied_index > self.applied_index || self.has_lost_addresses(address, hello))
     }
@@ -722,12 +817,12 @@ impl State {
     /// Whether a node is connected, and every endpoint belongs to its cluster.
     fn covers_endpoints(&self) -> bool {
         let has = |endpoint: &String| {
-            let is_up = |slot: &Slot| matches!(slot, Slot::Up(link) if link.is_open());
+            let is_up = |slot: &Slot| matches!(slot, Slot::Up(link) if link.is_usable());
             let mut members = self.members.values();
             members.any(|member| member.client_address == *endpoint)
                 || self.slots.get(endpoint).is_some_and(is_up)
         };
-        self.open_links().next().is_some() && self.endpoints.iter().all(has)
+        self.usable_links().next().is_some() && self.endpoints.iter().all(has)
     }
 
     /// Whether every address that this client knows belongs to the cluster of the node that sent
@@ -742,9 +837,9 @@ impl State {
         self.endpoints.iter().chain(members).all(has)
     }
 
-    fn open_links(&self) -> impl Iterator<Item = &Arc<Link>> {
+    fn usable_links(&self) -> impl Iterator<Item = &Arc<Link>> {
         self.slots.values().filter_map(|slot| match slot {
-            Slot::Up(link) if link.is_open() => Some(link),
+            Slot::Up(link) if link.is_usable() => Some(link),
             Slot::Up(_) | Slot::Down { .. } | Slot::Dialling { .. } => None,
         })
     }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::connection::{Link, Purpose};
+use super::connection::Link;
 use super::response::Response;
 use crate::client::{Error, unexpected};
 use crate::proto::encode;
@@ -16,7 +16,7 @@ pub(in crate::client) async fn send_once(
     request: &(impl Serialize + Sync),
     what: &str,
 ) -> Result<Response, Error> {
-    let called = link.call(kind, &|body| encode(request, body), Purpose::Once, &mut false).await;
+    let called = link.call_direct(kind, &|body| encode(request, body)).await;
     let frame = called.map_err(|lost| unreachable(link, lost.reason))?;
     accepted(link, Response::from_frame(&frame).map_err(|_| unexpected(link.node_id(), what))?)
 }

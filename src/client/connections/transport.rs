@@ -8,12 +8,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{Link, reader};
+use super::connection::{CLOSED_BY_NODE, Link, QUEUE_BYTES_MAX, reader};
 use super::dial_error::DialError;
 use super::etcd_port::EtcdCredentials;
 use super::files::{Files, log_warnings};
@@ -31,11 +32,9 @@ use crate::quic::{self, FrameReader, FrameWriter, Keyring, Mtu, PortKind, Writer
 use crate::task::{self, Boxed};
 
 /// The initial delay before all addresses of a host name are redialed, which avoids QUIC's growing
-/// retransmission intervals. It doubles with each round.
+/// retransmission intervals. It doubles with each round. A node that has completed a handshake is
+/// only slow, and is not redialed.
 const ROUND_MIN: Duration = Duration::from_secs(2);
-const CLOSED: &str = "the node closed the connection";
-/// The capacity of a connection's send queue. Callers wait while the queue is full.
-const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// How long to wait for an ICMP error that reports a closed port, in addition to a round trip.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long to wait for close frames to be sent. Nodes do not depend on receiving them.
@@ -73,6 +72,12 @@ impl Transport {
         }
     }
 
+    /// The socket of all connections; `None` on the etcd port.
+    pub(super) fn endpoint(&self) -> Option<quinn::Endpoint> {
+        let Transport::Native(port) = self else { return None };
+        Some(port.endpoint.clone())
+    }
+
     /// Connects to node `name`, or any node of the cluster. The caller must apply a timeout.
     pub(super) async fn dial(
         &self,
@@ -89,14 +94,14 @@ impl Transport {
         let (link, reader) = tokio::select! {
             biased;
             greeted = greet(address, &connection, None) => greeted?,
-            () = &mut carrying => return Err(DialError::unreachable(address, CLOSED)),
+            () = &mut carrying => return Err(DialError::unreachable(address, CLOSED_BY_NODE)),
         };
         let own = Arc::clone(&link);
         task::spawn(async move {
             tokio::select! {
                 biased;
                 () = own.read(reader) => {}
-                () = carrying => own.close(CLOSED),
+                () = carrying => own.close(CLOSED_BY_NODE),
             }
         });
         Ok(link)
@@ -153,6 +158,11 @@ impl NativePort {
         name: Option<&str>,
         on_handshake: OnHandshake<'_>,
     ) -> Result<Arc<Link>, DialError> {
+        let is_reached = AtomicBool::new(false);
+        let on_handshake: OnHandshake<'_> = &|rtt| {
+            is_reached.store(true, Ordering::Relaxed);
+            on_handshake(rtt);
+        };
         let round = || -> Boxed<'_, _> {
             Box::pin(async move {
                 let found = quic::resolve(&self.endpoint, address).await;
@@ -173,8 +183,10 @@ impl NativePort {
                 result = &mut current => return result,
                 () = sleep(delay) => {}
             }
-            previous = std::mem::replace(&mut current, round());
-            delay *= 2;
+            if !is_reached.load(Ordering::Relaxed) {
+                previous = std::mem::replace(&mut current, round());
+                delay *= 2;
+            }
         }
     }
 
@@ -263,7 +275,7 @@ async fn greet(
     let hello = match reply {
         Some(Ok(hello)) => hello,
         Some(Err(reason)) => return Err(DialError::unreachable(address, reason)),
-        None => return Err(DialError::unreachable(address, CLOSED)),
+        None => return Err(DialError::unreachable(address, CLOSED_BY_NODE)),
     };
     let own = hello.members.iter().find(|member| member.id == hello.node_id);
     let node_name = certified.or(own.map(|own| &*own.name)).unwrap_or_default().to_owned();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::{Client, Error, LeaseId};
@@ -14,7 +14,8 @@ use crate::task;
 /// A lease that is kept alive until it is closed, dropped or lost. Clones share the lease, and
 /// dropping the last clone revokes it. It is created by [`Client::lease`].
 ///
-/// A background task sends three keep-alives per TTL, and follows leader changes.
+/// A background task sends three keep-alives per TTL, and follows leader changes. They wait behind
+/// no other request of the client.
 ///
 /// The client measures the TTL from when it sent the last successful keep-alive, and the cluster
 /// from when it received it, so the client always considers the lease lost before the cluster
@@ -77,11 +78,17 @@ impl Client {
     /// # Errors
     /// As [`Leases::grant`](crate::client::Leases::grant).
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
-        let started = Instant::now();
+        let mut sent = Instant::now();
         let bound = self.bound();
         let (id, ttl) = bound.leases().grant(ttl).await?;
+        // A grant waits behind the client's other writes, and that time counts toward the TTL.
+        let granted = Instant::now();
+        if granted > sent + ttl / RENEWALS && bound.leases().keep_alive(id).await.is_ok() {
+            sent = granted;
+        }
+
         let state =
-            Arc::new(watch::Sender::new(LeaseState { until: started + ttl, phase: Phase::Held }));
+            Arc::new(watch::Sender::new(LeaseState { until: sent + ttl, phase: Phase::Held }));
         let keep_alive_task = task::spawn(keep_alive(bound, id, ttl, Arc::clone(&state)));
         let inner = LeaseInner {
             // A restored cluster may still have the lease, which must then be revoked there.
@@ -203,6 +210,23 @@ impl LeaseState {
         self.phase == Phase::Held && Instant::now() < self.until
     }
 
+    /// Applies the result of a keep-alive sent at `sent`. Returns whether the state changed.
+    fn on_keep_alive(&mut self, sent: Instant, result: &Result<Duration, Error>) -> bool {
+        match result {
+            // Extend only a live lease: a caller may already have seen it as lost.
+            Ok(ttl) if self.is_alive() => {
+                self.until = self.until.max(sent + *ttl);
+                true
+            }
+            Ok(_) => self.advance_to(Phase::Lost),
+            Err(Error::LeaseUnknown) => self.advance_to(Phase::Ended),
+            // Even if the lease was restored, the keys that were attached later are gone.
+            Err(Error::ClusterReplaced { .. }) => self.advance_to(Phase::Lost),
+            // The cluster may be temporarily without a leader.
+            Err(_) => false,
+        }
+    }
+
     /// Moves the lease to `phase`, unless it is in a later one. Returns whether it changed.
     fn advance_to(&mut self, phase: Phase) -> bool {
         let is_new = self.phase < phase;
@@ -211,38 +235,33 @@ impl LeaseState {
     }
 }
 
-/// Sends keep-alives until the lease is lost or revoked.
+/// Sends keep-alives until the lease is lost or revoked. A keep-alive stays pending while the next
+/// ones are sent, because even a late reply extends the lease.
 async fn keep_alive(
     client: Client,
     id: LeaseId,
     ttl: Duration,
     state: Arc<watch::Sender<LeaseState>>,
 ) {
-    let client = client.with_timeout(ttl / RENEWALS);
-    // The time that the grant took counts toward the TTL.
-    let left = state.borrow().until.saturating_duration_since(Instant::now());
-    let mut pause = left.saturating_sub(ttl - ttl / RENEWALS);
+    let client = client.with_timeout(ttl);
+    let interval = ttl / RENEWALS;
+    let mut due = state.borrow().until - (ttl - interval);
+    let mut pending = JoinSet::new();
     while state.borrow().is_alive() {
-        sleep(pause).await;
-        let sent = Instant::now();
-        let renewed = client.leases().keep_alive(id).await;
-        state.send_if_modified(|state| {
-            match &renewed {
-                // Extend only a live lease: a caller may already have seen it as lost.
-                Ok(ttl) if state.is_alive() => {
-                    state.until = sent + *ttl;
-                    true
+        tokio::select! {
+            biased;
+            Some(Ok((sent, result))) = pending.join_next() => {
+                state.send_if_modified(|state| state.on_keep_alive(sent, &result));
+                if result.is_err() && pending.is_empty() {
+                    due = due.min(Instant::now() + RETRY);
                 }
-                Ok(_) => state.advance_to(Phase::Lost),
-                Err(Error::LeaseUnknown) => state.advance_to(Phase::Ended),
-                // Even if the lease was restored, the keys that were attached later are gone.
-                Err(Error::ClusterReplaced { .. }) => state.advance_to(Phase::Lost),
-                // The cluster may be temporarily without a leader.
-                Err(_) => false,
             }
-        });
-        pause =
-            if renewed.is_ok() { (ttl / RENEWALS).saturating_sub(sent.elapsed()) } else { RETRY };
+            () = sleep_until(due) => {
+                let (client, sent) = (client.clone(), Instant::now());
+                pending.spawn(async move { (sent, client.leases().keep_alive(id).await) });
+                due = sent + interval;
+            }
+        }
     }
     state.send_if_modified(|state| state.advance_to(Phase::Lost));
 }

@@ -250,7 +250,8 @@ fn all_keys(queue: &Queue) -> Keys {
 /// recheck.
 fn wait_for_change<'a>(client: &'a Client, keys: &'a Keys, after: Revision) -> Boxed<'a, ()> {
     Box::pin(async move {
-        let short_timeout = client.with_timeout(client.timeout().min(WATCH_START_TIMEOUT));
+        let limit = WATCH_START_TIMEOUT + 4 * client.inner.routes.rtt();
+        let short_timeout = client.with_timeout(client.timeout().min(limit));
         match short_timeout.watch(keys.clone()).since(after + 1).start().await {
             // Ignore watch errors, because the caller rereads the keys in any case.
             Ok(mut changes) => drop(changes.next().await),
@@ -261,7 +262,8 @@ fn wait_for_change<'a>(client: &'a Client, keys: &'a Keys, after: Revision) -> B
 
 /// The delay between retries while the cluster is unavailable.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a node may take to start a watch before the caller rechecks the queue.
+/// How long a node may take to start a watch before the caller rechecks the queue, in addition to
+/// four round trips, which are long at an overloaded node.
 const WATCH_START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval if the cluster rejects watches.
 const POLL: Duration = Duration::from_millis(50);

@@ -6,12 +6,14 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 
 use crate::client::connections::dial_error::Target;
-use crate::client::connections::response::Response;
-use crate::client::connections::retry::random_u64;
+use crate::client::connections::response::{Failure, Response};
+use crate::client::connections::retry::{Backoff, Exchange, NodeResponse, random_u64};
+use crate::client::data::error::refusal_text;
 use crate::client::data::steps::ceil_secs;
-use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision};
+use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision, unexpected};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::lease::{LeaseReply, LeaseRequest};
@@ -126,16 +128,16 @@ impl Leases<'_> {
     }
 
     /// Sends one keep-alive, and returns the TTL. The lease is valid for at least that long,
-    /// measured from the start of the call.
+    /// measured from the start of the call. A keep-alive waits behind no other request.
     ///
     /// # Errors
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::get`].
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Duration, Error> {
-        let kept = |response| match response {
-            Response::Outcome(Outcome::LeaseUnknown) => Some(Err(Error::LeaseUnknown)),
-            response => granted_ttl(response).map(Ok),
-        };
-        self.send(&LeaseRequest::KeepAlive { id }, kept).await?
+        let response = self.send(Exchange::KeepAlive, &LeaseRequest::KeepAlive { id }).await?;
+        match response.first {
+            Response::Outcome(Outcome::LeaseUnknown) => Err(Error::LeaseUnknown),
+            first => granted_ttl(first).ok_or_else(|| unexpected(response.node_id, WHAT)),
+        }
     }
 
     /// Returns a lease's remaining TTL and the number of keys attached to it.
@@ -147,8 +149,7 @@ impl Leases<'_> {
         self.query(LeaseRequest::Show { id }, info).await
     }
 
-    /// Lists the keys attached to a lease, in order. A long list takes several requests, and can
-    /// reflect only a part of a concurrent write.
+    /// Lists the keys attached to a lease, in order, as of one revision.
     ///
     /// ```no_run
     /// # use quicraft::client::{Client, Error};
@@ -163,20 +164,61 @@ impl Leases<'_> {
     /// # Errors
     /// As [`Leases::keep_alive`].
     pub async fn keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
-        let mut all: Vec<Bytes> = Vec::new();
+        let mut all = Vec::new();
+        if !self.add_next_page(id, &mut all).await? {
+            return Ok(all);
+        }
+
+        let deadline = Instant::now() + self.client.timeout;
+        let mut backoff = Backoff::default();
         loop {
-            let after = all.last().map(|key| key.to_vec()).unwrap_or_default();
-            let page = |reply| match reply {
-                LeaseReply::Keys { keys, more } => Some((keys, more)),
-                _ => None,
-            };
-            let (keys, more) = self.query(LeaseRequest::Keys { id, after }, page).await?;
-            let is_last = !more || keys.is_empty();
-            all.extend(keys.into_iter().map(|key| Bytes::from(key.into_vec())));
-            if is_last {
-                return Ok(all);
+            match Box::pin(self.stream_keys(id)).await? {
+                Ok(all) => return Ok(all),
+                Err(reason) if Instant::now() >= deadline => {
+                    return Err(Error::Timeout { may_have_happened: false, last: Some(reason) });
+                }
+                Err(_) => sleep(backoff.next()).await,
             }
         }
+    }
+
+    /// Reads all keys of a lease from one stream. The inner error is why that stream was
+    /// interrupted. The list cannot be resumed then, because a lease has no history.
+    async fn stream_keys(&self, id: LeaseId) -> Result<Result<Vec<Bytes>, String>, Error> {
+        let request = LeaseRequest::Keys { id, after: Vec::new() };
+        let NodeResponse { first, rest, node_id } = self.send(Exchange::Streamed, &request).await?;
+        let mut rest = rest.ok_or_else(|| unexpected(node_id, WHAT))?;
+        let mut all = Vec::new();
+        let mut more = add_page(&mut all, first, node_id)?;
+        let first_page_keys = all.len();
+
+        while more {
+            let page = match rest.next_within(self.client.timeout).await {
+                Ok(Ok(Some(Response::Refused(refusal)))) => {
+                    return Error::from_refusal(&refusal)
+                        .map_or(Ok(Err(refusal_text(&refusal))), Err);
+                }
+                Ok(Ok(Some(page))) => page,
+                // Nodes before version 0.2 send one page per request.
+                Ok(Ok(None)) if all.len() == first_page_keys => {
+                    while self.add_next_page(id, &mut all).await? {}
+                    break;
+                }
+                Ok(Ok(None)) => return Ok(Err("the response was truncated".to_owned())),
+                Ok(Err(Failure::Lost(lost))) => return Ok(Err(lost.reason)),
+                Ok(Err(Failure::Malformed(_))) => return Err(unexpected(node_id, WHAT)),
+                Err(_) => return Ok(Err("timed out waiting for more keys".to_owned())),
+            };
+            more = add_page(&mut all, page, node_id)?;
+        }
+        Ok(Ok(all))
+    }
+
+    /// Requests the page of keys that follows `all`, and returns whether more pages follow.
+    async fn add_next_page(&self, id: LeaseId, all: &mut Vec<Bytes>) -> Result<bool, Error> {
+        let after = all.last().map(|key| key.to_vec()).unwrap_or_default();
+        let response = self.send(Exchange::Single, &LeaseRequest::Keys { id, after }).await?;
+        add_page(all, response.first, response.node_id)
     }
 
     /// Lists all leases, ordered by ID.
@@ -236,24 +278,37 @@ impl Leases<'_> {
         request: LeaseRequest,
         take: impl FnOnce(LeaseReply) -> Option<T>,
     ) -> Result<T, Error> {
-        let known = |response| match response {
-            Response::Lease(LeaseReply::Unknown) => Some(Err(Error::LeaseUnknown)),
-            Response::Lease(reply) => take(reply).map(Ok),
+        let response = self.send(Exchange::Single, &request).await?;
+        let taken = match response.first {
+            Response::Lease(LeaseReply::Unknown) => return Err(Error::LeaseUnknown),
+            Response::Lease(reply) => take(reply),
             _ => None,
         };
-        self.send(&request, known).await?
+        taken.ok_or_else(|| unexpected(response.node_id, WHAT))
     }
 
-    async fn send<T>(
+    async fn send(
         &self,
+        exchange: Exchange,
         request: &LeaseRequest,
-        take: impl FnOnce(Response) -> Option<T>,
-    ) -> Result<T, Error> {
-        self.client
-            .request(FrameKind::Lease, Target::Leader, request, "a lease request", take)
-            .await
+    ) -> Result<NodeResponse, Error> {
+        self.client.send_as(exchange, FrameKind::Lease, Target::Leader, request).await
     }
 }
+
+/// Appends a page of a lease's keys to `all`, and returns whether more pages follow.
+fn add_page(all: &mut Vec<Bytes>, page: Response, node_id: u64) -> Result<bool, Error> {
+    match page {
+        Response::Lease(LeaseReply::Keys { keys, more }) if !(more && keys.is_empty()) => {
+            all.extend(keys.into_iter().map(|key| Bytes::from(key.into_vec())));
+            Ok(more)
+        }
+        Response::Lease(LeaseReply::Unknown) => Err(Error::LeaseUnknown),
+        _ => Err(unexpected(node_id, WHAT)),
+    }
+}
+
+const WHAT: &str = "a lease request";
 
 /// Extracts the result of a lookup by time. Returns `None` for an unexpected reply.
 fn parse_revision(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision, Error>> {

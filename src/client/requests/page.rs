@@ -27,7 +27,7 @@ impl Client {
             match rest.next().await {
                 Ok(Some(Response::PageChunk(chunk))) => Ok(Some((chunk, rest))),
                 Ok(None) => Ok(None),
-                Ok(Some(_)) | Err(_) => Err(unexpected(rest.node_id, WHAT)),
+                Ok(Some(_)) | Err(_) => Err(unexpected(rest.node_id(), WHAT)),
             }
         });
         Ok((head, body))

@@ -405,7 +405,7 @@ impl Source {
                 ));
             }
             _ => {
-                let node_id = self.replies.take().map_or(0, |replies| replies.node_id);
+                let node_id = self.replies.take().map_or(0, |replies| replies.node_id());
                 let what = "expected the rows of a scan".into();
                 return Err(Interruption::Final(Error::Protocol { node_id, what }));
             }

@@ -10,12 +10,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tokio::sync::Notify;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::client::connections::timeline::Binding;
 use crate::lock::Mutex;
 use crate::proto::command::SessionId;
-use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
+use crate::proto::limits::{SESSION_IN_FLIGHT_MAX, SMALL_BYTES};
 
 /// One open session of this client.
 #[derive(Debug)]
@@ -25,29 +25,40 @@ pub(in crate::client) struct Session {
     /// The timeline in which the ID is this session's. In another, it may be any client's.
     pub(in crate::client) binding: Binding,
     window: Mutex<Window>,
-    advanced: Notify,
+    /// One permit for each number by which the window can grow.
+    free_numbers: Semaphore,
+    /// One permit for each pending write that is not small.
+    bulk_writes: Semaphore,
 }
 
 impl Session {
     pub(in crate::client) fn new(id: SessionId, binding: Binding) -> Session {
-        Session { id, binding, window: Mutex::new(Window::default()), advanced: Notify::new() }
+        Session {
+            id,
+            binding,
+            window: Mutex::default(),
+            free_numbers: Semaphore::new(SESSION_IN_FLIGHT_MAX),
+            bulk_writes: Semaphore::new(SESSION_IN_FLIGHT_MAX / 2),
+        }
     }
 
-    /// Allocates the next sequence number, waiting while the window is full. The number is pending
-    /// until the result is dropped.
+    /// Waits until a write of this size may take a number. Half of the numbers are kept for small
+    /// writes, which would otherwise wait for bulk writes on a narrow link.
+    pub(in crate::client) async fn reserve_share(
+        &self,
+        bytes: usize,
+    ) -> Option<SemaphorePermit<'_>> {
+        if bytes <= SMALL_BYTES {
+            return None;
+        }
+        Some(self.bulk_writes.acquire().await.expect("the semaphore is never closed"))
+    }
+
+    /// Allocates the next sequence number, waiting in arrival order while the window is full. The
+    /// number is pending until the result is dropped.
     pub(in crate::client) async fn take(self: &Arc<Self>) -> Seq {
-        if let Some(number) = self.window.lock().take() {
-            return Seq { session: Arc::clone(self), number };
-        }
-        loop {
-            let advanced = self.advanced.notified();
-            tokio::pin!(advanced);
-            advanced.as_mut().enable();
-            if let Some(number) = self.window.lock().take() {
-                return Seq { session: Arc::clone(self), number };
-            }
-            advanced.await;
-        }
+        self.free_numbers.acquire().await.expect("the semaphore is never closed").forget();
+        Seq { session: Arc::clone(self), number: self.window.lock().take() }
     }
 }
 
@@ -68,9 +79,8 @@ impl Seq {
 
 impl Drop for Seq {
     fn drop(&mut self) {
-        if self.session.window.lock().retire(self.number) {
-            self.session.advanced.notify_waiters();
-        }
+        let freed = self.session.window.lock().retire(self.number);
+        self.session.free_numbers.add_permits(freed);
     }
 }
 
@@ -90,16 +100,14 @@ impl Window {
         self.retired + 1
     }
 
-    fn take(&mut self) -> Option<u64> {
-        if self.done.len() >= SESSION_IN_FLIGHT_MAX {
-            return None;
-        }
+    fn take(&mut self) -> u64 {
+        assert!(self.done.len() < SESSION_IN_FLIGHT_MAX, "the window is full");
         self.done.push_back(false);
-        Some(self.retired + self.done.len() as u64)
+        self.retired + self.done.len() as u64
     }
 
-    /// Marks a sequence number as completed. Returns true if the lowest pending number advanced.
-    fn retire(&mut self, number: u64) -> bool {
+    /// Marks a sequence number as completed. Returns by how much the lowest pending one advanced.
+    fn retire(&mut self, number: u64) -> usize {
         assert!(number > self.retired, "sequence {number} done twice (lowest: {})", self.lowest());
         let at = (number - self.lowest()) as usize;
         assert!(at < self.done.len(), "sequence number {number} was never allocated");
@@ -109,7 +117,7 @@ impl Window {
             self.done.pop_front();
             self.retired += 1;
         }
-        self.retired > before
+        (self.retired - before) as usize
     }
 }
 

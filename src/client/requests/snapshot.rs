@@ -89,7 +89,9 @@ impl SnapshotStream {
         match response {
             Response::Refused(refusal) => Error::from_refusal(refusal)
                 .unwrap_or_else(|| broken(&crate::client::data::error::refusal_text(refusal))),
-            _ => Error::Protocol { node_id: self.rest.node_id, what: "expected a snapshot".into() },
+            _ => {
+                Error::Protocol { node_id: self.rest.node_id(), what: "expected a snapshot".into() }
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use tracing::{Instrument, debug_span};
 use super::session::{Seq, Session};
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
-use crate::client::connections::retry::{self, Attempts, Request, random_u64};
+use crate::client::connections::retry::{self, Attempts, Exchange, Request, random_u64};
 use crate::client::connections::timeline::Binding;
 use crate::client::data::rows::{Row, Value};
 use crate::client::data::steps::{
@@ -147,7 +147,7 @@ impl Client {
         let result = match timeout_at(deadline, written).await {
             Ok(Ok(done)) => conclude(op, done, take, &mut attempts.unresolved),
             Ok(Err(error)) => Err(error),
-            Err(_) => return Err(attempts.timeout()),
+            Err(_) => return Err(attempts.timeout(&self.inner.routes)),
         };
         if result.is_err() && attempts.unresolved { Err(Error::Unknown) } else { result }
     }
@@ -167,6 +167,7 @@ impl Client {
             loop {
                 let cell = Arc::clone(&self.inner.session.lock());
                 let session = self.open_session(&cell, attempts).await?;
+                let _share = session.reserve_share(write.bytes).await;
                 let seq = session.take().await;
                 let done = self.write_in_session(write, &seq, attempts).await?;
                 if matches!(done, Response::Outcome(Outcome::SessionUnknown)) {
@@ -240,7 +241,8 @@ impl Client {
         attempts: &mut Attempts,
     ) -> Result<Response, Error> {
         let bindings = [self.binding.as_deref(), session];
-        let request = Request { kind, to: Target::Leader, bytes, encode, bindings };
+        let exchange = Exchange::Single;
+        let request = Request { kind, exchange, to: Target::Leader, bytes, encode, bindings };
         let response = retry::send_with_retry(&self.inner.routes, &request, attempts).await?;
         match response.first {
             done @ (Response::Outcome(_) | Response::Transacted(_)) => Ok(done),

@@ -19,7 +19,7 @@ use crate::proto::client::{
 use crate::proto::command::{Command, Outcome, SessionId};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::handshake::TailWith;
-use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
+use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES, SMALL_BYTES};
 use crate::proto::{decode, encode};
 use crate::quic::{self, FrameReader, PortKind};
 
@@ -149,6 +149,7 @@ impl Node {
             let node = self.clone();
             tokio::spawn(async move {
                 let Ok((connection, _)) = quic::accept(incoming).await else { return };
+                tokio::spawn(node.clone().datagrams(connection.clone()));
                 let mut first = true;
                 while let Ok((send, receive)) = connection.accept_bi().await {
                     if !std::mem::take(&mut first) {
@@ -157,6 +158,28 @@ impl Node {
                     tokio::spawn(node.clone().stream(connection.clone(), send, receive));
                 }
             });
+        }
+    }
+
+    async fn datagrams(self, connection: quinn::Connection) {
+        while let Ok(datagram) = connection.read_datagram().await {
+            let frame = Frame::from_datagram(&datagram).unwrap();
+            let (node, connection) = (self.clone(), connection.clone());
+            tokio::spawn(async move {
+                node.wait_while(|shared| shared.frozen.contains(&node.id)).await;
+                let bytes = node.respond(&frame).unwrap();
+                let takes = node.shared.lock().unwrap().keep_alive_takes;
+                tokio::time::sleep(takes).await;
+                if !bytes.is_empty() {
+                    let _ = connection.send_datagram(bytes.into());
+                }
+            });
+        }
+    }
+
+    async fn wait_while(&self, condition: impl Fn(&Shared) -> bool) {
+        while condition(&self.shared.lock().unwrap()) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
@@ -176,11 +199,12 @@ impl Node {
         let mut frames = Vec::new();
         let one_writer = Semaphore::new(1);
         loop {
-            while self.shared.lock().unwrap().is_stopped {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            self.wait_while(|shared| shared.is_stopped).await;
             let Ok(true) = reader.read_batch(&mut frames).await else { break };
             for frame in frames.drain(..) {
+                let is_bulk = frame.body.len() > SMALL_BYTES;
+                self.wait_while(|it| it.frozen.contains(&self.id) || (is_bulk && it.holds_bulk))
+                    .await;
                 if frame.kind == FrameKind::Watch {
                     return watches::serve(&self.shared, self.id, &frame, &mut send).await;
                 }
@@ -215,6 +239,7 @@ impl Node {
             return Some(out);
         }
         if frame.kind == FrameKind::Status {
+            shared.pings.push(self.id);
             reply(&mut out, id, &Reply::Status(Box::new(self.status(&shared))));
             return Some(out);
         }

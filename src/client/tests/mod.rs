@@ -7,6 +7,8 @@ mod leases;
 mod members;
 mod names;
 mod scans;
+mod slow_nodes;
+mod starvation;
 mod unsent;
 mod watches;
 

@@ -29,8 +29,8 @@ async fn count_unapplied(count: usize, bytes: usize) -> usize {
     }
     let unapplied: Vec<_> = writes.join_all().await.into_iter().flatten().collect();
     cluster.with(|shared| shared.is_stopped = false);
-    // This write is queued after everything that is still pending on the shared stream.
-    client.put("last", "").await.expect("the node responds");
+    // This write is queued after everything that is still pending on the bulk stream.
+    client.put("last", [7; 60_000]).await.expect("the node responds");
     cluster.with(|shared| {
         for key in &unapplied {
             assert!(!shared.store.contains_key(key), "reported as not applied: {key:?}");

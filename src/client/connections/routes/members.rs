@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{DIAL_ROUND_TRIPS, FOREIGN_CLUSTER, Routes};
-use crate::client::connections::connection::{Link, Purpose};
+use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
 use crate::client::connections::timeline::Timeline;
@@ -107,7 +107,7 @@ impl Routes {
 
 async fn request_hello(link: &Link) -> Option<HelloReply> {
     let hello = |body: &mut Vec<u8>| encode(&Hello::OWN, body);
-    let frame = link.call(FrameKind::Hello, &hello, Purpose::Once, &mut false).await.ok()?;
+    let frame = link.call_direct(FrameKind::Hello, &hello).await.ok()?;
     match Response::from_frame(&frame) {
         Ok(Response::Hello(hello)) => Some(*hello),
         _ => None,

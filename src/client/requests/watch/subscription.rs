@@ -25,7 +25,7 @@ impl Subscription {
     }
 
     pub(super) fn node_id(&self) -> u64 {
-        self.replies.node_id
+        self.replies.node_id()
     }
 
     /// Returns the next reply, or `None` at the end of the stream.

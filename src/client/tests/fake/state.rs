@@ -26,6 +26,16 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) acts: BTreeMap<u64, VecDeque<Act>>,
     /// Nodes that respond only to `Hello`.
     pub(in crate::client::tests) mute: Vec<u64>,
+    /// Nodes that delay all requests until they are removed from this list.
+    pub(in crate::client::tests) frozen: Vec<u64>,
+    /// Whether a request that is not small blocks its stream.
+    pub(in crate::client::tests) holds_bulk: bool,
+    /// How long the reply to a keep-alive is delayed.
+    pub(in crate::client::tests) keep_alive_takes: Duration,
+    /// The node of each status request that has been served.
+    pub(in crate::client::tests) pings: Vec<u64>,
+    /// The TTL of the lease that was granted last, which every keep-alive reports.
+    pub(super) ttl_s: u64,
     /// A node that has missed the latest election, and so reports an older term.
     pub(in crate::client::tests) partitioned: Option<u64>,
     /// Replies to gets are buffered until there are this many, and then sent in reverse order.
@@ -104,6 +114,7 @@ fn write(shared: &mut Shared, number: (SessionId, u64), op: &Op<'_>) -> Outcome 
         }
         Op::GrantLease { id, ttl_s } => {
             shared.leases.insert(*id, 0);
+            shared.ttl_s = *ttl_s;
             return Outcome::LeaseGranted { ttl_s: *ttl_s };
         }
         Op::RevokeUnused { id } | Op::RevokeLease { id } => drop(shared.leases.remove(id)),
@@ -160,7 +171,7 @@ pub(super) fn lease_request(shared: &mut Shared, body: &[u8]) -> Reply<'static> 
     Reply::Outcome(match shared.leases.get_mut(&id) {
         Some(renewals) => {
             *renewals += 1;
-            Outcome::LeaseGranted { ttl_s: 2 }
+            Outcome::LeaseGranted { ttl_s: shared.ttl_s }
         }
         None => Outcome::LeaseUnknown,
     })
