@@ -294,6 +294,11 @@ impl Stream {
         self.wait_for(bytes, || self.reply_memory() > 0).await
     }
 
+    /// Whether [`Stream::wait_for_capacity`] would return immediately.
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
+        self.writer.available_bytes(bytes) > 0 && self.reply_memory() > 0
+    }
+
     async fn wait_for(&self, bytes: usize, has_memory: impl Fn() -> bool) -> Result<(), PushError> {
         while self.writer.available_bytes(bytes) == 0 || !has_memory() {
             if self.writer.is_closed() {

@@ -53,6 +53,10 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     let mut last = Instant::now();
     while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let mut permit = Some(service.watch_permit().await);
+        if !stream.has_capacity(QUEUED_BYTES_MAX) {
+            // Other watches have taken the memory while this one was waiting for its permit.
+            continue;
+        }
         let mut sent_bytes = 0;
         {
             let view = service.read_changes()?;
