@@ -58,6 +58,15 @@ pub const STATUS_PAGE_STEPS: BatchSize = BatchSize::items(20_000);
 /// The most keys that one event-loop iteration writes or visits for a command.
 pub const COMMAND_SLICE_KEYS: BatchSize = BatchSize::items(8192);
 
+/// The most keys that the client library requests at a time to list a folder.
+pub const LIST_PAGE_KEYS: BatchSize = BatchSize::items(4096);
+/// The fewest rows that the client library buffers before it sorts them and applies a limit.
+pub const SORT_BUFFER_ROWS: BatchSize = BatchSize::items(4096);
+/// The most keys in a transaction of `undelete`: the default `txn_max`.
+pub const UNDELETE_PAGE_KEYS: BatchSize = BatchSize::items(128);
+/// The size at which such a transaction is complete. Its last key and value may exceed it.
+pub const UNDELETE_PAGE_BYTES: BatchSize = BatchSize::bytes(256 << 10);
+
 /// An etcd response up to this size is encoded whole. A larger one is streamed from the store.
 pub const WHOLE_RESPONSE_BYTES: BatchSize = BatchSize::bytes(256 << 10);
 /// The size at which a chunk of a streamed etcd response is sent.

@@ -17,16 +17,14 @@ mod apply_delay;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use serde_bytes::ByteBuf;
-
 use self::apply_delay::ApplyDelay;
 use super::authorization::leases::LeaseAccess;
 use super::{Node, Responder, Response, Responses};
 use crate::auth::Verb;
-use crate::batch_size::{LEASE_PAGE_ITEMS, SCAN_PAGE_BYTES};
+use crate::batch_size::LEASE_PAGE_ITEMS;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
-use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
+use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest, next_page};
 use crate::raft::{Index, RoleKind};
 use crate::store::{Lease, Store};
 
@@ -425,19 +423,9 @@ impl Node {
     }
 }
 
-/// One page of a lease's keys, limited in bytes too so that it does not delay other replies.
 fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
-    let mut keys = lease.keys.after(after).peekable();
-    let mut bytes = 0;
-    let mut page = Vec::new();
-    while page.len() < LEASE_PAGE_ITEMS.get()
-        && bytes < SCAN_PAGE_BYTES.get()
-        && let Some(key) = keys.next()
-    {
-        bytes += key.len();
-        page.push(ByteBuf::from(key));
-    }
-    LeaseReply::Keys { keys: page, more: keys.peek().is_some() }
+    let mut rest = lease.keys.after(after).peekable();
+    LeaseReply::Keys { keys: next_page(&mut rest), more: rest.peek().is_some() }
 }
 
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change

@@ -6,6 +6,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::batch_size::{LEASE_PAGE_ITEMS, SCAN_PAGE_BYTES};
 
 /// Identifies a lease. Clients choose it at random; 0 stands for no lease.
 #[derive(
@@ -83,7 +86,7 @@ pub enum LeaseReply {
     /// The reply to [`LeaseRequest::Keys`].
     Keys {
         /// One page of keys.
-        keys: Vec<serde_bytes::ByteBuf>,
+        keys: Vec<ByteBuf>,
         /// Whether more keys follow.
         more: bool,
     },
@@ -124,4 +127,19 @@ pub struct LeaseInfo {
     pub left_ms: u64,
     /// The number of keys attached to the lease.
     pub keys: u64,
+}
+
+/// Takes one page of a lease's keys, limited in bytes too so that it does not delay other replies.
+pub fn next_page<'a>(keys: &mut impl Iterator<Item = &'a [u8]>) -> Vec<ByteBuf> {
+    let (items_max, bytes_max) = (LEASE_PAGE_ITEMS.get(), SCAN_PAGE_BYTES.get());
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    while page.len() < items_max
+        && bytes < bytes_max
+        && let Some(key) = keys.next()
+    {
+        bytes += key.len();
+        page.push(ByteBuf::from(key));
+    }
+    page
 }

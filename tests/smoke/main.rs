@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod bad_input;
+mod batch_sizes;
 mod commands;
 mod counts;
 mod durability;

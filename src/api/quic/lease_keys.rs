@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use serde_bytes::ByteBuf;
 use tokio::task::yield_now;
 
 use super::streams::Stream;
@@ -13,8 +12,7 @@ use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::node::Response;
 use crate::proto::client::{Refusal, Reply};
-use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
-use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
+use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest, next_page};
 use crate::server::Reservation;
 use crate::store::Keys;
 
@@ -109,19 +107,6 @@ async fn measure(keys: &Keys, bytes_max: usize) -> usize {
         }
     }
     bytes
-}
-
-fn next_page<'a>(keys: &mut impl Iterator<Item = &'a [u8]>) -> Vec<ByteBuf> {
-    let mut page = Vec::new();
-    let mut bytes = 0;
-    while page.len() < LEASE_PAGE_MAX
-        && bytes < SCAN_PAGE_BYTES
-        && let Some(key) = keys.next()
-    {
-        bytes += key.len();
-        page.push(ByteBuf::from(key));
-    }
-    page
 }
 
 /// The next page is built only when the send queue is below this size.

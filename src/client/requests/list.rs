@@ -20,12 +20,12 @@ use futures_core::Stream;
 
 use super::pending_read::PendingRead;
 use super::scan::{ScanRequest, ScanStream, broken, key_after};
+use crate::batch_size::LIST_PAGE_KEYS;
 use crate::client::{Client, Error, Revision, Row, ScanMode, Sort, prefix_end};
 use crate::task::Boxed;
 
 const DELIMITER: u8 = b'/';
 const PAGE_KEYS_MIN: u64 = 4;
-const PAGE_KEYS_MAX: u64 = 4096;
 
 /// The prefix, depth and options of [`Client::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -252,8 +252,8 @@ impl Source {
         // Small folders are cheaper to read through than to skip.
         let entries = self.entries.len() as u64;
         let is_dense = entries > 1 && entries * 2 * PAGE_KEYS_MIN >= end.rows;
-        self.page_keys =
-            if is_dense { PAGE_KEYS_MAX.min(2 * self.page_keys) } else { PAGE_KEYS_MIN };
+        let page_keys = if is_dense { 2 * self.page_keys } else { PAGE_KEYS_MIN };
+        self.page_keys = page_keys.min(LIST_PAGE_KEYS.get() as u64);
 
         let scan = &mut self.request.scan;
         let has_more = end.more && self.entries.back().is_some_and(|last| skip(scan, last));

@@ -1,7 +1,7 @@
 //! Scans: streaming reads of a key range, with backpressure.
 //!
 //! To sort by something other than the key, the client fetches every row of the range. With a
-//! limit, it holds at most twice that many rows (or [`ROWS_MIN`]) in memory.
+//! limit, it holds at most twice that many rows (or [`SORT_BUFFER_ROWS`]) in memory.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,6 +13,7 @@ use futures_core::Stream;
 use tokio::time::{Instant, sleep};
 
 use super::pending_read::PendingRead;
+use crate::batch_size::SORT_BUFFER_ROWS;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::{Replies, Response, ScanEnd};
 use crate::client::connections::retry::Backoff;
@@ -25,8 +26,6 @@ use crate::task::Boxed;
 
 /// The maximum number of consecutive resumes that yield no row before the scan fails.
 const EMPTY_RESUMES_MAX: u32 = 3;
-/// The minimum number of buffered rows that triggers an intermediate sort and truncation.
-const ROWS_MIN: usize = 4096;
 
 /// The range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -490,7 +489,7 @@ fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, E
         while let Some(row) = stream.next().await? {
             rows.push(row);
             count += 1;
-            if rows.len() >= limit.saturating_mul(2).max(ROWS_MIN) {
+            if rows.len() >= limit.saturating_mul(2).max(SORT_BUFFER_ROWS.get()) {
                 sort_and_truncate(&mut rows, sort, reverse, limit);
             }
         }

@@ -1,5 +1,7 @@
 use std::collections::BTreeMap;
 
+use serde_bytes::ByteBuf;
+
 use super::*;
 use crate::proto::command::{Op, Principal};
 use crate::proto::migration::{MigrationOp, Record, Runner};

@@ -1,15 +1,15 @@
 //! The list of a lease's keys, which can have many pages.
 
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
+use quicraft::batch_size::LEASE_PAGE_ITEMS;
 use quicraft::client::{Client, Error, LeaseId, key, prefix};
-use quicraft::proto::limits::LEASE_PAGE_MAX;
 use tokio::task::JoinSet;
 
 test_native_and_etcd! {
     the_keys_of_a_lease_are_listed_at_one_revision,
 }
 
-const KEYS: usize = 5 * LEASE_PAGE_MAX;
+const KEYS: usize = 5 * LEASE_PAGE_ITEMS.full();
 
 /// Attaches the keys to the lease, and returns them in order.
 async fn attach(client: &Client, lease: LeaseId) -> Vec<String> {

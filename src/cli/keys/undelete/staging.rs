@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use crate::batch_size::{UNDELETE_PAGE_BYTES, UNDELETE_PAGE_KEYS};
 use crate::cli::console::{Failure, Result, json_bytes};
 use crate::cli::keys::jsonl::{Line, parse};
 use crate::client::Row;
@@ -24,7 +25,9 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn push(&mut self, row: &Row) -> Result {
-        if self.buffer.len() >= PAGE_BYTES || self.keys == PAGE_KEYS as u64 {
+        if self.buffer.len() >= UNDELETE_PAGE_BYTES.get()
+            || self.keys == UNDELETE_PAGE_KEYS.get() as u64
+        {
             self.flush().map_err(failure)?;
         }
         self.keys += 1;
@@ -59,8 +62,8 @@ impl Staging {
         let mut lines = io::Read::chain(file, &self.buffer[..]).split(b'\n');
         let mut page = move || {
             let (mut page, mut bytes) = (Vec::new(), 0);
-            while page.len() < PAGE_KEYS
-                && bytes < PAGE_BYTES
+            while page.len() < UNDELETE_PAGE_KEYS.get()
+                && bytes < UNDELETE_PAGE_BYTES.get()
                 && let Some(line) = lines.next().transpose()?
             {
                 bytes += line.len();
@@ -94,8 +97,3 @@ fn failure(error: io::Error) -> Failure {
         std::env::temp_dir().display()
     ))
 }
-
-/// Maximum number of keys per transaction: the default `txn_max`.
-const PAGE_KEYS: usize = 128;
-/// Size at which a page is complete. Its last key and value may exceed it.
-const PAGE_BYTES: usize = 256 << 10;
