@@ -7,7 +7,7 @@
 //! | Streams | Condition | Error |
 //! |---|---|---|
 //! | All that require a leader | No leader for three election timeouts, as in etcd | `no leader` |
-//! | Keep-alives that require a leader | No quorum, and a renewal is overdue | A timeout |
+//! | Such keep-alives | No quorum, and the stream is new or a renewal is overdue | A timeout |
 //! | Watches that require a leader | Other members apply writes that this one does not | A timeout |
 //! | All watches | This member lacks the space to apply writes | A timeout |
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::call::Call;
-use super::errors::{self, Error};
+use super::errors::{self, Error, Result};
 use crate::server::{LeaderContact, WatchOutage};
 
 /// Returns the error with which any stream must end. The future does not borrow the call.
@@ -46,6 +46,15 @@ pub(super) fn of_renewal(call: &Call, ttl: Duration) -> impl Future<Output = Err
         sleep((ttl / 4).max(RENEWAL_WAIT_MIN)).await;
         let _ = contact.wait_for(|it| *it != LeaderContact::Present).await;
         errors::TIMED_OUT
+    }
+}
+
+/// The error for a new keep-alive stream that requires a leader. Its client may be repeating a
+/// renewal after [`of_renewal`], and must not get `no leader` earlier than its first stream would.
+pub(super) fn of_new_keep_alives(call: &Call) -> Result<()> {
+    match *call.service().watches.leader_contact().borrow() {
+        LeaderContact::Interrupted => Err(errors::TIMED_OUT.into()),
+        LeaderContact::Present | LeaderContact::Lost => Ok(()),
     }
 }
 

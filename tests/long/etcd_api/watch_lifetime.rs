@@ -100,6 +100,8 @@ async fn the_renewal_of_a_short_lease_fails_before_an_isolated_member_reports_no
         relay.isolate(node, true);
         sender.send("ID: 1");
         expect(&mut stream, "request timed out").await;
+        let repeated = client.call("Lease/LeaseKeepAlive", "ID: 1").await.unwrap();
+        assert!(repeated.contains("request timed out"), "{repeated}");
         relay.isolate(node, false);
     }
 }

@@ -15,6 +15,7 @@ use crate::api::etcd::login;
 use crate::api::etcd::methods::{
     auth, election, health, kv, lease, lock, maintenance, members, range_stream, txn, watch,
 };
+use crate::api::etcd::stream_outage;
 use crate::metrics::{self, Calls};
 use crate::server::count_quorum_waits;
 
@@ -81,6 +82,9 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     let mut admitted = Ok(());
     if call.service().outage().is_some() && method.service != HEALTH {
         admitted = Box::pin(admit_in_outage(call, method, request.headers())).await;
+    }
+    if admitted.is_ok() && method.name == "LeaseKeepAlive" && requires_leader(request.headers()) {
+        admitted = stream_outage::of_new_keep_alives(call);
     }
     if admitted.is_ok() {
         admitted = authenticate(call, method, request.headers()).await;
