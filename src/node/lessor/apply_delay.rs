@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - The delay is at least the age of the oldest entry that has not been applied, up to
-//!   [`DELAY_MS_MAX`]. While that entry waits, the lease timers therefore stand still.
+//!   [`DELAY_MS_MAX`]. While that entry waits, the lease timers therefore stop.
 //! - The delay falls by at most half of the time that passes, so the keep-alives that were held up
 //!   have time to arrive.
 

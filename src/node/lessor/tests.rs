@@ -124,7 +124,7 @@ fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
 }
 
 #[test]
-fn the_timers_stand_still_while_an_entry_waits_up_to_a_limit() {
+fn the_timers_stop_while_an_entry_waits_up_to_a_limit() {
     for step_ms in [1, 7, 40_000] {
         let mut cluster = Cluster::new();
         cluster.grant(1, 50, 0);
