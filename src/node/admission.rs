@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::node::Node;
 use crate::proto::command::{Level, Revision};
+use crate::proto::level::{FLOOR, INTERMEDIATE_RELEASE};
 use crate::proto::peer::PeerHello;
 use crate::proto::restore::RestoreOrigin;
 use crate::raft::{
@@ -55,6 +56,12 @@ pub enum PeerRejection {
     OtherRestore,
     /// The same initial members have formed two clusters, because one of them lost its data.
     Foreign,
+    /// The peer's binary is too old for this node's. The peer need not shut down, because the other
+    /// members may run its version too.
+    BelowFloor {
+        /// The highest level that the peer advertises.
+        supported: Level,
+    },
     /// The peer's binary is too old for the cluster's feature level.
     TooOld {
         /// The highest level that the peer advertises.
@@ -94,6 +101,10 @@ impl PeerRejection {
                  because a member was wiped or restored again: see \
                  `quicraft manual recover.md#split-brain`"
             ),
+            Self::BelowFloor { supported } => format!(
+                "{sender} supports feature levels up to {supported}, and {receiver} requires \
+                 level {FLOOR}: upgrade all members to quicraft {INTERMEDIATE_RELEASE} first"
+            ),
             Self::TooOld { supported, level } => format!(
                 "{sender} supports feature levels up to {supported}, and the cluster has level \
                  {level}: start {sender} with a newer quicraft"
@@ -111,7 +122,7 @@ impl Admission {
             latest: Membership::default(),
             committed: MembershipAt::default(),
             reported: None,
-            level: Level::FIRST,
+            level: FLOOR,
             is_unused: false,
         }
     }
@@ -396,6 +407,9 @@ impl Admission {
 
                 let supported = hello.level;
                 let level = self.level;
+                if supported < FLOOR {
+                    return Err(PeerRejection::BelowFloor { supported });
+                }
                 if supported < level {
                     return Err(PeerRejection::TooOld { supported, level });
                 }
@@ -451,7 +465,7 @@ mod tests {
             bootstrap: None,
             peer_address: String::new(),
             client_address: String::new(),
-            level: Level::FIRST,
+            level: FLOOR,
             tail: TailWith::default(),
         }
     }
@@ -698,14 +712,27 @@ mod tests {
     }
 
     #[test]
+    fn a_member_below_the_floor_is_rejected_at_any_level_of_the_cluster() {
+        let supported = Level(FLOOR.0 - 1);
+        for level in [Level::default(), supported, FLOOR] {
+            let admission = Admission { level, ..admission() };
+            assert_eq!(admission.authorize(&hello(2, 1), "n2"), Ok(PeerState::Voter));
+            let old = PeerHello { level: supported, ..hello(2, 1) };
+            let rejection = admission.authorize(&old, "n2").unwrap_err();
+            assert_eq!(rejection, PeerRejection::BelowFloor { supported });
+            assert!(rejection.describe("n2", "n1").contains("to quicraft 0.1.4 first"));
+        }
+    }
+
+    #[test]
     fn a_member_that_is_too_old_learns_the_required_level() {
-        let admission = Admission { level: Level(3), ..admission() };
+        let admission = Admission { level: Level(15), ..admission() };
         let said = |level| PeerHello { level: Level(level), ..hello(2, 1) };
-        assert_eq!(admission.authorize(&said(3), "n2"), Ok(PeerState::Voter));
-        assert_eq!(admission.authorize(&said(4), "n2"), Ok(PeerState::Voter));
-        let error = admission.authorize(&said(2), "n2").unwrap_err().describe("n2", "n1");
-        assert!(error.contains("up to 2") && error.contains("level 3"), "{error}");
-        let query = PeerHello { to: NodeId(0), ..said(2) };
+        assert_eq!(admission.authorize(&said(15), "n2"), Ok(PeerState::Voter));
+        assert_eq!(admission.authorize(&said(16), "n2"), Ok(PeerState::Voter));
+        let error = admission.authorize(&said(14), "n2").unwrap_err().describe("n2", "n1");
+        assert!(error.contains("up to 14") && error.contains("level 15"), "{error}");
+        let query = PeerHello { to: NodeId(0), ..said(14) };
         assert_eq!(
             admission.authorize(&query, "n2"),
             Ok(PeerState::Unknown),

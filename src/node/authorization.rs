@@ -24,10 +24,9 @@ use crate::pki::Role;
 use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
-use crate::proto::level;
 use crate::proto::users::access::Scope;
 use crate::proto::users::{CertificateOwner, Login, MetadataOp, revocation_of};
-use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
+use crate::raft::{EntryKind, Index, RoleKind, Term};
 use crate::store::ClusterMetadata;
 use crate::wal::Batch;
 
@@ -56,8 +55,6 @@ pub enum Origin {
     Direct,
     /// From a follower.
     Forwarded,
-    /// From this follower, whose version forwards neither the issue time nor the etcd user.
-    Legacy(NodeId),
 }
 
 impl ClientIdentity {
@@ -78,8 +75,6 @@ impl ClientIdentity {
     pub fn scope(&self) -> Scope {
         match self.login {
             _ if self.owner.is_node => Scope::Exempt,
-            // An older follower does not say on which port the request arrived.
-            _ if matches!(self.origin, Origin::Legacy(_)) => Scope::Granted,
             Login::Exempt if self.issued_ms.is_none() => Scope::Exempt,
             Login::Exempt if !self.is_admin() => Scope::Any,
             Login::Exempt | Login::Anonymous | Login::User { .. } => Scope::Granted,
@@ -172,8 +167,7 @@ impl Restriction {
         let has_user = || client.scope() == Scope::Any && metadata.users.contains_key(name);
         match self {
             Restriction::Certificates { owner, before_ms } => {
-                let is_legacy = matches!(client.origin, Origin::Legacy(_));
-                *owner == client.owner && (is_legacy || client.is_revoked_by(*before_ms))
+                *owner == client.owner && client.is_revoked_by(*before_ms)
             }
             Restriction::Authentication => client.login != Login::Exempt || has_user(),
             Restriction::Permissions => {
@@ -200,8 +194,6 @@ pub(super) struct Restrictions {
     searched: Index,
     /// The last entry that must be searched. Later ones were recorded when they were proposed.
     inherited: Index,
-    /// An index at or after the last restriction in the log, applied or not.
-    last: Index,
     /// The highest feature level to which a searched entry raises the cluster.
     level: Level,
     /// The keys that the unapplied entries may attach to leases, with indexes as in `pending`.
@@ -291,7 +283,6 @@ impl Restrictions {
     pub(super) fn proposed(&mut self, last_index: Index) {
         for (index, _) in self.pending.iter_mut().filter(|(index, _)| index.is_none()) {
             *index = Some(last_index);
-            self.last = last_index;
         }
         for (index, ..) in self.attachments.iter_mut().rev().take_while(|it| it.0.is_none()) {
             *index = Some(last_index);
@@ -312,8 +303,8 @@ impl Node {
             return;
         }
         if known.term != term {
-            let last = self.raft.last_index();
-            *known = Restrictions { term, inherited: last, last, ..Restrictions::default() };
+            let inherited = self.raft.last_index();
+            *known = Restrictions { term, inherited, ..Restrictions::default() };
         }
         known.searched = known.searched.max(applied);
         if known.searched >= known.inherited {
@@ -357,20 +348,9 @@ impl Node {
         if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client, metadata)) {
             return Err(Refusal::BUSY);
         }
-        let last_restriction = known.last;
         if let confinement @ Some(_) = self.restrictions.cache.confinement(metadata, client) {
             let privileges = auth::Privileges { confinement, ..auth::Privileges::ADMIN };
             auth::authorize(&privileges, &accesses())?;
-        }
-        if let Origin::Legacy(follower) = client.origin
-            && (metadata.has_auth
-                || revocation_of(&metadata.enrollment.revocations, &client.owner).is_some())
-        {
-            // Only the follower can decide, so it must at least have received all restrictions.
-            let followers = self.raft.followers();
-            let has_all =
-                followers.iter().any(|it| it.id == follower && it.match_index >= last_restriction);
-            return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
         }
         if metadata.has_auth { authorize_login(metadata, &client.login, accesses) } else { Ok(()) }
     }
@@ -402,13 +382,6 @@ impl Node {
         let is_restricted = user.is_some() || confinement.is_some();
         let ranges = auth::Privileges { user, confinement, ..auth::Privileges::ADMIN };
         is_restricted.then_some(LeaseAccess { client: client.principal, ranges })
-    }
-
-    /// Whether the leader accepts `ForwardRequest` frames. The level that it advertised is used
-    /// too, because a lagging follower may not know the cluster's level.
-    pub(super) fn leader_authorizes(&self, leader: NodeId) -> bool {
-        self.store.level() >= level::AUTHORIZATION
-            || self.levels.get(&leader).is_some_and(|level| *level >= level::AUTHORIZATION)
     }
 }
 

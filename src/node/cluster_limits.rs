@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLE_TICKS, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
-use crate::proto::level::{CACHE_REPORTS, RESOURCES};
+use crate::proto::level::RESOURCES;
 use crate::proto::mode::Mode;
 use crate::proto::peer::{ResourceReport, Resources};
 use crate::raft::{Event, FollowerStatus, Index, NodeId, Restriction, RoleKind, Term};
@@ -185,11 +185,7 @@ impl Node {
         if self.settings.levels.highest < RESOURCES {
             return;
         }
-        // Wait for the cluster's level, because a peer may be rolled back until then. A joining
-        // node learns of that level from the reports of its peers.
-        let reports_cache = self.store.level() >= CACHE_REPORTS
-            || self.limits.reports.values().any(|(it, _)| it.cache_bytes.is_some());
-        for (&to, &level) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
+        for (&to, _) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
             let resources = Resources {
                 store_bytes_max: self.settings.store_bytes_max,
                 store_bytes: self.store.counted_bytes(),
@@ -197,8 +193,7 @@ impl Node {
                 durable_index: self.raft.durable_index(),
                 receiver_needs_bytes: self.limits.too_small.get(&to).copied(),
             };
-            let cache_bytes =
-                (reports_cache && level >= CACHE_REPORTS).then(|| self.store.cache_bytes());
+            let cache_bytes = Some(self.store.cache_bytes());
             output.resources.push((to, ResourceReport { resources, cache_bytes }));
         }
     }

@@ -6,7 +6,6 @@
 //! During a stream of writes it waits up to [`HINT_TICKS_MAX`] for other records.
 
 use super::{Input, Node, Output};
-use crate::proto::level::COMMIT_NOTICES;
 use crate::raft::{Event, Index, RoleKind, Term, WriteStreak};
 use crate::wal::{Ordinal, Record};
 
@@ -57,7 +56,7 @@ impl Node {
         }
         if self.raft.role() == RoleKind::Leader {
             self.step(Event::BroadcastCommit, None, output);
-        } else if self.leader().is_some() && self.level() >= COMMIT_NOTICES {
+        } else if self.leader().is_some() {
             self.request_commit_notices(output);
         }
     }

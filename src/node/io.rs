@@ -195,8 +195,6 @@ pub struct Forward {
     pub responder: Responder,
     pub client: Arc<ClientIdentity>,
     pub what: Forwarded,
-    /// Whether the leader's version accepts only the identity URI of `client`.
-    pub is_legacy: bool,
 }
 
 /// A request that only the leader can handle.

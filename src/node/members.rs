@@ -3,11 +3,12 @@
 //!
 //! # Feature levels
 //!
-//! A leader raises the level only when every other member has advertised support for it and is
-//! currently reachable, because a member that is down may return with an older binary. Until a
-//! leader has applied all entries of earlier terms it does not know the level for certain, so it
-//! neither raises the level nor permanently rejects commands because of it. The first leader of a
-//! new cluster raises the level ahead of the first client write, so that the write has an author.
+//! A leader raises the level to the floor immediately. It raises it further only when every other
+//! member has advertised support for it and is currently reachable, because a member that is down
+//! may return with an older binary. Until a leader has applied all entries of earlier terms it does
+//! not know the level for certain, so it neither raises the level nor permanently rejects commands
+//! because of it. The first leader of a new cluster has no such entries, and appends the entry that
+//! raises the level in the turn of its election.
 //!
 //! # Leadership transfer on a full disk
 //!
@@ -30,6 +31,7 @@
 use super::{Node, Output, Responder, Response, Responses};
 use crate::proto::client::{ChangeCause, Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::{Command, Level};
+use crate::proto::level::Levels;
 use crate::raft::{
     Change, ChangeRefused, Contact, DataId, Event, Index, MemberKey, Membership, NodeId, RoleKind,
     Term,
@@ -318,31 +320,29 @@ impl Node {
         self.levels.insert(id, level);
     }
 
+    /// Whether this node has yet to apply the entry that raises the level to the floor.
+    pub(super) fn is_below_floor(&self) -> bool {
+        self.store.level() < self.settings.levels.floor
+    }
+
     /// The command that raises the cluster's level, if it can be raised now.
-    pub(super) fn raise_level_command(&self, has_writes: bool) -> Option<Command<'static>> {
-        let own = self.settings.levels.highest;
+    pub(super) fn raise_level_command(&self) -> Option<Command<'static>> {
+        let Levels { floor, highest: own, .. } = self.settings.levels;
         let level = self.store.level();
-        let may_raise = own > level && self.raft.role() == RoleKind::Leader;
-        // If all unapplied entries are this leader's own, none of them hides a higher level.
-        let precedes_first_write = || {
-            let next = self.store.applied_index().next();
-            has_writes && level == Level::FIRST && self.raft.term_at(next) == Some(self.term())
-        };
-        if !may_raise
-            || !(self.has_applied_earlier_terms() || precedes_first_write())
-            || self.raft.membership().is_bootstrapping()
-        {
+        if own <= level || self.raft.role() != RoleKind::Leader || self.has_inherited_backlog() {
             return None;
         }
+
         let followers = self.raft.followers().into_iter();
-        // An initial member that may never start must not keep the cluster at the first level.
+        // An initial member that may never start must not hold back the level.
         let is_absent =
             |id| self.raft.membership().is_unstarted(id) && !self.levels.contains_key(&id);
         let announced = followers
             .filter(|it| !is_absent(it.id))
             .map(|it| self.levels.get(&it.id).copied().filter(|_| it.is_alive).unwrap_or(level));
-        let to = announced.fold(own, Level::min);
-        let is_proposed = self.raised == (self.raft.hard_state().term, to);
+        let to = announced.fold(own, Level::min).max(floor);
+
+        let is_proposed = self.raised.is_some_and(|(term, it)| term == self.term() && it >= to);
         (to > level && !is_proposed).then_some(Command::RaiseLevel { to })
     }
 
@@ -356,14 +356,14 @@ impl Node {
         if self.raft.role() != RoleKind::Leader {
             return Err(self.not_leader());
         }
-        Err(if self.has_applied_earlier_terms() {
+        Err(if self.has_applied_earlier_terms() && !self.is_below_floor() {
             Refusal::LevelTooLow { needed, level }
         } else {
             Refusal::BUSY
         })
     }
 
-    /// Whether this leader has applied all entries of earlier terms.
+    /// Whether this node has applied all entries of earlier terms.
     pub(super) fn has_applied_earlier_terms(&self) -> bool {
         self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
     }

@@ -12,6 +12,7 @@
 //! - A read gets a [`ReadView`] only after the store has applied its read index.
 //! - A response that reflects new state is left in [`Output::responses`], so that the driver can
 //!   publish that state first.
+//! - Below the floor of the feature level, no write is appended or forwarded (see `members`).
 //! - Writes that are pending when leadership is lost get `Unknown`.
 //! - A turn applies at most two slices of the committed commands (see `apply`).
 //! - The driver limits the requests that it admits, which bounds every queue here.
@@ -90,7 +91,6 @@ pub use wire::{check_membership, decode_message};
 use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 use crate::proto::lease::LeaseId;
-use crate::proto::level;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
     self, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
@@ -141,7 +141,7 @@ pub struct Node {
     /// The highest supported feature level that each member advertised.
     levels: BTreeMap<NodeId, Level>,
     /// The term and level of this leader's last proposal to raise the feature level.
-    raised: (Term, Level),
+    raised: Option<(Term, Level)>,
     maintenance: Maintenance,
     /// Compacted shards that have yet to replace the originals; `None` for a failed compaction.
     compacted: Vec<Option<CompactedShards>>,
@@ -250,7 +250,8 @@ impl Node {
     /// earlier ticks need none of their own: see [`Input::idle_ticks`].
     pub fn ticks_until_due(&self) -> u32 {
         let is_applying = self.store.applied_index() < self.raft.hard_state().commit_index;
-        let limit = if is_applying || !self.delayed.is_empty() { 1 } else { SLEEP_TICKS_MAX };
+        let is_waiting = !self.delayed.is_empty() || self.raise_level_command().is_some();
+        let limit = if is_applying || is_waiting { 1 } else { SLEEP_TICKS_MAX };
         let others = [self.ticks_until_hint(false), self.lessor.ticks_until_due()];
         others.into_iter().flatten().fold(self.raft.ticks_until_due(), u32::min).clamp(1, limit)
     }
@@ -293,9 +294,6 @@ impl Node {
             self.writes.push_back((id, ordinal));
         }
         for message in effects.messages.drain(..) {
-            if matches!(message.body, raft::Body::Verify { .. }) && self.level() < level::VERIFY {
-                continue;
-            }
             match self.entries_of(&message) {
                 Ok(batches) => output.messages.push((message, batches)),
                 // A leader that cannot read its WAL must stop, so that another node takes over.

@@ -389,7 +389,7 @@ fn assemble(
         changes: Vec::new(),
         announcements: Announcements::default(),
         levels: BTreeMap::new(),
-        raised: (Term(0), Level::FIRST),
+        raised: None,
         maintenance,
         compacted: Vec::new(),
         visits_left: 0,

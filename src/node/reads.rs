@@ -8,7 +8,8 @@
 //!
 //! Health checks, including `etcdctl endpoint health`, are linearizable reads. A node that was
 //! added as a voter therefore serves none before its promotion is committed: an operator who finds
-//! it healthy may stop another voter.
+//! it healthy may stop another voter. A node below the floor of the feature level serves reads, but
+//! fails its own probes, so that it is not ready before it accepts writes.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{ClientIdentity, Node, ReadView, Responder, Response, Responses};
+use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
 use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::raft::{Event, Index, ReadId};
@@ -141,6 +143,7 @@ impl Node {
                     self.maintenance.on_activity(0);
                     Response::ReadView(view.clone())
                 }
+                ReadKind::Probe if self.is_below_floor() => Response::Refused(Refusal::BUSY),
                 ReadKind::Probe => Response::ReadView(view.clone()),
                 ReadKind::Snapshot => {
                     self.waiters.snapshots.push((responder, applied));

@@ -155,7 +155,7 @@ impl Node {
 
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due(usage)
-            || self.raise_level_command(false).is_some()
+            || self.raise_level_command().is_some()
             || self.lessor.is_due();
         if !writes.is_empty() || has_internal {
             self.propose(writes, input.now_ms, output);
@@ -289,12 +289,9 @@ impl Node {
         output: &mut Output,
     ) -> Option<(Responder, RequestBody)> {
         let Some(to) = self.remote_leader() else { return Some((responder, body)) };
-        let is_legacy = !self.leader_authorizes(to);
         let (client, what) = match body {
-            RequestBody::WriteAnywhere { command, .. }
-                if let Some(alarm) = self.legacy_alarm(&command) =>
-            {
-                responder.refuse(alarm);
+            RequestBody::WriteAnywhere { .. } if self.is_below_floor() => {
+                responder.refuse(Refusal::BUSY);
                 return None;
             }
             RequestBody::WriteAnywhere { client, command } => (client, Forwarded::Write(command)),
@@ -304,12 +301,12 @@ impl Node {
             {
                 (client, Forwarded::Lease(request))
             }
-            RequestBody::Authorize(client) if client.origin == Origin::Direct && !is_legacy => {
+            RequestBody::Authorize(client) if client.origin == Origin::Direct => {
                 (client, Forwarded::Authorize)
             }
             body => return Some((responder, body)),
         };
-        output.forwards.push(Forward { to, responder, client, what, is_legacy });
+        output.forwards.push(Forward { to, responder, client, what });
         None
     }
 
@@ -340,7 +337,7 @@ impl Node {
     }
 
     /// The leader, if it is another node.
-    fn remote_leader(&self) -> Option<NodeId> {
+    pub(super) fn remote_leader(&self) -> Option<NodeId> {
         self.raft.leader().filter(|&leader| leader != self.raft.id())
     }
 
@@ -357,10 +354,9 @@ impl Node {
         }
 
         let term = self.raft.hard_state().term;
-        let mut own = self.internal_commands(wall_ms);
-        if let Some(command) = self.raise_level_command(!writes.is_empty()) {
-            own.push(command);
-        }
+        // The other commands need the floor, so they follow the entry that raises the level.
+        let mut own = Vec::from_iter(self.raise_level_command());
+        own.extend(self.internal_commands(wall_ms));
         if self.lessor.is_due() && !self.is_stalled_by_read() && !self.can_takeover_be_cancelled() {
             own.extend(self.lessor.due(&self.store, &self.changing_leases()));
         }
@@ -392,7 +388,7 @@ impl Node {
             match *command {
                 Command::Clock { now_ms } => self.log_time.set(now_ms),
                 Command::Compact { below } => self.on_compaction_proposed(below),
-                Command::RaiseLevel { to } => self.raised = (term, to),
+                Command::RaiseLevel { to } => self.raised = Some((term, to)),
                 _ => self.lessor.proposed(command, true),
             }
         }
@@ -564,19 +560,6 @@ impl Node {
         }
     }
 
-    /// Checks the alarms on behalf of a leader whose version may not.
-    fn legacy_alarm(&self, command: &[u8]) -> Option<Refusal> {
-        if self.store.level() >= proto::level::ALARMS || self.store.metadata().alarms.is_empty() {
-            return None;
-        }
-        match proto::decode(command, "command").ok()? {
-            Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
-                self.alarm(&op, self.need_of(&op).ok()?.adds)
-            }
-            _ => None,
-        }
-    }
-
     fn check_alarms(&self, op: &Op<'_>, adds: bool) -> Result<(), Refusal> {
         let Some(refusal) = self.alarm(op, adds) else { return Ok(()) };
         // An entry that this node has not applied may have cleared the alarm.
@@ -588,7 +571,7 @@ impl Node {
     }
 
     /// Whether this node is the leader, and has yet to apply an entry of an earlier term.
-    fn has_inherited_backlog(&self) -> bool {
+    pub(super) fn has_inherited_backlog(&self) -> bool {
         let next = self.store.applied_index().next();
         self.raft.role() == RoleKind::Leader
             && self.raft.term_at(next).is_some_and(|term| term < self.term())

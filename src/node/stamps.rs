@@ -63,7 +63,7 @@ impl Node {
             |it: &Command<'_>| matches!(*it, Command::RaiseLevel { to } if to >= level::AUTHORS);
         let is_enabled = self.store.level() >= level::AUTHORS
             || self.restrictions.inherited_level(term) >= level::AUTHORS
-            || self.raised.0 == term && self.raised.1 >= level::AUTHORS
+            || self.raised.is_some_and(|(raised_in, to)| raised_in == term && to >= level::AUTHORS)
             || own.iter().any(raises);
         let (author, stamp) = (Vec::new(), Vec::new());
         Stamper { is_enabled, time_ms: Some(wall_ms), last: None, author, stamp }

@@ -58,6 +58,8 @@ pub struct Stats {
     pub store_bytes_needed: Option<u64>,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_space: bool,
+    /// Whether this node follows a leader that leaves the feature level below the floor.
+    pub is_held_below_floor: bool,
     /// Which long reads must release the replaced memory or files that the node needs.
     pub reader_eviction: ReaderEviction,
     /// The index that precedes the first entry in the WAL.
@@ -99,6 +101,9 @@ impl Node {
             full_voter: self.full_voter().map(|NodeId(id)| id),
             store_bytes_needed: self.store_bytes_needed(),
             waits_for_space: self.maintenance.disk.space() == DiskSpace::Exhausted,
+            is_held_below_floor: self.is_below_floor()
+                && self.remote_leader().is_some()
+                && self.has_applied_earlier_terms(),
             reader_eviction: self.maintenance.reader_eviction(),
             log_base: self.log.base().0.0,
         }

@@ -172,7 +172,7 @@ impl DiscardPolicy {
 
     /// The snapshot must end after this node's log, so that a quorum of others has all its entries.
     pub fn is_safe(header: &SnapshotHeader, status: &Status) -> bool {
-        status.last_log_index < header.index.0 && status.level >= proto::level::MUTUAL_REPAIR
+        status.last_log_index < header.index.0
     }
 }
 

@@ -38,4 +38,8 @@ pub enum Closing {
     /// The nodes were restored from the same state at different times. The close reason is a
     /// [`super::restore::OriginOffer`].
     OtherRestore = 15,
+    /// The node does not support the lowest feature level that the closing node requires. Unlike
+    /// [`Closing::TooOld`], this code makes no version exit, so that one upgraded member cannot
+    /// stop a cluster.
+    BelowFloor = 16,
 }

@@ -72,20 +72,9 @@ pub fn decode_stamped_entry(
 }
 
 /// A cluster's feature level, which determines the commands allowed in its log and the sections in
-/// its snapshots. It only increases, once all members support the new level ([`super::level`]).
+/// its snapshots. It only increases (see [`super::level`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u32);
-
-impl Level {
-    /// The initial feature level.
-    pub const FIRST: Level = Level(1);
-}
-
-impl Default for Level {
-    fn default() -> Level {
-        Level::FIRST
-    }
-}
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -66,8 +66,7 @@ pub enum FrameKind {
     SnapshotChunk = 18,
     /// [`super::peer::SnapshotDone`].
     SnapshotDone = 19,
-    /// A client's write, forwarded to the leader; see [`super::peer::split_forward`]. The response
-    /// is a [`FrameKind::Reply`].
+    /// A forwarded write in an obsolete form; see [`FrameKind::is_obsolete_forward`].
     Forward = 20,
     /// [`super::peer::PeerHello`], the first frame of a peer connection's first stream.
     PeerHello = 21,
@@ -83,10 +82,9 @@ pub enum FrameKind {
     GetMembers = 26,
     /// [`crate::raft::MembershipAt`].
     Members = 27,
-    /// A client's lease request, forwarded to the leader. Like [`FrameKind::Forward`], with a
-    /// [`super::lease::LeaseRequest`] instead of the command.
+    /// A forwarded lease request in an obsolete form.
     ForwardLease = 28,
-    /// A client's [`super::client::Manage`], forwarded to the leader.
+    /// A forwarded membership change in an obsolete form.
     ForwardManage = 29,
     /// [`super::report::Question`], on its own stream. A [`FrameKind::Report`] follows.
     GetReport = 30,
@@ -127,6 +125,12 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
+    /// Whether this is a forwarded request without its client's certificate and etcd user, which a
+    /// leader cannot authorize. A follower of release 0.1.4 sends these until it has caught up.
+    pub fn is_obsolete_forward(self) -> bool {
+        matches!(self, FrameKind::Forward | FrameKind::ForwardLease | FrameKind::ForwardManage)
+    }
+
     pub(super) fn from_u8(kind: u8) -> Option<FrameKind> {
         variant(u32::from(kind).checked_sub(1)?)
     }

@@ -7,10 +7,35 @@
 //! A leader never proposes a command above the cluster's level, so the entry that raises the level
 //! precedes every command that an older binary does not know. An older node can decode that entry,
 //! and stops there.
+//!
+//! # The floor
+//!
+//! Every member supports [`FLOOR`], because a node rejects any peer that does not. Stored data can
+//! have a lower level: a new cluster starts at [`Level::FIRST`], and an import or a restore at the
+//! level of its data. A leader raises such a level without waiting for the other members, and a
+//! node neither accepts nor forwards a write before it has applied that entry.
+//!
+//! Only the store therefore distinguishes the levels below the floor, because they decide what an
+//! old log entry does, and which files represent the result.
 
 use super::command::{Command, Level, Op};
 use super::limits::{KEY_BYTES_MAX, LEASES_MAX, SHORT_KEY_BYTES_MAX};
-use super::users::MetadataOp;
+
+/// The lowest feature level at which a node accepts writes, and which its peers must support.
+pub const FLOOR: Level = Level(13);
+/// The release through which a running cluster is upgraded if a member is below [`FLOOR`].
+pub const INTERMEDIATE_RELEASE: &str = "0.1.4";
+
+impl Level {
+    /// The level of an empty store.
+    pub const FIRST: Level = Level(1);
+}
+
+impl Default for Level {
+    fn default() -> Level {
+        Level::FIRST
+    }
+}
 
 /// The first feature level at which large values are stored separately from their keys.
 pub const EXTENTS: Level = Level(4);
@@ -96,6 +121,8 @@ pub fn leases_max(level: Level) -> usize {
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Levels {
+    /// The level to which a leader raises the cluster without waiting for the other members.
+    pub floor: Level,
     /// The highest supported level.
     pub highest: Level,
     /// Returns the minimum cluster level at which a command may be proposed.
@@ -105,7 +132,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: Level(13), needed };
+    pub const OWN: Levels = Levels { floor: FLOOR, highest: Level(13), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {
@@ -122,41 +149,20 @@ pub fn needed(command: &Command<'_>) -> Level {
         | Command::CloseSession(_)
         | Command::ExpireLeases { .. }
         | Command::CheckpointLeases { .. }
-        | Command::RenewLease { .. } => Level(1),
+        | Command::RenewLease { .. } => FLOOR,
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
-            _ if op.key().is_some_and(|key| key.len() > SHORT_KEY_BYTES_MAX) => ETCD_LIMITS,
-            Op::Transact(txn) if txn.has_key_above(SHORT_KEY_BYTES_MAX) => ETCD_LIMITS,
             Op::Put { .. }
-            | Op::Delete { .. }
+            | Op::PutCompressed { .. }
             | Op::Append { .. }
+            | Op::Delete { .. }
+            | Op::Transact(_)
             | Op::GrantLease { .. }
             | Op::RevokeLease { .. }
-            | Op::Compact { .. } => Level(1),
-            Op::Users(
-                MetadataOp::RevokeCertificates { .. }
-                | MetadataOp::CreateJoinToken { .. }
-                | MetadataOp::Admit { .. },
-            ) => Level(3),
-            Op::Users(
-                MetadataOp::CreateJoinTokenBy { .. } | MetadataOp::RevokeJoinToken { .. },
-            ) => AUTHORIZATION,
-            Op::Users(MetadataOp::RecordCertificates { .. }) => CERTIFICATE_USE,
-            Op::Users(MetadataOp::SetBackupSchedule(_)) => BACKUPS,
-            Op::Users(MetadataOp::Audit(_)) => AUDIT,
-            Op::Users(MetadataOp::ChangeClient(_)) => CONFINEMENT,
-            Op::Users(MetadataOp::CreateConfinedToken { .. }) => TOKEN_GRANTS,
-            Op::Users(MetadataOp::RecordChains { .. } | MetadataOp::SetAuthorities(_)) => {
-                AUTHORITIES
-            }
-            Op::Users(MetadataOp::SetEtcdIds(_)) => ETCD_IDS,
-            Op::Users(_) => Level(1),
-            Op::PutCompressed { .. } | Op::AddDictionary { .. } => COMPRESSION,
-            Op::Transact(txn) if txn.is_large() => LARGE_TRANSACTIONS,
-            Op::Transact(_) if op.uses_compression() => COMPRESSION,
-            Op::Transact(txn) if txn.creates_leases() => Level(2),
-            Op::Transact(_) => Level(1),
-            Op::RevokeUnused { .. } => Level(2),
-            Op::Migrate { .. } => MIGRATION,
+            | Op::RevokeUnused { .. }
+            | Op::Compact { .. }
+            | Op::AddDictionary { .. }
+            | Op::Migrate { .. }
+            | Op::Users(_) => FLOOR,
         },
         Command::RaiseLevel { to } => *to,
     }

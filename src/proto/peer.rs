@@ -12,9 +12,7 @@
 //! - After a slow fsync, a follower sends a [`SyncTime`] just before its `Appended`.
 //! - A follower forwards client requests to the leader on one shared bidirectional stream. A
 //!   `ForwardRequest` frame contains a [`ForwardKind`], a [`ForwardedClient`] and the request.
-//!   Below feature level 8, a `Forward` frame contains only the client's identity and the encoded
-//!   [`super::command::Command`] (see [`split_forward`]). The leader responds with the client's
-//!   `Reply` under the same request ID, in any order.
+//!   The leader responds with the client's `Reply` under the same request ID, in any order.
 //! - A node without a leader may have an outdated membership. It sends an empty `GetMembers` frame
 //!   on a dedicated stream, and receives a committed [`crate::raft::MembershipAt`].
 //! - A node with a corrupt WAL sends [`FetchEntries`] on a dedicated stream, and receives one
@@ -499,14 +497,6 @@ pub struct RelayedRequest<'a> {
     pub remote: Option<(super::audit::AuditPort, Option<std::net::SocketAddr>)>,
     /// The client's request.
     pub request: super::inspect::AdminRequest,
-}
-
-/// Splits a forwarded write into the client identity and the command.
-///
-/// # Errors
-/// [`Malformed`] if the body does not start with a string.
-pub fn split_forward(body: &[u8]) -> Result<(&str, &[u8]), Malformed> {
-    postcard::take_from_bytes(body).map_err(|_| Malformed("forwarded write"))
 }
 
 /// Appends the encoding of a message, without its entries, to `buffer`.

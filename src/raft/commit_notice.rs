@@ -18,8 +18,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         let is_occasional = !leader.commits.is_continuous();
         let due = leader.peers.iter().filter(|(_, peer)| {
-            (peer.wants_notices.unwrap_or(true) || is_occasional)
-                && peer.sent_commit < self.hard.commit_index
+            (peer.wants_notices || is_occasional) && peer.sent_commit < self.hard.commit_index
         });
         let due: Vec<NodeId> = due.map(|(&id, _)| id).collect();
         for to in due {
@@ -31,10 +30,7 @@ impl Raft {
     pub(super) fn send_commit_notice(&mut self, to: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to) else { return };
-        // Older versions take a heartbeat's commit index as proof that their log matches up to it.
-        let knows_notices = peer.wants_notices.is_some();
-        let limit = if knows_notices { peer.next_index.previous() } else { peer.match_index };
-        let commit_index = self.hard.commit_index.min(limit);
+        let commit_index = self.hard.commit_index.min(peer.next_index.previous());
         if peer.state == State::Replicate && commit_index > peer.sent_commit {
             peer.sent_commit = commit_index;
             self.send(to, Body::Heartbeat { commit_index, round: NOTICE_ROUND });
@@ -59,7 +55,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&from)
         {
-            peer.wants_notices = Some(wanted);
+            peer.wants_notices = wanted;
         }
     }
 }

@@ -17,7 +17,7 @@ use super::role::Role;
 use super::{Body, ExitHint, Message, NodeId, Raft, ReadId, TICK_MS, Term};
 
 /// The ID of a `ReadIndex` request that only tests whether the leader responds. No read has this
-/// ID. Older versions respond to it as to a read.
+/// ID.
 pub(super) const PROBE_ID: ReadId = ReadId(u64::MAX);
 
 /// A follower's suspicion that its leader has failed.

@@ -17,9 +17,8 @@ pub(super) struct Progress {
     pub(super) in_flight_bytes: u64,
     /// The highest commit index that the follower was sent together with or after its entries.
     pub(super) sent_commit: Index,
-    /// Whether the follower wants commit notices, which is assumed until it declines them. `None`
-    /// if it has not said so, and may therefore run a version that does not know notices.
-    pub(super) wants_notices: Option<bool>,
+    /// Whether the follower wants commit notices, which is assumed until it declines them.
+    pub(super) wants_notices: bool,
     /// The latest heartbeat round that the follower responded to.
     pub(super) round: u64,
     /// When the follower's promise not to vote (for lease reads) expires, by the leader's clock.
@@ -69,7 +68,7 @@ impl Progress {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             sent_commit: Index(0),
-            wants_notices: None,
+            wants_notices: true,
             round: 0,
             promised_until_ms: 0,
             stalled_ticks: 0,

@@ -4,14 +4,12 @@
 
 use quicraft::node::{ArchiveHold, Node};
 use quicraft::proto::backup::Schedule;
-use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::users::MetadataOp;
 use quicraft::raft::Index;
 
 use crate::cluster::Cluster;
 use crate::put;
-use crate::responses::Response;
 
 const SNAPSHOT_LOG_BYTES: u64 = 128 << 10;
 
@@ -33,7 +31,7 @@ impl Archived {
     fn start() -> Archived {
         let mut cluster = Cluster::with_snapshots_every(3, SNAPSHOT_LOG_BYTES);
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         assert_eq!(cluster.write(leader, &set_schedule(1, true)), Outcome::Done);
         let session = cluster.open_session(leader);
         Archived { cluster, leader, session, seq: 0 }
@@ -76,15 +74,6 @@ impl Archived {
     fn applied(&self) -> u64 {
         self.cluster.status(self.leader).applied_index
     }
-}
-
-#[test]
-fn a_schedule_needs_feature_level_8() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    let request = cluster.send_write(leader, &set_schedule(1, true));
-    let response = cluster.wait(leader, request);
-    assert!(matches!(response, Response::Refused(Refusal::LevelTooLow { .. })), "{response:?}");
 }
 
 #[test]

@@ -8,16 +8,15 @@ use quicraft::node::{ClientIdentity, Origin, RequestBody};
 use quicraft::pki::Role;
 use quicraft::proto;
 use quicraft::proto::client::{Denial, Manage, Refusal};
-use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
+use quicraft::proto::command::{Command, Op, Outcome, Principal};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
-use quicraft::proto::level::Levels;
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{
     CertificateOwner, JoinTokenRecord, Login, MetadataOp, Permission, ROOT, Revocation,
 };
-use quicraft::raft::{NodeId, RoleKind};
+use quicraft::raft::RoleKind;
 
 use crate::cluster::Cluster;
 use crate::responses::Response;
@@ -49,17 +48,6 @@ fn is_applied(response: &Response) -> bool {
     matches!(response, Response::Outcome(Outcome::Written { .. } | Outcome::Done))
 }
 
-/// Elects a leader, and raises the feature level.
-fn start(cluster: &mut Cluster) -> usize {
-    let leader = cluster.elect();
-    let highest: Level = Levels::OWN.highest;
-    let levels = (1..=cluster.cells.len() as u64).map(|id| (NodeId(id), highest));
-    let levels: Vec<_> = levels.collect();
-    cluster.cells[leader].input.levels.extend(levels);
-    cluster.run(10);
-    leader
-}
-
 impl Cluster {
     fn send_op(&mut self, node: usize, client: ClientIdentity, op: Op<'_>) -> u64 {
         let status = self.status(node);
@@ -88,7 +76,7 @@ impl Cluster {
 #[test]
 fn a_revocation_takes_effect_when_it_is_appended() {
     let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     assert!(is_applied(&cluster.put_as(leader, ann(99))));
     cluster.isolate(leader);
     cluster.send_change(leader, revoke_ann());
@@ -103,7 +91,7 @@ fn a_revocation_takes_effect_when_it_is_appended() {
 #[test]
 fn a_new_leader_respects_a_revocation_that_it_has_not_applied() {
     let mut cluster = Cluster::new(3);
-    let old = start(&mut cluster);
+    let old = cluster.elect();
     cluster.send_change(old, revoke_ann());
     cluster.turn(old);
     cluster.isolate(old);
@@ -128,7 +116,7 @@ fn a_new_leader_respects_a_revocation_that_it_has_not_applied() {
 #[test]
 fn a_revoked_client_gets_nothing_else_from_the_leader() {
     let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     cluster.change(leader, revoke_ann());
     for (issued_ms, is_revoked) in [(99, true), (100, false)] {
         let client = Arc::new(ann(issued_ms));
@@ -148,24 +136,9 @@ fn a_revoked_client_gets_nothing_else_from_the_leader() {
 }
 
 #[test]
-fn a_follower_of_an_older_version_must_have_the_revocation() {
-    let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
-    let [lagging, current] = [(leader + 1) % 3, (leader + 2) % 3];
-    cluster.isolate(lagging);
-    cluster.change(leader, revoke_ann());
-    let through = |node: usize| {
-        let origin = Origin::Legacy(NodeId(node as u64 + 1));
-        ClientIdentity { issued_ms: None, origin, ..ann(0) }
-    };
-    assert_eq!(cluster.put_as(leader, through(lagging)), BUSY);
-    assert!(is_applied(&cluster.put_as(leader, through(current))));
-}
-
-#[test]
 fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     let (root, app) = (|| ROOT.to_owned(), || "app".to_owned());
     let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
     for op in [
@@ -207,7 +180,7 @@ fn confine_ann(change: fn(Vec<Permission>) -> AccessChange, prefix: &[u8]) -> Me
 #[test]
 fn a_confinement_takes_effect_when_it_is_appended() {
     let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     let owner = CertificateOwner { is_node: false, name: "bob".to_owned() };
     let bob = ClientIdentity { principal: Principal(8), owner, ..ann(0) };
     let on_etcd_port = ClientIdentity { login: Login::Anonymous, issued_ms: None, ..ann(0) };
@@ -232,20 +205,9 @@ fn a_confinement_takes_effect_when_it_is_appended() {
 }
 
 #[test]
-fn a_client_cannot_be_confined_before_every_member_can_enforce_it() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    cluster.cells[leader].input.levels.extend((1..=3).map(|id| (NodeId(id), Level(8))));
-    cluster.run(10);
-    let request = cluster.send_change(leader, confine_ann(AccessChange::Grant, b"a/"));
-    let response = cluster.wait(leader, request);
-    assert!(matches!(response, Response::Refused(Refusal::LevelTooLow { .. })), "{response:?}");
-}
-
-#[test]
 fn a_lease_cannot_be_revoked_while_a_foreign_key_is_being_attached() {
     let mut cluster = Cluster::new(3);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     cluster.change(leader, confine_ann(AccessChange::Grant, b"a/"));
     let id = LeaseId(5);
     let grant = cluster.send_op(leader, ann(0), Op::GrantLease { id, ttl_s: 600 });
@@ -264,7 +226,7 @@ fn a_lease_cannot_be_revoked_while_a_foreign_key_is_being_attached() {
 #[test]
 fn a_snapshot_keeps_the_creator_of_a_join_token() {
     let mut cluster = Cluster::with_snapshots_every(1, 1);
-    let leader = start(&mut cluster);
+    let leader = cluster.elect();
     let join_token = Box::new(JoinTokenRecord { until_ms: 1, ..JoinTokenRecord::default() });
     let creator = Box::new(ann(0).owner);
     cluster.change(leader, MetadataOp::CreateJoinTokenBy { digest: [1; 32], join_token, creator });

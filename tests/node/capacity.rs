@@ -43,7 +43,7 @@ impl Members {
             cluster.start(node);
         }
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         Members { cluster, leader, followers: [1, 2].map(|n| (leader + n) % 3), writes: 0, keys: 0 }
     }
 
@@ -434,7 +434,7 @@ fn the_quota_counts_the_plain_size_of_a_transaction() {
     members.cluster.quota_bytes = Some(SMALL);
     (0..3).for_each(|node| members.shrink_store(node));
     members.leader = members.cluster.elect();
-    members.cluster.raise_level(members.leader);
+    members.cluster.connect_to(members.leader);
     members.send(Op::AddDictionary { number: 0, content: VALUE });
     members.pass(5);
     let plain = &[7; 32 << 10];

@@ -275,12 +275,31 @@ impl Cluster {
         broke
     }
 
-    /// Advertises each node's feature level to the leader, and waits until the level is raised.
-    pub(crate) fn raise_level(&mut self, leader: usize) {
+    /// Introduces all nodes to the leader, as their connections would.
+    pub(crate) fn connect_to(&mut self, leader: usize) {
         let all = (1..).map(NodeId).zip(self.levels.iter().map(|levels| levels.highest));
         self.cells[leader].input.levels.extend(all);
         self.run(10);
-        assert_eq!(self.status(leader).level, self.levels[leader].highest);
+    }
+
+    /// Restarts all nodes with these versions, and returns the new leader.
+    pub(crate) fn restart_as(&mut self, versions: &[Levels]) -> usize {
+        (0..versions.len()).for_each(|node| self.crash(node));
+        self.levels = versions.to_vec();
+        (0..versions.len()).for_each(|node| self.start(node));
+        self.elect()
+    }
+
+    /// Advertises a node's highest supported level to all nodes.
+    pub(crate) fn announce(&mut self, node: usize) {
+        let said = (NodeId(node as u64 + 1), self.levels[node].highest);
+        for cell in &mut self.cells {
+            cell.input.levels.push(said);
+        }
+    }
+
+    pub(crate) fn level(&self, node: usize) -> Level {
+        self.status(node).level
     }
 
     pub(crate) fn hang_disk(&mut self, node: usize) {

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quicraft::node::Node;
-use quicraft::proto::command::{Level, SessionId};
+use quicraft::proto::command::SessionId;
 use quicraft::raft::{Body, Message, NOTICE_ROUND, NodeId};
 
 use crate::cluster::Cluster;
@@ -19,15 +19,10 @@ struct Writer {
 }
 
 impl Writer {
-    fn at_level(highest: Level) -> Writer {
+    fn new() -> Writer {
         let mut cluster = Cluster::new(3);
-        for node in 0..3 {
-            cluster.levels[node].highest = highest;
-            cluster.crash(node);
-            cluster.start(node);
-        }
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         let session = cluster.open_session(leader);
         cluster.run(20);
         let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -66,7 +61,7 @@ fn notified(messages: &[Message]) -> Vec<NodeId> {
 
 #[test]
 fn an_occasional_write_reaches_all_followers_at_once() {
-    let mut writer = Writer::at_level(Level(9));
+    let mut writer = Writer::new();
     writer.stream();
     writer.cluster.run(10);
     let messages = writer.write();
@@ -76,7 +71,7 @@ fn an_occasional_write_reaches_all_followers_at_once() {
 
 #[test]
 fn a_stream_of_writes_costs_two_messages_per_follower_without_clients() {
-    let mut writer = Writer::at_level(Level(9));
+    let mut writer = Writer::new();
     writer.stream();
     let messages = writer.write();
     assert_eq!(messages.len(), 4, "{messages:?}");
@@ -88,7 +83,7 @@ fn a_stream_of_writes_costs_two_messages_per_follower_without_clients() {
 #[test]
 fn a_follower_with_a_watch_or_a_local_read_gets_each_commit_at_once() {
     for is_watch in [true, false] {
-        let mut writer = Writer::at_level(Level(9));
+        let mut writer = Writer::new();
         writer.stream();
         let [follower, _] = writer.followers;
         let input = &mut writer.cluster.cells[follower].input;
@@ -106,26 +101,16 @@ fn a_follower_with_a_watch_or_a_local_read_gets_each_commit_at_once() {
 }
 
 #[test]
-fn below_level_9_no_follower_declines_commit_notices() {
-    let mut writer = Writer::at_level(Level(8));
-    writer.stream();
-    assert_eq!(notified(&writer.write()).len(), 2);
-    assert_eq!(writer.applied(), [true, true]);
-}
-
-#[test]
-fn below_level_9_a_notice_covers_only_acknowledged_entries() {
-    for (level, is_notified) in [(7, false), (9, true)] {
-        let mut writer = Writer::at_level(Level(level));
-        let [slow, _] = writer.followers;
-        writer.cluster.hang_disk(slow);
-        assert_eq!(notified(&writer.write()).contains(&NodeId(slow as u64 + 1)), is_notified);
-    }
+fn a_notice_also_covers_the_entries_that_a_follower_has_not_acknowledged() {
+    let mut writer = Writer::new();
+    let [slow, _] = writer.followers;
+    writer.cluster.hang_disk(slow);
+    assert!(notified(&writer.write()).contains(&NodeId(slow as u64 + 1)));
 }
 
 #[test]
 fn an_idle_node_needs_a_turn_only_for_a_heartbeat_or_when_one_is_overdue() {
-    let mut writer = Writer::at_level(Level(9));
+    let mut writer = Writer::new();
     while writer.node(writer.leader).ticks_until_due() == 1 {
         writer.cluster.run(1);
     }
@@ -145,7 +130,7 @@ fn an_idle_node_needs_a_turn_only_for_a_heartbeat_or_when_one_is_overdue() {
 
 #[test]
 fn a_leader_awaits_its_fsync_only_once_a_follower_has_responded() {
-    let mut writer = Writer::at_level(Level(9));
+    let mut writer = Writer::new();
     let (leader, [follower, stopped]) = (writer.leader, writer.followers);
     writer.cluster.crash(stopped);
     writer.cluster.hang_disk(leader);

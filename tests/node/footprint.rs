@@ -33,7 +33,7 @@ impl Load {
         configure(&mut cluster);
         (0..size).for_each(|node| restart(&mut cluster, node));
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         let session = cluster.open_session(leader);
         Load { cluster, leader, session, seq: 0 }
     }

@@ -6,6 +6,7 @@ mod capacity;
 mod cluster;
 mod commit_notices;
 mod disks;
+mod floor;
 mod footprint;
 mod golden;
 mod joining;

@@ -7,7 +7,7 @@ use quicraft::node::{self, Opening};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Level, Op, Outcome};
 use quicraft::proto::level::{self, Levels};
-use quicraft::raft::{EntryKind, HardState, NodeId, RoleKind};
+use quicraft::raft::{EntryKind, HardState};
 use quicraft::wal::{self, BatchBuilder};
 
 use crate::cluster::{Cluster, disk};
@@ -52,13 +52,13 @@ fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
     index
 }
 
-const OLD: Levels = Levels { highest: Level(1), needed };
-const NEW: Levels = Levels { highest: Level(2), needed };
+const OLD: Levels = Levels { needed, ..Levels::OWN };
+const NEW: Levels = Levels { highest: Level(OLD.highest.0 + 1), ..OLD };
 
 /// In these tests, the newer version has added sessionless writes.
 fn needed(command: &Command<'_>) -> Level {
     match command {
-        Command::WriteOnce { .. } => Level(2),
+        Command::WriteOnce { .. } => NEW.highest,
         other => level::needed(other),
     }
 }
@@ -67,35 +67,13 @@ fn once(id: u64) -> Command<'static> {
     Command::WriteOnce { id, since_index: 0, op: Op::Put { key: b"key", value: b"value" } }
 }
 
-impl Cluster {
-    /// Restarts all nodes with these versions, and returns the new leader.
-    fn restart_as(&mut self, versions: &[Levels]) -> usize {
-        (0..versions.len()).for_each(|node| self.crash(node));
-        self.levels = versions.to_vec();
-        (0..versions.len()).for_each(|node| self.start(node));
-        self.elect()
-    }
-
-    /// Advertises a node's highest supported level to all nodes.
-    fn announce(&mut self, node: usize) {
-        let said = (NodeId(node as u64 + 1), self.levels[node].highest);
-        for cell in &mut self.cells {
-            cell.input.levels.push(said);
-        }
-    }
-
-    fn level(&self, node: usize) -> Level {
-        self.status(node).level
-    }
-}
-
 /// Three nodes of the newer version, after the level has been raised.
 fn raised(snapshot_log_bytes: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::with_snapshots_every(3, snapshot_log_bytes);
     let leader = cluster.restart_as(&[NEW; 3]);
     (0..3).for_each(|node| cluster.announce(node));
     cluster.run(20);
-    assert_eq!(cluster.level(leader), Level(2));
+    assert_eq!(cluster.level(leader), NEW.highest);
     (cluster, leader)
 }
 
@@ -106,43 +84,24 @@ fn the_level_rises_once_all_members_advertise_support() {
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.announce(others[0]);
     cluster.run(50);
-    assert_eq!(cluster.level(leader), Level(1), "one member has not advertised");
+    assert_eq!(cluster.level(leader), OLD.highest, "one member has not advertised");
     let request = cluster.send_write(leader, &once(1));
-    let refusal = Refusal::LevelTooLow { needed: Level(2), level: Level(1) };
+    let refusal = Refusal::LevelTooLow { needed: NEW.highest, level: OLD.highest };
     assert_eq!(cluster.wait(leader, request), Response::Refused(refusal));
     cluster.crash(others[1]);
     cluster.run(20);
     cluster.announce(others[1]);
     cluster.run(50);
-    assert_eq!(cluster.level(leader), Level(1), "it is down and may come back as an older one");
+    assert_eq!(cluster.level(leader), OLD.highest, "it is down and may come back as an older one");
     cluster.start(others[1]);
     cluster.run(50);
     let written = cluster.write(leader, &once(2));
     assert!(matches!(written, Outcome::Written { .. }), "{written:?}");
     cluster.expect_equal_states();
-    assert!((0..3).all(|node| cluster.level(node) == Level(2)));
+    assert!((0..3).all(|node| cluster.level(node) == NEW.highest));
     let last = cluster.status(leader).last_log_index;
     cluster.run(200);
     assert_eq!(cluster.status(leader).last_log_index, last, "it is raised once");
-}
-
-#[test]
-fn a_write_in_the_first_turn_of_the_first_leader_has_an_author() {
-    let mut cluster = Cluster::new(1);
-    let is_elected = (0..500).any(|_| {
-        if cluster.cells[0].running.as_ref().unwrap().0.role() == RoleKind::Leader {
-            return true;
-        }
-        cluster.cells[0].input.ticks += 1;
-        cluster.turn(0);
-        false
-    });
-    assert!(is_elected);
-    assert_eq!(cluster.level(0), Level::FIRST);
-    let written = cluster.write(0, &once(1));
-    assert!(matches!(written, Outcome::Written { .. }), "{written:?}");
-    let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
-    assert_eq!(reader.stamps([reader.revision()]).len(), 1);
 }
 
 #[test]
@@ -151,13 +110,13 @@ fn a_member_of_the_older_version_keeps_the_level_low() {
     let leader = cluster.restart_as(&[NEW, NEW, OLD]);
     (0..3).for_each(|node| cluster.announce(node));
     cluster.run(100);
-    let request = cluster.send_write(leader, &Command::RaiseLevel { to: Level(2) });
+    let request = cluster.send_write(leader, &Command::RaiseLevel { to: NEW.highest });
     let response = cluster.wait(leader, request);
     assert!(
         matches!(response, Response::Refused(Refusal::Invalid { .. })),
         "clients: {response:?}"
     );
-    assert_eq!(cluster.level(leader), Level(1));
+    assert_eq!(cluster.level(leader), OLD.highest);
     assert_eq!((cluster.level, cluster.unknown), (None, None));
 }
 
@@ -172,9 +131,9 @@ fn an_older_node_stops_where_the_log_raises_the_level() {
         cluster.level = None;
         cluster.start(follower);
         cluster.run(50);
-        assert_eq!(cluster.level, Some(Level(2)));
+        assert_eq!(cluster.level, Some(NEW.highest));
         assert_eq!(cluster.unknown, None, "it stops before any unknown command");
-        assert_eq!(cluster.level(follower), Level(1));
+        assert_eq!(cluster.level(follower), OLD.highest);
         cluster.crash(follower);
     }
     cluster.levels[follower] = NEW;
@@ -193,7 +152,7 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
     cluster.expect_equal_states();
     let leader = cluster.restart_as(&[NEW; 3]);
     assert!(cluster.status(leader).snapshot_index > 0);
-    assert!((0..3).all(|node| cluster.level(node) == Level(2)));
+    assert!((0..3).all(|node| cluster.level(node) == NEW.highest));
     cluster.crash(leader);
     cluster.levels[leader] = OLD;
     assert!(node::check(&cluster.options(leader)).is_err_and(|error| error.needs_newer()));
@@ -203,8 +162,9 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
     };
     assert!(refused.needs_newer());
     let text = refused.to_string();
-    let line = "requires feature level 2, but this version supports only up to 1";
-    assert!(text.contains(line), "{text}");
+    let (new, old) = (NEW.highest, OLD.highest);
+    let line = format!("requires feature level {new}, but this version supports only up to {old}");
+    assert!(text.contains(&line), "{text}");
 }
 
 #[test]
@@ -233,7 +193,7 @@ fn an_older_node_does_not_install_a_snapshot_of_a_higher_level() {
     let members = core.membership_at(core.hard_state().commit_index).clone();
     cluster.cells[behind].input.reported.push(members);
     cluster.run(50);
-    assert_eq!((cluster.level, cluster.unknown), (Some(Level(2)), None));
+    assert_eq!((cluster.level, cluster.unknown), (Some(NEW.highest), None));
     assert!(cluster.snapshots_sent > 0);
-    assert_eq!(cluster.level(behind), Level(1));
+    assert_eq!(cluster.level(behind), Level::FIRST);
 }

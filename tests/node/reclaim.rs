@@ -50,7 +50,7 @@ impl Model {
         configure(&mut cluster);
         (0..size).for_each(|node| restart(&mut cluster, node));
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         Model { cluster, keys: BTreeMap::new(), writes: 0 }
     }
 

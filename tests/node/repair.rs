@@ -52,7 +52,7 @@ fn with_small_shards() -> Cluster {
 fn sharded_disks() -> Vec<MemDisk> {
     let mut cluster = with_small_shards();
     let leader = cluster.elect();
-    cluster.raise_level(leader);
+    cluster.connect_to(leader);
     let session = cluster.open_session(leader);
     for seq in 1..=KEYS {
         let (key, value) = (key(seq * 7 % KEYS), "v".repeat(200));
@@ -200,7 +200,7 @@ impl Writer {
             cluster.start(node);
         }
         let leader = cluster.elect();
-        cluster.raise_level(leader);
+        cluster.connect_to(leader);
         let session = cluster.open_session(leader);
         let burst: u64 = test_size(10, 1);
         for seq in 1..=KEYS {

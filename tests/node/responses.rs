@@ -53,7 +53,9 @@ impl Responses {
             let response = match response {
                 node::Response::Applied(outcome) => Response::Outcome(outcome),
                 node::Response::Refused(refusal) => Response::Refused(refusal),
-                node::Response::ReadView(view) => self.read(number, &view),
+                node::Response::ReadView(view) if self.keys.contains_key(&number) => {
+                    self.read(number, &view)
+                }
                 node::Response::LeaseKeys(_, keys) => Response::LeaseKeys(keys.map(|it| it.len())),
                 _ => Response::Other,
             };

@@ -4,7 +4,7 @@
 
 use quicraft::disk::MemDisk;
 use quicraft::node;
-use quicraft::proto::command::{Level, SessionId};
+use quicraft::proto::command::SessionId;
 use quicraft::raft::{Body, Index, Message, NodeId};
 
 use crate::cluster::Cluster;
@@ -14,7 +14,7 @@ use crate::put;
 /// the follower's former disk.
 fn roll_back(cluster: &mut Cluster) -> (usize, usize, SessionId, MemDisk) {
     let leader = cluster.elect();
-    cluster.raise_level(leader);
+    cluster.connect_to(leader);
     let follower = (leader + 1) % cluster.cells.len();
     let session = cluster.open_session(leader);
     cluster.expect_equal_states();
@@ -101,7 +101,7 @@ fn a_new_leader_brings_a_rolled_back_follower_up_to_date() {
 fn delayed_rejections_are_not_proof_of_a_loss() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
-    cluster.raise_level(leader);
+    cluster.connect_to(leader);
     cluster.open_session(leader);
     cluster.expect_equal_states();
     let follower = cluster.cells[(leader + 1) % 3].running.as_ref().unwrap().0.core();
@@ -117,17 +117,4 @@ fn delayed_rejections_are_not_proof_of_a_loss() {
     }
     assert!(cluster.outdated.is_empty());
     assert!(cluster.status(leader).peers.iter().all(|peer| peer.match_index == prev_log_index.0));
-}
-
-#[test]
-fn an_older_version_is_not_sent_messages_that_it_cannot_decode() {
-    let mut cluster = Cluster::new(3);
-    cluster.levels.iter_mut().for_each(|levels| levels.highest = Level(7));
-    for node in 0..3 {
-        cluster.crash(node);
-        cluster.start(node);
-    }
-    roll_back(&mut cluster);
-    cluster.run(20);
-    assert!(cluster.outdated.is_empty());
 }

@@ -22,7 +22,7 @@ impl Fixture {
     fn new(store_bytes_max: u64) -> Fixture {
         let mut cluster = Cluster::with_limits(1, u64::MAX, store_bytes_max);
         cluster.elect();
-        cluster.raise_level(0);
+        cluster.connect_to(0);
         let session = cluster.open_session(0);
         let mut fixture = Fixture { cluster, session, seq: 0 };
         fixture.overwrite(1);

@@ -31,7 +31,7 @@ fn stopped(size: usize) -> (Cluster, Status) {
         cluster.start(node);
     }
     let leader = cluster.elect();
-    cluster.raise_level(leader);
+    cluster.connect_to(leader);
     let session = cluster.open_session(leader);
     for key in 1..=KEYS {
         cluster.write(leader, &put(session, key, &format!("k{key}"), &value(key)));

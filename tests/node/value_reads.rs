@@ -25,7 +25,7 @@ fn evicted() -> (Cluster, usize, SessionId) {
         cluster.start(node);
     }
     let leader = cluster.elect();
-    cluster.raise_level(leader);
+    cluster.connect_to(leader);
     let session = cluster.open_session(leader);
     for seq in 1..=6 {
         cluster.write(leader, &put(session, seq, &format!("k{seq}"), str::from_utf8(OLD).unwrap()));
@@ -172,7 +172,7 @@ fn a_restart_and_a_salvage_stop_at_the_entry_that_needs_a_lost_value() {
 fn the_files_of_deleted_values_are_removed_without_much_new_data() {
     let mut cluster = Cluster::with_snapshots_every(1, 1 << 30);
     cluster.elect();
-    cluster.raise_level(0);
+    cluster.connect_to(0);
     let session = cluster.open_session(0);
     let file_bytes = |cluster: &Cluster| -> u64 {
         let (disk, dir) = (&cluster.cells[0].disk, cluster.cells[0].dir.join("snapshots"));
@@ -200,7 +200,7 @@ fn a_long_compaction_round_evicts_values_between_its_shards() {
     cluster.crash(0);
     cluster.start(0);
     cluster.elect();
-    cluster.raise_level(0);
+    cluster.connect_to(0);
     let session = cluster.open_session(0);
     let write = |cluster: &mut Cluster, seq: u64| {
         // Long keys split the store into several shards.

@@ -12,7 +12,6 @@ use quicraft::node::{self, ClientIdentity, Node, OpenOptions};
 use quicraft::proto::author::Author;
 use quicraft::proto::command::{Principal, Revision};
 use quicraft::proto::lease::LeaseId;
-use quicraft::proto::level;
 use quicraft::proto::users::{CertificateOwner, Login};
 use quicraft::raft::{Index, RoleKind, Term};
 use quicraft::store::snapshot::Dir;
@@ -84,16 +83,14 @@ impl Oracle {
                 }
                 Cause::Expiry(id) => Author::LeaseExpiry(id),
             };
-            let author = (self.level.at(index) >= level::AUTHORS).then_some(author);
             let (found_ms, found) =
                 stamps.remove(&revision).map(|it| (it.time_ms, it.author)).unzip();
-            if found != author {
+            if found.as_ref() != Some(&author) {
                 return Err(format!("revision {revision} is by {found:?}, not by {author:?}"));
             }
             coverage.count(match author {
-                None => "author: unknown below the feature level",
-                Some(Author::LeaseExpiry(_)) => "author: lease expiry checked",
-                Some(_) => "author: client checked",
+                Author::LeaseExpiry(_) => "author: lease expiry checked",
+                _ => "author: client checked",
             });
             // A node that loses leadership in the turn of its proposal is not recorded.
             let time_ms = self.proposal_times.0.get(&(index, self.term_at(index)));

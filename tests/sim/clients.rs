@@ -294,13 +294,7 @@ impl Client {
         records: &mut [Record],
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
-        let needs_level =
-            matches!(self.what(records), Some(Invocation::Write { op, .. }) if op.is_new());
         let in_flight = self.in_flight.take().ok_or("no request is in flight")?;
-        if !in_flight.is_once && needs_level {
-            coverage.count("level: write not supported yet");
-            return Ok(Next::Pause);
-        }
         if !in_flight.is_once {
             return Err("a session write was rejected for its feature level".to_owned());
         }

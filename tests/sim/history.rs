@@ -36,15 +36,6 @@ impl Encoded {
         proto::decode(&self.0, "operation").expect("it was encoded here")
     }
 
-    /// Whether the operation requires a feature level above the first.
-    pub(crate) fn is_new(&self) -> bool {
-        match self.op() {
-            Op::RevokeUnused { .. } | Op::Users(_) => true,
-            Op::Transact(txn) => txn.creates_leases(),
-            _ => false,
-        }
-    }
-
     /// The operation, if it is a transaction.
     pub(crate) fn txn(&self) -> Option<Txn<'_>> {
         match self.op() {

@@ -8,7 +8,6 @@ use quicraft::compression::Compressor;
 use quicraft::disk::{Disk, MemDisk, SectorFate};
 use quicraft::node::run::Checkpointer;
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
-use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
 use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
@@ -187,7 +186,9 @@ impl Host {
                 self.disk.kill();
                 return Ok(false);
             }
-            Err(node::Error::LevelTooHigh { .. }) if self.levels.highest == Level::FIRST => {
+            Err(node::Error::LevelTooHigh { .. })
+                if self.levels.highest == versions::OLD.highest =>
+            {
                 coverage.count("recovery: rejected data of a newer version");
                 self.disk.kill();
                 self.levels = versions::NEW;

@@ -218,6 +218,10 @@ impl World {
         let node = if self.options.starts_alone && self.rng.coin() { 0 } else { anyone };
         let host = &self.hosts[node];
         let Some(running) = host.idle_node() else { return Ok(()) };
+        // A salvage knows only the feature levels of this build.
+        if self.options.is_rolling {
+            return Ok(());
+        }
         if running.core().membership().last_id == 1 {
             return self.check_salvage(node);
         }
@@ -253,9 +257,7 @@ impl World {
         let Some((path, offset)) = host.locate_entry(chosen)? else { return Ok(()) };
         let image = host.image();
         image.tamper(&path, |bytes| bytes[offset] ^= 1);
-        let mut options = self.options_on(node, &image);
-        // The salvage cannot act as an older version, so the node must not either.
-        options.settings.levels = crate::versions::NEW;
+        let options = self.options_on(node, &image);
         let kept = node::truncate_log(&options.disk, &options.dir, options.log, self.now)
             .map_err(|error| format!("the salvage fails: {error}"))?;
         let opened = match node::open(options) {

@@ -2,7 +2,6 @@
 //! nodes tell each other about them.
 
 use harness::rng::Rng;
-use quicraft::proto::level::RESOURCES;
 use quicraft::proto::peer::ResourceReport;
 use quicraft::raft::NodeId;
 use quicraft::wal::{Ordinal, Record};
@@ -80,7 +79,7 @@ impl World {
         for (to, report) in reports {
             let to = host_index(to);
             let Some(host) = self.hosts.get_mut(to) else { continue };
-            let listens = host.levels.highest >= RESOURCES && !self.network.is_cut(from, to);
+            let listens = !self.network.is_cut(from, to);
             if let Some(process) = host.process.as_mut().filter(|_| listens) {
                 process.input.resources.push((NodeId(from as u64 + 1), report));
                 if report.resources.receiver_needs_bytes.is_some() {

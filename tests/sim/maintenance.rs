@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use quicraft::disk::Disk;
 use quicraft::node::{Node, Request, RequestBody, Responder};
 use quicraft::proto::command::Op;
+use quicraft::proto::level::FLOOR;
 use quicraft::store::snapshot::Copies;
 
 use crate::coverage::Coverage;
@@ -138,8 +139,8 @@ impl Scenario {
         }
         let mut run = Scenario { world, keys: 0 };
         run.until("an election", 10, |world| world.leader().is_some())?;
-        run.put(1)?;
-        run.until("the feature level", 70, |world| world.has_due_level()).map(|()| run)
+        run.until("the feature level", 10, |world| all(world, |node| node.level() >= FLOOR))?;
+        run.put(1).map(|()| run)
     }
 
     fn until(&mut self, what: &str, seconds: u64, is_done: impl Fn(&World) -> bool) -> Result {

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
-use quicraft::proto::level;
 use quicraft::proto::limits::ONCE_RETENTION_MS;
 use quicraft::proto::txn::NewValue;
 
@@ -39,8 +38,6 @@ pub(crate) struct Model {
     once: BTreeMap<u64, (u64, u64)>,
     /// The highest log index of a sessionless write that has been forgotten.
     horizon: u64,
-    /// Whether the feature level restricts writes to the newest dictionary.
-    drops_dictionaries: bool,
 }
 
 impl Model {
@@ -64,10 +61,9 @@ impl Model {
                     self.attribute(index, Cause::Expiry(*id));
                 }
             }
-            Command::RaiseLevel { to } => {
-                self.drops_dictionaries |= *to >= level::DICTIONARY_REMOVAL
-            }
-            Command::CheckpointLeases { .. } | Command::RenewLease { .. } => {}
+            Command::RaiseLevel { .. }
+            | Command::CheckpointLeases { .. }
+            | Command::RenewLease { .. } => {}
             Command::WriteOnce { id, since_index: born, op } => {
                 if self.once.contains_key(id) {
                     coverage.count("once: retried write applied once");
@@ -122,7 +118,7 @@ impl Model {
             NewValue::Compressed(it) => it.compression.dictionary + 1 < next,
             _ => false,
         };
-        let is_rejected = self.drops_dictionaries && op.puts().any(is_replaced);
+        let is_rejected = op.puts().any(is_replaced);
         if is_rejected {
             coverage.count("compression: value with a replaced dictionary");
         }

@@ -1,5 +1,6 @@
 //! Rolling upgrades. Two versions are simulated by the same code with different feature level
-//! tables; the older version does not support sessionless writes.
+//! tables. The newer version has an invented level above this build's, which sessionless writes
+//! need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,14 @@ use crate::options::Options;
 use crate::oracle::Violation;
 use crate::world::World;
 
-const OLD: Levels = Levels { highest: Level(1), needed };
+/// The feature levels of the older version.
+pub(crate) const OLD: Levels = Levels { needed, ..Levels::OWN };
 /// The feature levels of the newer version.
-pub(crate) const NEW: Levels = Levels { highest: Levels::OWN.highest, needed };
+pub(crate) const NEW: Levels = Levels { highest: Level(OLD.highest.0 + 1), ..OLD };
 
 fn needed(command: &Command<'_>) -> Level {
     match command {
-        Command::WriteOnce { .. } => Level(2),
+        Command::WriteOnce { .. } => NEW.highest,
         other => level::needed(other),
     }
 }
@@ -59,8 +61,9 @@ impl LogLevel {
         self.at(u64::MAX)
     }
 
-    /// Checks a committed command: the feature level must allow it, and may be raised only to a
-    /// level that all members support, except for initial members that have not started.
+    /// Checks a committed command: the feature level must allow it, and may be raised above
+    /// the floor only if all members support that, except for initial members that have not
+    /// started.
     pub(crate) fn committed(
         &mut self,
         (index, command): (u64, &Command<'_>),
@@ -78,13 +81,17 @@ impl LogLevel {
         let (_, membership) = memberships.range(..=index).next_back().expect("entry 1 has one");
         let mut members = membership.members();
         members.retain(|&id| !membership.is_unstarted(id));
-        if to <= level || !members.is_subset(&self.upgraded) {
+        let is_supported = to <= OLD.highest || members.is_subset(&self.upgraded);
+        if to <= level || to < level::FLOOR || !is_supported {
             let upgraded = &self.upgraded;
             return Err(format!(
                 "entry {index} raises level {level} to {to}; of {members:?} {upgraded:?} support it"
             ));
         }
-        coverage.count("level: raised");
+        coverage.count(match to == level::FLOOR {
+            true => "level: raised to the floor",
+            false => "level: raised",
+        });
         self.raised.push((index, to));
         Ok(())
     }
@@ -123,7 +130,7 @@ impl World {
                 self.restart_as(node, NEW);
             }
             _ if self.is_new(anyone) => {
-                self.coverage.count(match self.oracle.level.now() == OLD.highest {
+                self.coverage.count(match self.oracle.level.now() <= OLD.highest {
                     true => "version: a node rolled back",
                     false => "version: a node rolled back too late",
                 });
@@ -159,8 +166,8 @@ impl World {
         self.restart_later(node);
     }
 
-    /// Whether the feature level is up to date: it must be raised once all members run the newer
-    /// version.
+    /// Whether the feature level is up to date: it must be at the floor, and be raised further once
+    /// all members run the newer version.
     pub(crate) fn has_due_level(&self) -> bool {
         let members = self.oracle.membership().map(Membership::members).unwrap_or_default();
         // A node that lost its data no longer acts as a member, whatever version it runs.
@@ -170,6 +177,7 @@ impl World {
             let node = id.0 as usize - 1;
             self.hosts.get(node).is_some_and(takes_part) && self.is_new(node)
         };
-        self.oracle.level.now() == NEW.highest || !members.iter().all(supports)
+        let due = if members.iter().all(supports) { NEW.highest } else { level::FLOOR };
+        self.oracle.level.now() >= due
     }
 }

@@ -9,6 +9,7 @@
 use quicraft::node::{RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
+use quicraft::proto::level::FLOOR;
 
 use crate::options::{Disk, Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
@@ -210,7 +211,6 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         faults: 0,
         has_exit_hints: false,
         changes_members: false,
-        // Older versions do not support leader leases.
         is_rolling: false,
         hostile: 0,
         ..generated
@@ -222,7 +222,9 @@ fn next_leader(world: &mut World) -> Result<usize, Violation> {
     let started = world.now;
     loop {
         world.step()?;
-        if let Some(leader) = world.leader() {
+        if let Some(leader) = world.leader()
+            && world.hosts[leader].process.as_ref().is_some_and(|it| it.node.level() >= FLOOR)
+        {
             return Ok(leader);
         }
         if world.now > started + TIMEOUT_US {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quicraft::node::{self, Admission, PeerRejection};
 use quicraft::proto;
-use quicraft::proto::command::Level;
 use quicraft::proto::handshake::{TailWith, VERSIONS};
 use quicraft::proto::peer::{PeerExtensions, PeerHello};
 use quicraft::raft::{Body, Message, NodeId};
@@ -51,9 +50,7 @@ impl World {
     fn hello(&self, message: &Message) -> Arc<PeerHello> {
         let host = &self.hosts[host_index(message.from)];
         let is_misconfigured = self.hosts[host_index(message.to)].is_misconfigured;
-        // An older version sends no lease promise and no bindings.
-        let is_old = self.options.is_rolling && host.levels.highest == Level::FIRST;
-        let extensions = host.process.as_ref().filter(|_| !is_old).map(|process| {
+        let extensions = host.process.as_ref().map(|process| {
             let core = process.node.core();
             let committed = core.membership_at(core.hard_state().commit_index);
             PeerExtensions::new(core.promise_ms(), committed.membership.data.clone())
@@ -129,6 +126,7 @@ impl World {
                 assert!(is_removed, "the committed bindings of two members conflict");
                 "refused: removed"
             }
+            PeerRejection::BelowFloor { .. } => unreachable!("both versions support the floor"),
             PeerRejection::TooOld { .. } => "refused: too old",
         });
         let is_its_own = self.hosts[from].data() == hello.data;

@@ -11,14 +11,16 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use harness::drop_in::DropIn;
 use harness::storage::{SMALL_CACHE, SMALL_CACHE_BYTES, until_evicted, write_until_dictionary};
 use harness::web::free_address;
 use harness::{Bootstrap, Cluster, binary, until};
+use quicraft::client::Client;
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::proto::command::Level;
-use quicraft::proto::level::Levels;
+use quicraft::proto::level::{FLOOR, Levels};
 use quicraft::{datadir, node};
 use rustix::process::Signal;
 
@@ -70,6 +72,32 @@ async fn a_cluster_with_etcds_flags_is_upgraded_under_load() {
     members[0].stop(Signal::TERM).await;
     let stored = node::salvage(&disk, &datadir::node_dir(&members[0].data())).unwrap();
     assert_eq!(stored.store.level(), Levels::OWN.highest);
+}
+
+#[tokio::test]
+async fn below_the_floor_an_upgraded_follower_accepts_no_write_until_it_is_the_leader() {
+    let mut cluster = Cluster::builder().size(3).binary(previous_binary()).start().await;
+    cluster.stop_at_level(Level(8)).await;
+    cluster.spawn(0);
+    cluster.binary = binary().into();
+    cluster.spawn(1);
+
+    // The leader of the previous release waits for the third member.
+    let advice = "rejecting writes until the cluster reaches feature level 13";
+    until(advice, async || cluster.log(1).contains(advice).then_some(())).await;
+    let pinned = Client::builder().endpoints([cluster.endpoint(1)]).pinned();
+    let pinned = pinned.certs(cluster.path("certs"), "client").timeout(Duration::from_secs(3));
+    let pinned = until("a connection", async || pinned.clone().connect().await.ok()).await;
+    assert!(pinned.put("rejected", "yes").await.is_err());
+    let client = cluster.client().await;
+    client.put("at-level-8", "yes").await.unwrap();
+    assert!(cluster.statuses().await.iter().all(|status| status.level == Level(8)));
+
+    let transfer = || cluster.cli(&["transfer", "n2"]).status.success();
+    until("a leadership transfer", async || transfer().then_some(())).await;
+    until("a write", async || pinned.put("accepted", "yes").await.ok()).await;
+    assert_eq!(pinned.local_status().await.unwrap().level, FLOOR);
+    assert!(client.get("rejected").await.unwrap().is_none());
 }
 
 async fn upgrade(bootstrap: Bootstrap) {

@@ -91,27 +91,3 @@ fn only_what_older_nodes_reject_is_large() {
     assert!(!of(4096, 4096, 1).is_large());
     assert!(of(4097, 0, 1).is_large() && of(4096, 4096, 2).is_large());
 }
-
-#[test]
-fn a_long_key_needs_the_feature_level_but_a_long_range_bound_does_not() {
-    use crate::proto::command::{Command, Op, SessionId};
-    use crate::proto::level::{ETCD_LIMITS, needed};
-    let key = &[1; 4097];
-    let needs_level = |op| {
-        needed(&Command::Write { session: SessionId(1), seq: 1, acked_below: 1, op }) == ETCD_LIMITS
-    };
-    let txn = |step| Op::Transact(Txn { steps: vec![step] });
-    assert!(needs_level(Op::Delete { key }) && !needs_level(Op::Delete { key: &key[1..] }));
-    let (value, lease) = (NewValue::Keep, NewLease::None);
-    assert!(needs_level(txn(Step::Put { key, value, lease, previous: false })));
-    for (keys, expected) in [(KeyRange::key(key), true), (KeyRange::between(key, None), false)] {
-        let compare = Compare { keys, relation: Relation::Equal, operand: Operand::Version(0) };
-        for step in [
-            Step::If { compares: vec![compare], then: 0, otherwise: 0 },
-            Step::Delete { keys, previous: false },
-            Step::Select(Select::all(keys)),
-        ] {
-            assert_eq!(needs_level(txn(step)), expected);
-        }
-    }
-}

@@ -155,6 +155,9 @@ impl CheckInputs {
             {
                 (!outage.is_lasting(), outage.reason())
             }
+            Check::LinearizableRead if node.outage == Some(Outage::BelowFloor) => {
+                (false, Outage::BelowFloor.reason())
+            }
             Check::LinearizableRead if node.alarms.no_space => {
                 (node.quorum_read_ok, "quorum read timed out, and the disk or the store is full")
             }

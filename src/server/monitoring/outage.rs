@@ -20,6 +20,9 @@ pub enum Outage {
     Hung,
     /// The node is replaying its WAL, or applies writes seconds after its leader, if at all.
     Behind,
+    /// The leader runs a version that does not raise the feature level to this node's floor while
+    /// a member is down.
+    BelowFloor,
 }
 
 impl Outage {
@@ -42,6 +45,7 @@ impl Outage {
             Outage::NoLeader => "the node has no leader",
             Outage::Hung => "the node is hung",
             Outage::Behind => "the node has not caught up",
+            Outage::BelowFloor => "the cluster's feature level is too low for the node's version",
         }
     }
 }

@@ -359,6 +359,7 @@ impl PeerListener {
                 self.service.membership.record_foreign_peer(&peer.name);
                 Closing::Foreign
             }
+            PeerRejection::BelowFloor { .. } => Closing::BelowFloor,
             PeerRejection::TooOld { .. } => Closing::TooOld,
         }
     }
@@ -430,8 +431,7 @@ impl PeerListener {
             }
             (PeerMessage::Forward, _) => {
                 let is_allowed = || self.is_allowed(kind, peer);
-                let follower = (peer.hello.from, &**from);
-                forwarded::receive(first, frames, send, follower, &self.service, is_allowed).await;
+                forwarded::receive(first, frames, send, from, &self.service, is_allowed).await;
             }
             _ if first.kind == FrameKind::FetchSnapshot => {
                 fetch_snapshot::receive(&first, frames, send, from, &self.service).await;

@@ -166,16 +166,12 @@ impl ForwardStream {
     }
 
     fn send(&mut self, forward: Forward) {
-        let Forward { responder, client, what, is_legacy, .. } = forward;
-        let (kind, legacy_kind, body) = match what {
-            Forwarded::Write(command) => (ForwardKind::Write, Some(FrameKind::Forward), command),
-            Forwarded::Lease(it) => {
-                (ForwardKind::Lease, Some(FrameKind::ForwardLease), encoded(&it))
-            }
-            Forwarded::Manage(it) => {
-                (ForwardKind::Manage, Some(FrameKind::ForwardManage), encoded(&it))
-            }
-            Forwarded::Authorize => (ForwardKind::Authorize, None, Bytes::new()),
+        let Forward { responder, client, what, .. } = forward;
+        let (kind, body) = match what {
+            Forwarded::Write(command) => (ForwardKind::Write, command),
+            Forwarded::Lease(it) => (ForwardKind::Lease, encoded(&it)),
+            Forwarded::Manage(it) => (ForwardKind::Manage, encoded(&it)),
+            Forwarded::Authorize => (ForwardKind::Authorize, Bytes::new()),
         };
         // Hold the lock while queuing the frame, so that an early response finds its responder.
         let mut open = self.open.0.lock();
@@ -185,17 +181,11 @@ impl ForwardStream {
         self.next += 1;
         self.head.clear();
         self.head.resize(HEADER_BYTES, 0);
-        let kind = if let Some(legacy_kind) = legacy_kind.filter(|_| is_legacy) {
-            proto::encode(&&*client.uri, &mut self.head);
-            legacy_kind
-        } else {
-            // The tuple after the kind is encoded like a `ForwardedClient`, without a copy.
-            let client = (&*client.uri, client.issued_ms, &client.login);
-            proto::encode(&(kind, client), &mut self.head);
-            FrameKind::ForwardRequest
-        };
+        // The tuple after the kind is encoded like a `ForwardedClient`, without a copy.
+        let client = (&*client.uri, client.issued_ms, &client.login);
+        proto::encode(&(kind, client), &mut self.head);
         let body_bytes = self.head.len() - HEADER_BYTES + body.len();
-        let header = encode_header(kind, self.next, body_bytes);
+        let header = encode_header(FrameKind::ForwardRequest, self.next, body_bytes);
         self.head[..HEADER_BYTES].copy_from_slice(&header);
         match self.writer.push_shared(&self.head, body) {
             Ok(()) => drop(open.insert(self.next, responder)),

@@ -25,7 +25,7 @@ use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::level::CHANGE_CAUSES;
-use crate::proto::peer::{ForwardKind, ForwardedClient, split_forward};
+use crate::proto::peer::{ForwardKind, ForwardedClient};
 use crate::proto::{self, Malformed, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
@@ -37,7 +37,7 @@ pub(crate) async fn receive(
     first: Frame,
     mut frames: Frames,
     send: SendStream,
-    (follower, from): (NodeId, &str),
+    from: &str,
     service: &Service,
     is_allowed: impl Fn() -> bool,
 ) {
@@ -46,7 +46,6 @@ pub(crate) async fn receive(
     let mut writing = std::pin::pin!(driver.drive(send));
     let mut inbound = Inbound {
         service,
-        follower,
         from,
         account: &account,
         mailbox: Arc::default(),
@@ -104,7 +103,6 @@ enum ClientRequest<'a> {
 /// The state of one incoming forwarding stream.
 struct Inbound<'a> {
     service: &'a Service,
-    follower: NodeId,
     /// The follower's name.
     from: &'a str,
     /// The account of the forwarding node.
@@ -127,6 +125,10 @@ impl Inbound<'_> {
             let responder = self.mailbox.responder(frame.request_id);
             if index >= capacity {
                 self.service.limits.accounts.count_busy();
+                responder.refuse(Refusal::BUSY);
+                continue;
+            }
+            if frame.kind.is_obsolete_forward() {
                 responder.refuse(Refusal::BUSY);
                 continue;
             }
@@ -165,26 +167,12 @@ impl Inbound<'_> {
     /// Decodes a frame into the encoded client and its request, and adds the client to `callers`.
     fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a [u8], ClientRequest<'a>), String> {
         let malformed = |error: Malformed| error.to_string();
-        let (kind, body) = match frame.kind {
-            FrameKind::ForwardRequest => take(&frame.body).map_err(malformed)?,
-            FrameKind::Forward => (ForwardKind::Write, &frame.body[..]),
-            FrameKind::ForwardLease => (ForwardKind::Lease, &frame.body[..]),
-            FrameKind::ForwardManage => (ForwardKind::Manage, &frame.body[..]),
-            other => return Err(format!("unexpected frame kind {other:?}")),
-        };
-        let (uri, how, rest) = if frame.kind == FrameKind::ForwardRequest {
-            let (ForwardedClient { uri, issued_ms, login }, rest) =
-                take(body).map_err(malformed)?;
-            (
-                uri,
-                Authentication { issued_ms, login, origin: Origin::Forwarded, confined_at: None },
-                rest,
-            )
-        } else {
-            let (uri, rest) = split_forward(body).map_err(malformed)?;
-            let origin = Origin::Legacy(self.follower);
-            (uri, Authentication { origin, ..Authentication::NONE }, rest)
-        };
+        if frame.kind != FrameKind::ForwardRequest {
+            return Err(format!("unexpected frame kind {:?}", frame.kind));
+        }
+        let (kind, body) = take(&frame.body).map_err(malformed)?;
+        let (ForwardedClient { uri, issued_ms, login }, rest) = take(body).map_err(malformed)?;
+        let how = Authentication { issued_ms, login, origin: Origin::Forwarded, confined_at: None };
         let request = match kind {
             ForwardKind::Write => ClientRequest::Write(rest),
             ForwardKind::Lease => {

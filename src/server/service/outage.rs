@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //!
-//! - A node starts in an outage, and an outage ends only when the node has caught up with a leader.
+//! - A node starts in an outage, and an outage ends only when the node has caught up with a leader
+//!   and has reached the floor of the feature level.
 //! - Full disks are an outage only while a quorum has space. Otherwise no member can do better, and
 //!   reads still succeed.
 
@@ -21,6 +22,7 @@ use super::Service;
 use super::retry::retry_until;
 use crate::node::{RequestBody, Response};
 use crate::proto::client::{Refusal, RoleName};
+use crate::proto::level::FLOOR;
 use crate::server::{Outage, Phase, WatchOutage};
 
 impl Service {
@@ -108,8 +110,22 @@ async fn publish_causes(service: &Service) -> Infallible {
             blocked_at = Instant::now();
         }
         let is_late = blocked_at.elapsed() >= Outage::STARTING_TIME;
-        let progress = if is_late { Outage::Behind } else { Outage::Starting };
-        publish(service, Some(cause.unwrap_or(progress)));
+        let progress = if !is_late {
+            Outage::Starting
+        } else if service.stats().is_held_below_floor {
+            Outage::BelowFloor
+        } else {
+            Outage::Behind
+        };
+        let outage = Some(cause.unwrap_or(progress));
+        if outage == Some(Outage::BelowFloor) && *service.monitoring.outage.borrow() != outage {
+            tracing::warn!(
+                "rejecting writes until the cluster reaches feature level {FLOOR}, which its \
+                 leader raises only while all members are up: start the missing members, or see \
+                 `quicraft manual upgrade.md#feature-levels`"
+            );
+        }
+        publish(service, outage);
         next_poll(service).await;
     }
 }

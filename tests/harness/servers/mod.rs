@@ -18,6 +18,7 @@ pub mod machines;
 pub mod mapped_wal;
 pub mod mounts;
 mod namespaces;
+mod old_level;
 pub mod partition;
 pub mod peer_hello;
 pub mod preload;

@@ -12,11 +12,14 @@ use harness::joiner::{Joiner, run_until_exit};
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, test_each_bootstrap, until};
 use quicraft::client::{Client, Error, Manage, RoleName};
 use quicraft::pki::{Authority, Credentials, Issue};
-use quicraft::proto::command::{Command, Level};
+use quicraft::proto::command::Command;
 use quicraft::proto::encode;
 use quicraft::proto::frame::{FrameKind, encode_frame};
 use quicraft::proto::handshake::{TailWith, VERSIONS};
+use quicraft::proto::level::Levels;
+use quicraft::proto::peer::{ForwardKind, ForwardedClient};
 use quicraft::proto::peer::{PeerHello, encode_message};
+use quicraft::proto::users::Login;
 use quicraft::quic::{PortKind, client_endpoint, dial};
 use quicraft::raft::{Body, DataId, Index, Message, NodeId, Term};
 use quinn::Connection;
@@ -213,7 +216,7 @@ async fn impersonate(
         bootstrap: None,
         peer_address: "203.0.113.1:1".to_owned(),
         client_address: "203.0.113.1:2".to_owned(),
-        level: Level::FIRST,
+        level: Levels::OWN.highest,
         tail: TailWith::default(),
     };
     let mut bytes = Vec::new();
@@ -239,9 +242,10 @@ async fn impersonate(
         let mut bytes = Vec::new();
         encode(&Command::OpenSession, &mut command);
         let cluster = credentials.identity().cluster.clone();
-        let client = format!("quicraft://{cluster}/client/client?role=admin");
-        encode_frame(&mut bytes, FrameKind::Forward, 1, |body| {
-            encode(&client, body);
+        let uri = &format!("quicraft://{cluster}/client/client?role=admin");
+        let client = ForwardedClient { uri, issued_ms: None, login: Login::Exempt };
+        encode_frame(&mut bytes, FrameKind::ForwardRequest, 1, |body| {
+            encode(&(ForwardKind::Write, &client), body);
             body.extend_from_slice(&command);
         });
         bytes

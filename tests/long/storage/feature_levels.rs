@@ -1,5 +1,5 @@
 //! Feature levels that a node does not support, whether it finds them in its own WAL or learns of
-//! them from a peer.
+//! them from a peer, and data below the floor.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quicraft::proto::command::{Command, Level, Principal};
 use quicraft::proto::encode;
 use quicraft::proto::frame::{FrameKind, encode_frame};
 use quicraft::proto::handshake::{TailWith, VERSIONS};
-use quicraft::proto::level::Levels;
+use quicraft::proto::level::{FLOOR, Levels};
 use quicraft::proto::peer::PeerHello;
 use quicraft::quic::{PortKind, accept, server_endpoint};
 use quicraft::raft::{EntryKind, HardState, NodeId};
@@ -20,7 +20,8 @@ use quicraft::wal::{self, BatchBuilder, LogIo};
 
 test_native_and_etcd! {
     a_node_exits_if_its_wal_needs_a_newer_version,
-    a_member_below_the_cluster_feature_level_is_rejected,
+    a_member_below_the_floor_is_rejected,
+    two_of_three_members_raise_data_at_level_8_to_the_floor,
 }
 
 /// Exit code of a node that must be upgraded.
@@ -47,10 +48,6 @@ fn raise_level(dir: &Path, to: Level) {
 
 async fn a_node_exits_if_its_wal_needs_a_newer_version(mode: Bootstrap) {
     let mut cluster = Cluster::builder().mode(mode).start().await;
-    let status = cluster.cli(&["status", "-o", "json"]);
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-    let levels = u64::from(Level::FIRST.0)..=u64::from(Levels::OWN.highest.0);
-    assert!(levels.contains(&status["nodes"][0]["level"].as_u64().unwrap()), "{status}");
     cluster.term(0).await;
     let needed = Level(Levels::OWN.highest.0 + 1);
     raise_level(&cluster.node_path(0, "wal"), needed);
@@ -64,7 +61,7 @@ async fn a_node_exits_if_its_wal_needs_a_newer_version(mode: Bootstrap) {
     assert!(log.contains(&line), "{log}");
 }
 
-async fn a_member_below_the_cluster_feature_level_is_rejected(mode: Bootstrap) {
+async fn a_member_below_the_floor_is_rejected(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).size(3).start().await;
     let data = wal::identity(&OsDisk, &cluster.node_path(1, "wal")).unwrap().data;
     let connection = cluster.connect(0, PortKind::Peer, "n2").await;
@@ -77,17 +74,44 @@ async fn a_member_below_the_cluster_feature_level_is_rejected(mode: Bootstrap) {
         bootstrap: None,
         peer_address: cluster.member_address(cluster.peer_endpoint(1)),
         client_address: cluster.endpoint(1),
-        level: Level(0),
+        level: Level(12),
         tail: TailWith::default(),
     };
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, FrameKind::PeerHello, 0, |body| encode(&hello, body));
     connection.open_uni().await.unwrap().write_all(&bytes).await.unwrap();
     let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await;
-    let line = " supports feature levels up to 0, and the cluster has level ";
-    assert!(closed.unwrap().to_string().contains(line));
+    let line = "n2 supports feature levels up to 12, and n1 requires level 13: upgrade all members \
+                to quicraft 0.1.4 first";
+    let quinn::ConnectionError::ApplicationClosed(closed) = closed.unwrap() else { panic!() };
+    assert_eq!(closed.reason, line);
+    assert_eq!(closed.error_code, Closing::BelowFloor.into(), "`TooOld` would stop the peer");
     // Log lines are written asynchronously.
     until(line, async || cluster.log(0).contains(line).then_some(())).await;
+}
+
+async fn two_of_three_members_raise_data_at_level_8_to_the_floor(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
+    cluster.stop_at_level(Level(8)).await;
+    cluster.spawn(0);
+    let alone = until("the replay", async || {
+        cluster.statuses().await.pop().filter(|status| status.keys == 1)
+    });
+    assert_eq!(alone.await.level, Level(8));
+
+    cluster.spawn(1);
+    let client = cluster.client().await;
+    // Level 13 is the first that allows so long a key.
+    client.put("k".repeat(5000), "value").await.unwrap();
+    assert_eq!(client.get("old").await.unwrap().unwrap().bytes, "value");
+    until("the floor on both nodes", async || {
+        let levels = Vec::from_iter(cluster.statuses().await.iter().map(|status| status.level));
+        (levels == [FLOOR; 2]).then_some(())
+    })
+    .await;
+
+    cluster.spawn(2);
+    cluster.converge().await;
 }
 
 // Modes: native only, because the simulated peer has only the native handshake.
@@ -101,7 +125,7 @@ async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     cluster.spawn(0);
     let (connection, _) = accept(endpoint.accept().await.unwrap()).await.unwrap();
     connection.accept_uni().await.unwrap();
-    let reason = " supports feature levels up to 1, and the cluster has level 2";
+    let reason = " supports feature levels up to 13, and the cluster has level 14";
     connection.close(Closing::TooOld.into(), reason.as_bytes());
     assert_eq!(cluster.exit(0).await.code(), Some(UPGRADE_REQUIRED), "{}", cluster.log(0));
     let log = cluster.log(0);

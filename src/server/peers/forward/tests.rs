@@ -14,6 +14,7 @@ use crate::pki::{Authority, Credentials, Identity, Issue, Role, node_dns_name};
 use crate::proto::command::{Command, Outcome};
 use crate::proto::frame::encode_frame;
 use crate::proto::limits::FRAME_BYTES_MAX;
+use crate::proto::peer::ForwardedClient;
 use crate::proto::users::Login;
 use crate::quic::{Keyring, PortKind, accept, client_endpoint, dial, server_endpoint};
 use crate::server::Service;
@@ -110,7 +111,7 @@ async fn serve(port: Endpoint, service: Arc<Service>) {
         tokio::spawn(async move {
             let mut frames = Frames::of(receive, FRAME_BYTES_MAX);
             let Ok(first) = frames.next().await else { return };
-            forwarded::receive(first, frames, send, (NodeId(2), "n2"), &service, || true).await;
+            forwarded::receive(first, frames, send, "n2", &service, || true).await;
         });
     }
 }
@@ -123,7 +124,7 @@ fn write(responder: Responder) -> Forward {
     let mut command = Vec::new();
     proto::encode(&Command::OpenSession, &mut command);
     let what = Forwarded::Write(command.into());
-    Forward { to: NodeId(1), responder, client: Arc::new(sender()), what, is_legacy: false }
+    Forward { to: NodeId(1), responder, client: Arc::new(sender()), what }
 }
 
 fn sender() -> ClientIdentity {
@@ -142,7 +143,8 @@ fn sender() -> ClientIdentity {
 fn frame(kind: FrameKind, number: u64, client: &str, command: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, kind, number, |body| {
-        proto::encode(&client, body);
+        let client = ForwardedClient { uri: client, issued_ms: None, login: Login::Exempt };
+        proto::encode(&(ForwardKind::Write, client), body);
         body.extend_from_slice(command);
     });
     bytes
@@ -196,18 +198,20 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
 }
 
 #[tokio::test]
-async fn a_legacy_frame_carries_only_the_identity() {
+async fn a_request_in_an_obsolete_frame_gets_busy() {
     let leader = Leader::start().await;
-    let mut stream = leader.forward_stream();
-    stream.send(Forward { is_legacy: true, ..write(Responder::oneshot().0) });
-    let RequestBody::Write { client, .. } = leader.turn().await.remove(0).body else {
-        panic!("not a write")
-    };
-    let origin = Origin::Legacy(NodeId(2));
-    assert_eq!(
-        *client,
-        ClientIdentity { issued_ms: None, login: Login::Exempt, origin, ..sender() }
-    );
+    let (mut send, mut reader) = leader.stream().await;
+    let mut bytes = Vec::new();
+    for kind in [FrameKind::Forward, FrameKind::ForwardLease, FrameKind::ForwardManage] {
+        encode_frame(&mut bytes, kind, 1, |body| {
+            proto::encode(&(client(Role::Admin).to_string(), Command::OpenSession), body);
+        });
+    }
+    send.write_all(&bytes).await.unwrap();
+    for frame in replies(&mut reader, 3).await {
+        let reply: Reply<'_> = proto::decode(&frame.body, "reply").unwrap();
+        assert!(matches!(reply, Reply::Refused(Refusal::Busy { .. })), "{reply:?}");
+    }
 }
 
 #[tokio::test]
@@ -267,14 +271,14 @@ async fn malformed_unauthorized_and_node_owned_writes_are_rejected() {
     let mut open = Vec::new();
     proto::encode(&Command::OpenSession, &mut open);
     let bytes = [
-        frame(FrameKind::Forward, 1, &node, &open),
-        frame(FrameKind::Forward, 2, &reader_only, &open),
-        frame(FrameKind::Forward, 3, "nobody", &open),
-        frame(FrameKind::Forward, 4, &writer, &[0xFF; 20]),
+        frame(FrameKind::ForwardRequest, 1, &node, &open),
+        frame(FrameKind::ForwardRequest, 2, &reader_only, &open),
+        frame(FrameKind::ForwardRequest, 3, "nobody", &open),
+        frame(FrameKind::ForwardRequest, 4, &writer, &[0xFF; 20]),
         frame(FrameKind::Get, 5, &writer, &open),
         // A duplicate request ID gets two responses.
-        frame(FrameKind::Forward, 6, &writer, &open),
-        frame(FrameKind::Forward, 6, &writer, &open),
+        frame(FrameKind::ForwardRequest, 6, &writer, &open),
+        frame(FrameKind::ForwardRequest, 6, &writer, &open),
     ];
     send.write_all(&bytes.concat()).await.unwrap();
     for frame in replies(&mut reader, 5).await {
@@ -295,7 +299,8 @@ async fn malformed_unauthorized_and_node_owned_writes_are_rejected() {
 async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let leader = Leader::with_stream_window(test_size(Some(64 << 10), None)).await;
     let (mut send, _unread) = leader.stream().await;
-    let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
+    let invalid =
+        frame(FrameKind::ForwardRequest, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
     let burst = invalid.repeat(1000);
     // Filling the default window is slow on a busy machine, so the timeout applies to each burst.
     let flood = async {

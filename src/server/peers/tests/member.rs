@@ -302,7 +302,7 @@ impl Member {
     fn forward(&mut self, what: Forwarded) -> impl Future<Output = bool> + use<> {
         let (responder, response) = Responder::oneshot();
         let (to, client) = (id_of(LEADER), Arc::clone(&self.client));
-        let forward = Forward { to, responder, client, what, is_legacy: false };
+        let forward = Forward { to, responder, client, what };
         self.forwarder.send(&self.links, &mut vec![forward]);
         async { matches!(response.await, Ok(Response::Applied(_))) }
     }

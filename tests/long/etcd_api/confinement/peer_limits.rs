@@ -46,7 +46,7 @@ async fn an_oversized_frame_from_a_peer_is_rejected_by_its_header() {
     let message = encode_header(FrameKind::Raft, 0, 2 * FRAME_BYTES_MAX);
     assert_closes(&cluster, &[&hello[..], &message[..]], "malformed message").await;
 
-    let request = encode_header(FrameKind::ForwardLease, 1, 2 * FRAME_BYTES_MAX);
+    let request = encode_header(FrameKind::ForwardRequest, 1, 2 * FRAME_BYTES_MAX);
     until("a stopped request stream", async || {
         let (connection, _streams) = connect(&cluster, &[&hello[..]]).await?;
         let (mut send, _receive) = connection.open_bi().await.ok()?;
