@@ -17,7 +17,7 @@ use super::error::Error;
 use super::names::format_time;
 use super::segment::Segment;
 use crate::proto::command::{Command, Op, Revision, decode_stamped_entry};
-use crate::proto::level::{self, Levels};
+use crate::proto::level::Levels;
 use crate::raft::{EntryKind, Index};
 use crate::store::snapshot::SnapshotMeta;
 use crate::store::{self, Pace, RevisionAtTime, Scratch, Store};
@@ -205,7 +205,7 @@ impl Replay {
     fn needs_time(&self, command: &Command<'_>) -> bool {
         match command {
             Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
-                self.store.level() < level::AUTHORS || !matches!(op, Op::Users(_))
+                !self.store.expects_stamps() || !matches!(op, Op::Users(_))
             }
             command => matches!(command, Command::ExpireLeases { .. }),
         }

@@ -22,7 +22,7 @@ use super::Node;
 use crate::auth::{self, Access, Permissions, Verb};
 use crate::pki::Role;
 use crate::proto::client::{Denial, Refusal};
-use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
+use crate::proto::command::{Command, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
 use crate::proto::users::access::Scope;
 use crate::proto::users::{CertificateOwner, Login, MetadataOp, revocation_of};
@@ -194,8 +194,6 @@ pub(super) struct Restrictions {
     searched: Index,
     /// The last entry that must be searched. Later ones were recorded when they were proposed.
     inherited: Index,
-    /// The highest feature level to which a searched entry raises the cluster.
-    level: Level,
     /// The keys that the unapplied entries may attach to leases, with indexes as in `pending`.
     attachments: Vec<(Option<Index>, LeaseId, Vec<u8>)>,
     cache: PermissionCache,
@@ -251,11 +249,6 @@ impl PermissionCache {
 }
 
 impl Restrictions {
-    /// The highest feature level in the unapplied entries that the leader of `term` inherited.
-    pub(super) fn inherited_level(&self, term: Term) -> Level {
-        if self.term == term { self.level } else { Level::FIRST }
-    }
-
     /// Records a command that is about to be proposed.
     pub(super) fn record(&mut self, command: &Command<'_>, metadata: &ClusterMetadata) {
         // Otherwise, the command is applied before any client can be restricted.
@@ -317,9 +310,6 @@ impl Node {
                 && let Ok((_, command)) = decode_entry(body)
             {
                 known.pending.extend(Restriction::of(&command).map(|it| (Some(entry.index), it)));
-                if let Command::RaiseLevel { to } = command {
-                    known.level = known.level.max(to);
-                }
                 known.record_attachments(Some(entry.index), &command);
             }
             known.searched = entry.index;

@@ -5,15 +5,14 @@
 //! | store | The smallest `store_max` of any voter applies, even while that voter is down. | Every voter applies every entry, and a node that exceeds its memory is killed. |
 //! | disk | New data needs space on a quorum of the running voters. | A node with a full disk only falls behind. The quorum keeps enough space for deletes. |
 //!
-//! A member that reports nothing, because it runs an older version or has been down since this node
-//! started, imposes no limit.
+//! A member that has reported nothing since this node started imposes no limit.
 //!
 //! # Value caches
 //!
 //! A member with less memory caches fewer values, so the same data counts less against its
-//! `store_max`. Each member reports the size of its cache. Before feature level 12, a smaller
-//! member is assumed to have the default cache. If a member caches more than that, or more than
-//! this node, the store is full once that member reports so.
+//! `store_max`. Each member reports the size of its cache. A smaller member of release 0.1.4 that
+//! has yet to report it is assumed to have the default cache. If a member caches more than that, or
+//! more than this node, the store is full once that member reports so.
 //!
 //! # Members that are too small
 //!
@@ -27,7 +26,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLE_TICKS, THROTTLED};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
-use crate::proto::level::RESOURCES;
 use crate::proto::mode::Mode;
 use crate::proto::peer::{ResourceReport, Resources};
 use crate::raft::{Event, FollowerStatus, Index, NodeId, Restriction, RoleKind, Term};
@@ -114,8 +112,6 @@ impl Node {
         let mut has_news = input.ticks > 0 || !input.resources.is_empty();
         for (id, level) in input.levels.drain(..) {
             if self.levels.get(&id) != Some(&level) {
-                // A member that was rolled back to an older version sends no further reports.
-                self.limits.reports.retain(|&from, _| from != id || level >= RESOURCES);
                 self.limits.sent.1 = 0;
                 has_news = true;
             }
@@ -182,10 +178,7 @@ impl Node {
             return;
         }
         self.limits.sent = (headroom_bytes, REPORT_TICKS);
-        if self.settings.levels.highest < RESOURCES {
-            return;
-        }
-        for (&to, _) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
+        for &to in self.levels.keys() {
             let resources = Resources {
                 store_bytes_max: self.settings.store_bytes_max,
                 store_bytes: self.store.counted_bytes(),
@@ -310,7 +303,7 @@ impl Node {
         self.limits.reports.get(&id).map(|(report, _)| &report.resources)
     }
 
-    /// Whether a member has reported recently. An older version is assumed to be running.
+    /// Whether a member has reported recently, or has connected and has yet to report.
     pub(super) fn is_running(&self, id: NodeId) -> bool {
         match self.limits.reports.get(&id) {
             Some(&(_, age)) => age < 3 * REPORT_TICKS,
@@ -433,9 +426,8 @@ impl Node {
         self.limits.too_small = too_small;
         let restriction = |id: NodeId| {
             let is_learner = !self.raft.membership().is_voter(id);
-            let will_report = self.levels.get(&id).is_some_and(|&level| level >= RESOURCES)
-                && self.settings.levels.highest >= RESOURCES;
-            let is_unknown = is_learner && will_report && self.report_of(id).is_none();
+            let is_connected = self.levels.contains_key(&id);
+            let is_unknown = is_learner && is_connected && self.report_of(id).is_none();
             if is_unknown || self.limits.too_small.contains_key(&id) {
                 return Some((id, Restriction::Paused));
             }

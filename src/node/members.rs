@@ -25,8 +25,8 @@
 //! since the next leader may have space. They are also told to retry between failed transfers, as
 //! long as a quorum reports space.
 //!
-//! Older versions do not report their disk space. If all their disks are full, each node transfers
-//! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
+//! If all disks are full but the reports of that do not arrive, each node transfers immediately and
+//! leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
 use super::{Node, Output, Responder, Response, Responses};
 use crate::proto::client::{ChangeCause, Manage, MemberInfo, MemberKind, Refusal};

@@ -228,8 +228,9 @@ fn supported(
     options: &OpenOptions,
     found: snapshot::Recovery,
 ) -> Result<snapshot::Recovery, Error> {
-    let needed = found.loaded.as_ref().map_or(Level::FIRST, |(store, _)| store.level());
-    check_level(options, needed, &options.dir, "data directory")?;
+    if let Some((store, _)) = &found.loaded {
+        check_level(options, store.level(), &options.dir, "data directory")?;
+    }
     Ok(found)
 }
 

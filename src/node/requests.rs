@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::maintenance::{Growth, Usage, WRITE_OVERHEAD_BYTES};
 use super::range_counts;
 use super::reads::{ReadKind, WaitingRead};
+use super::stamps::Stamper;
 use super::value_read_job::ClientWrite;
 use super::{
     ClientIdentity, Forward, Forwarded, Input, Node, Origin, Output, Request, RequestBody,
@@ -426,11 +427,10 @@ impl Node {
             let bytes = Principal::BYTES + command.len() + stamp.len();
             sizes.push(u32::try_from(bytes).expect("a command is shorter than 4 GiB"));
         };
-        let mut stamper = self.stamper(own, wall_ms);
+        let mut stamper = Stamper::new(wall_ms);
         for command in own {
             let mut encoded = Vec::new();
             proto::encode(command, &mut encoded);
-            // An expiry follows any `RaiseLevel` in the batch, as the stamper requires.
             let is_expiry = matches!(command, Command::ExpireLeases { .. });
             push(Principal::CLUSTER, &encoded, if is_expiry { stamper.stamp(None) } else { &[] });
         }

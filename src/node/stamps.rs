@@ -4,10 +4,9 @@
 use super::{ClientIdentity, Node};
 use crate::proto::author::{Author, EntryStamp};
 use crate::proto::client::Refusal;
-use crate::proto::command::Command;
+use crate::proto::encode;
 use crate::proto::lease::LeaseReply;
 use crate::proto::users::Login;
-use crate::proto::{encode, level};
 use crate::store::RevisionAtTime;
 
 impl ClientIdentity {
@@ -23,8 +22,6 @@ impl ClientIdentity {
 
 /// Encodes the stamps for one batch of entries, omitting what the previous stamp has stated.
 pub(super) struct Stamper<'a> {
-    /// Whether the feature level allows stamps.
-    is_enabled: bool,
     /// The time of the batch, until a stamp has stated it.
     time_ms: Option<u64>,
     last: Option<Author<&'a str>>,
@@ -52,30 +49,15 @@ impl Node {
             }),
         }
     }
-
-    /// The stamper for the client entries that follow the leader's `own` commands.
-    ///
-    /// An older node stops at the entry that raises the level. Stamps may therefore follow that
-    /// entry in the log before it is committed, and no change after it has an unknown author.
-    pub(super) fn stamper<'a>(&self, own: &[Command<'_>], wall_ms: u64) -> Stamper<'a> {
-        let term = self.term();
-        let raises =
-            |it: &Command<'_>| matches!(*it, Command::RaiseLevel { to } if to >= level::AUTHORS);
-        let is_enabled = self.store.level() >= level::AUTHORS
-            || self.restrictions.inherited_level(term) >= level::AUTHORS
-            || self.raised.is_some_and(|(raised_in, to)| raised_in == term && to >= level::AUTHORS)
-            || own.iter().any(raises);
-        let (author, stamp) = (Vec::new(), Vec::new());
-        Stamper { is_enabled, time_ms: Some(wall_ms), last: None, author, stamp }
-    }
 }
 
 impl<'a> Stamper<'a> {
+    pub(super) fn new(wall_ms: u64) -> Stamper<'a> {
+        Stamper { time_ms: Some(wall_ms), last: None, author: Vec::new(), stamp: Vec::new() }
+    }
+
     /// The bytes to append to the next entry. The store supplies the author of a lease expiry.
     pub(super) fn stamp(&mut self, author: Option<Author<&'a str>>) -> &[u8] {
-        if !self.is_enabled {
-            return &[];
-        }
         let new = author.filter(|_| author != self.last);
         if let Some(new) = &new {
             self.last = author;

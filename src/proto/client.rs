@@ -534,8 +534,8 @@ pub enum Refusal {
         /// The level of the cluster.
         level: Level,
     },
-    /// A membership change was rejected. It is sent only between nodes, since
-    /// [`CHANGE_CAUSES`](super::level::CHANGE_CAUSES); see [`Refusal::without_cause`].
+    /// A membership change was rejected. It is sent only between nodes; see
+    /// [`Refusal::without_cause`].
     Change {
         /// Selects the error of the etcd API.
         cause: ChangeCause,
@@ -572,7 +572,7 @@ impl Refusal {
         Refusal::Invalid { reason: reason.to_owned() }
     }
 
-    /// The form for native clients and older nodes, which cannot decode [`Refusal::Change`].
+    /// The form for native clients, which cannot decode [`Refusal::Change`].
     pub fn without_cause(self) -> Refusal {
         match self {
             Refusal::Change { reason, .. } => Refusal::Invalid { reason },

@@ -46,25 +46,6 @@ pub const SHARDS: Level = Level(6);
 /// The first level at which snapshots also share key files. Transfers skip files that the receiver
 /// has, and nodes fetch corrupt shards from each other.
 pub const CHUNKS: Level = Level(7);
-/// The first level at which a forwarded request carries the client's certificate and etcd user, and
-/// join tokens record their creator and can be revoked.
-pub const AUTHORIZATION: Level = Level(8);
-/// The first level at which a cluster can be the target of a live migration.
-pub const MIGRATION: Level = Level(8);
-/// The first level at which a leader verifies that a follower still has its acknowledged entries.
-pub const VERIFY: Level = Level(8);
-/// The first level at which nodes report their store limit and disk space to each other.
-pub const RESOURCES: Level = Level(8);
-/// The first level at which a node can request part of a shard or a whole snapshot for a repair.
-pub const MUTUAL_REPAIR: Level = Level(8);
-/// The first level at which a backup file may end with a label.
-pub const LABELS: Level = Level(8);
-/// The first level with a replicated table of client certificates.
-pub const CERTIFICATE_USE: Level = Level(9);
-/// The first level with a replicated backup schedule.
-pub const BACKUPS: Level = Level(8);
-/// The level from which segments of the backup archive are merged into packs.
-pub const PACKS: Level = Level(10);
 /// The first level at which a client can be confined to key ranges on every port.
 pub const CONFINEMENT: Level = Level(9);
 /// The first level at which a client's ranges begin with the use of its join token and end with its
@@ -72,39 +53,15 @@ pub const CONFINEMENT: Level = Level(9);
 pub const TOKEN_GRANTS: Level = Level(10);
 /// The first level at which a lease records the client that created it.
 pub const LEASE_OWNERS: Level = Level(10);
-/// The first level that records the CA of each client certificate, and the dropped CAs.
-pub const AUTHORITIES: Level = Level(10);
 /// The first level that records read-only clients permanently, and decides a client's default role.
 pub const DEFAULT_ROLES: Level = Level(11);
-/// The first level at which a log entry can record etcd's cluster and member IDs.
-pub const ETCD_IDS: Level = Level(11);
 /// The first level at which shared snapshot files have parity, so that a node may keep one copy.
 pub const PARITY: Level = Level(11);
-/// The first level with a replicated audit log.
-pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
 pub const AUTHORS: Level = Level(9);
-/// The first level at which a node also receives messages on the connections that it has dialed.
-pub const REVERSE_LINKS: Level = Level(11);
-/// The first level at which a follower tells the leader whether it wants commit notices.
-pub const COMMIT_NOTICES: Level = Level(9);
-/// The first level at which the rejection of a forwarded membership change carries its cause.
-pub const CHANGE_CAUSES: Level = Level(10);
-/// The first level at which every node serves its status page over the native protocol.
-pub const PAGES: Level = Level(11);
-/// The first level at which the leader rejects the writes that an alarm forbids.
-pub const ALARMS: Level = Level(11);
-/// The first level with compressed values and their dictionaries.
-pub const COMPRESSION: Level = Level(11);
-/// The first level at which a transaction may have more than 4,096 operations per branch.
-pub const LARGE_TRANSACTIONS: Level = Level(12);
 /// The first level at which a write can use only the newest dictionary, so that a node may drop the
 /// other dictionaries.
 pub const DICTIONARY_REMOVAL: Level = Level(12);
-/// The first level at which the members report the sizes of their value caches.
-pub const CACHE_REPORTS: Level = Level(12);
-/// The first level at which every node verifies signed etcd auth tokens.
-pub const SIGNED_TOKENS: Level = Level(13);
 /// The first level with keys above [`SHORT_KEY_BYTES_MAX`], and more than [`LEASES_MAX`] leases.
 pub const ETCD_LIMITS: Level = Level(13);
 

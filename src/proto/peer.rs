@@ -6,9 +6,9 @@
 //! - A snapshot uses a dedicated bidirectional stream. The sender starts with a [`SnapshotHeader`],
 //!   and the receiver responds with [`SnapshotWanted`]. `SnapshotChunk` frames then carry the file
 //!   in order. The receiver ends the transfer with [`SnapshotDone`], which may also be its first
-//!   response. Since feature level 7, a [`SnapshotSkip`] may precede it.
+//!   response. A [`SnapshotSkip`] may precede it.
 //! - Each node periodically sends a [`StateHash`] to all other nodes.
-//! - Each node periodically sends its [`Resources`] to the nodes that support feature level 8.
+//! - Each node periodically sends its [`Resources`] to all other nodes.
 //! - After a slow fsync, a follower sends a [`SyncTime`] just before its `Appended`.
 //! - A follower forwards client requests to the leader on one shared bidirectional stream. A
 //!   `ForwardRequest` frame contains a [`ForwardKind`], a [`ForwardedClient`] and the request.
@@ -17,9 +17,8 @@
 //!   on a dedicated stream, and receives a committed [`crate::raft::MembershipAt`].
 //! - A node with a corrupt WAL sends [`FetchEntries`] on a dedicated stream, and receives one
 //!   [`Fetched`].
-//! - Since feature level 7, a node with a corrupt snapshot shard sends [`FetchKeys`] on a dedicated
-//!   stream, and receives a series of [`FetchedKeys`]. To a peer that supports feature level 8, it
-//!   sends [`FetchRange`] instead. If that peer cannot supply the keys, it sends [`FetchSnapshot`],
+//! - A node with a corrupt snapshot shard sends [`FetchRange`] on a dedicated stream, and receives
+//!   a series of [`FetchedKeys`]. If the peer cannot supply the keys, it sends [`FetchSnapshot`],
 //!   receives a [`SnapshotHeader`] and the `SnapshotChunk` frames, and may send a [`SnapshotSkip`].
 //! - A node with a corrupt value file sends [`FetchKeys`] for each value, and then [`FetchValue`].
 //! - A node collects data for its status page from its peers: see [`super::report`].
@@ -183,7 +182,7 @@ pub struct Resources {
 pub struct ResourceReport {
     /// The part that every version sends.
     pub resources: Resources,
-    /// The sender's `value_cache`, which is appended since feature level 12.
+    /// The sender's `value_cache`, which release 0.1.4 omits until it has caught up.
     pub cache_bytes: Option<u64>,
 }
 
@@ -376,10 +375,10 @@ pub enum StartRequest {
         /// The sender's cluster, if it replaces the member with its name, whose data is corrupt.
         rejoins: Option<String>,
     },
-    /// Asks for the state of a takeover from etcd. Older versions close the connection.
+    /// Asks for the state of a takeover from etcd.
     Standby(super::standby::StandbyQuery),
     /// Asks whether the sender may bootstrap without data. Only [`StartResponse::Rejected`] forbids
-    /// it. Older versions close the connection.
+    /// it.
     Bootstrap {
         /// The full name of the cluster that the sender's flags define.
         cluster: String,
@@ -390,13 +389,11 @@ pub enum StartRequest {
     },
     /// Like [`StartRequest::Bootstrap`], for a sender with a restored etcd directory.
     Restore,
-    /// Asks for the IDs that the cluster reports to etcd clients. Older versions close the
-    /// connection.
+    /// Asks for the IDs that the cluster reports to etcd clients.
     EtcdIds,
-    /// Like [`StartRequest::Standby`], and allows [`StartResponse::StandbyContent`]. Older versions
-    /// close the connection.
+    /// Like [`StartRequest::Standby`], and allows [`StartResponse::StandbyContent`].
     StandbyContent(super::standby::StandbyQuery),
-    /// Asks a standby for its offer. Older versions close the connection.
+    /// Asks a standby for its offer.
     Offer(super::standby::StandbyQuery),
 }
 
@@ -424,7 +421,7 @@ pub enum StartResponse {
     EtcdIds(Option<super::etcd_ids::EtcdIds>),
     /// The receiver is a standby that has not voted.
     StandbyContent(super::standby::StandbyReport, super::standby::StandbyContent),
-    /// The receiver runs etcd as its child. Older standbys treat this response as an error.
+    /// The receiver runs etcd as its child.
     Supervisor {
         /// The receiver's member ID.
         member: u64,

@@ -216,24 +216,6 @@ impl<'a> Txn<'a> {
         self.writes_of(0..self.steps.len()).map(drop)
     }
 
-    /// Whether the transaction exceeds what nodes below feature level 12 decode or apply.
-    pub fn is_large(&self) -> bool {
-        const BRANCH_MAX: usize = 4096;
-        let total: usize = self.steps.iter().map(Step::operations).sum();
-        total > 4 * BRANCH_MAX
-            || total > BRANCH_MAX && self.check_branch(0..self.steps.len(), BRANCH_MAX, 0).is_err()
-    }
-
-    /// Whether a step refers to a single key of more than `bytes`. Range bounds are not keys.
-    pub fn has_key_above(&self, bytes: usize) -> bool {
-        let is_above = |keys: &KeyRange<'_>| keys.from.len() > bytes && keys.to == End::One;
-        self.steps.iter().any(|step| match step {
-            Step::If { compares, .. } => compares.iter().any(|compare| is_above(&compare.keys)),
-            Step::Put { key, .. } => key.len() > bytes,
-            Step::Delete { keys, .. } | Step::Select(Select { keys, .. }) => is_above(keys),
-        })
-    }
-
     /// Whether no branch contains a write.
     pub fn is_read_only(&self) -> bool {
         self.steps.iter().all(|step| matches!(step, Step::If { .. } | Step::Select(_)))
@@ -258,11 +240,6 @@ impl<'a> Txn<'a> {
             Step::Put { lease: NewLease::Own { id, .. }, .. } => Some(*id),
             _ => None,
         })
-    }
-
-    /// Whether the transaction may create a lease.
-    pub fn creates_leases(&self) -> bool {
-        self.own_leases().next().is_some()
     }
 
     /// The step ranges of both branches of the [`Step::If`] at `at`. They are not bounds-checked.

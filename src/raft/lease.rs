@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - The leader relies only on the promises, never on its own settings, which may differ from the
-//!   voters'. A voter with leases disabled, or with an older version, promises nothing.
+//!   voters'. A voter with leases disabled promises nothing.
 //! - The voter measures a promise from when it received the heartbeat, the leader from when it sent
 //!   it. The leader uses only 2/3 of the duration, to allow for clock drift. Its clock must keep
 //!   running while the machine is suspended or the process is stopped.

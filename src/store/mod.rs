@@ -397,6 +397,11 @@ impl Store {
         self.level
     }
 
+    /// Whether every client command in the log has a stamp at this feature level.
+    pub fn expects_stamps(&self) -> bool {
+        self.level >= level::AUTHORS
+    }
+
     /// The number of keys at the current revision.
     pub fn keys(&self) -> u64 {
         self.space.keys()

@@ -10,11 +10,10 @@ use quicraft::disk::{Disk, MemDisk};
 use quicraft::node::{self, Opening, Repair, RepairRequest, RepairStatus, RequestBody, Transfer};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::lease::LeaseId;
-use quicraft::proto::level::Levels;
 use quicraft::proto::peer::{FetchEntries, FetchSnapshot, FetchedKeys, SnapshotHeader};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
-use quicraft::raft::{Contact, Index, NodeId, Term};
+use quicraft::raft::{Contact, Index, Term};
 use quicraft::store::{self, Outgoing, Range};
 
 use crate::cluster::{CLUSTER, Cluster, STORE, disk};
@@ -93,10 +92,7 @@ fn repairing(cluster: &Cluster, node: usize) -> Box<Repair> {
         options.settings.configured.insert(name, contact);
     }
     match node::open(options).unwrap() {
-        Opening::Repair(mut repair) => {
-            (1..=3).for_each(|id| repair.on_level(NodeId(id), Levels::OWN.highest));
-            repair
-        }
+        Opening::Repair(repair) => repair,
         Opening::Ready(_) => panic!("node {node} needs no repair"),
     }
 }

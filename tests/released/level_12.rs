@@ -76,7 +76,7 @@ fn commands(data: &Path) -> Vec<&'static str> {
         {
             match op {
                 Op::AddDictionary { content: [], .. } => found.push("retirement"),
-                Op::Transact(txn) if txn.is_large() => found.push("large transaction"),
+                Op::Transact(txn) if txn.steps.len() > 4096 => found.push("large transaction"),
                 _ => (),
             }
         }

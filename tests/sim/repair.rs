@@ -1,7 +1,6 @@
 //! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
 use quicraft::node::{RepairRequest, RepairStatus, Request, RequestBody, Responder, Transfer};
-use quicraft::proto::level::Levels;
 use quicraft::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, FetchedKeys, SnapshotHeader};
 use quicraft::raft::{Index, NodeId, Term};
 use quicraft::store::Outgoing;
@@ -20,8 +19,6 @@ impl World {
         };
         match repair.outcome() {
             RepairStatus::Incomplete => {
-                let peers: Vec<NodeId> = repair.others().map(|(id, _)| id).collect();
-                peers.into_iter().for_each(|peer| repair.on_level(peer, Levels::OWN.highest));
                 match repair.next_request().filter(|(to, _)| self.reaches(at, to.0 as usize - 1)) {
                     Some((to, RepairRequest::Entries(want))) => self.fetch_entries(at, to, want),
                     Some((to, RepairRequest::Range(want))) => self.fetch_keys(at, to, &want),
@@ -30,7 +27,6 @@ impl World {
                             self.hosts[at].repair.as_mut().expect("in repair").on_snapshot(index);
                         }
                     }
-                    Some((_, RepairRequest::Keys(_))) => unreachable!("all peers have the level"),
                     None => {}
                 }
                 let wait = self.rng.spread(2000);

@@ -11,7 +11,7 @@ mod names;
 mod rules;
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -266,6 +266,37 @@ fn only_pki_names_the_files_of_the_ca() {
         code.contains("\"ca.crt\"") || code.contains("\"ca.key\"")
     });
     assert_eq!(Vec::from_iter(sources.map(|source| &source.name)), ["pki/mod.rs"]);
+}
+
+#[test]
+fn only_the_store_names_a_feature_level_below_the_floor() {
+    // `internals/compatibility.md` lists these.
+    let exempt = ["startup/takeover/import.rs", "startup/takeover/standby/offer.rs"];
+    let levels = fs::read_to_string("src/proto/level.rs").unwrap();
+    let constants = levels.lines().filter_map(|line| {
+        let (name, number) =
+            line.trim().strip_prefix("pub const ")?.split_once(": Level = Level(")?;
+        Some((name, number.trim_end_matches(");").parse::<u32>().unwrap()))
+    });
+    let constants: BTreeMap<&str, u32> = constants.collect();
+    let is_low = |name: &str| constants.get(name).is_some_and(|it| *it < constants["FLOOR"]);
+
+    let mut found = BTreeSet::new();
+    for source in source_tree().iter().filter(|source| source.name != "proto/level.rs") {
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let has_literal = code.split("Level(").skip(1).any(|it| it.starts_with(char::is_numeric));
+        let has_constant = source
+            .paths
+            .iter()
+            .flat_map(|path| path.windows(2))
+            .any(|pair| pair[0].eq_ignore_ascii_case("level") && is_low(&pair[1]));
+        if has_literal || has_constant {
+            found.insert(source.name.as_str());
+        }
+    }
+    assert!(found.contains("store/mod.rs"), "the search does not find the store's checks");
+    found.retain(|name| !name.starts_with("store/"));
+    assert_eq!(Vec::from_iter(found), exempt);
 }
 
 #[test]

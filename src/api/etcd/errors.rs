@@ -9,7 +9,6 @@ use crate::metrics::CODES;
 use crate::proto::audit::AuditResult;
 use crate::proto::client::{ChangeCause, Denial, Refusal};
 use crate::proto::command::Outcome;
-use crate::proto::level::ETCD_LIMITS;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
 use crate::server::{Attempt, ExceedsPool, Outage};
@@ -201,8 +200,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         Refusal::NotLeader { .. } => TIMED_OUT,
         Refusal::Unknown => UNKNOWN_OUTCOME,
         Refusal::Busy { .. } => TOO_MANY_REQUESTS,
-        // Only a long key needs that level.
-        Refusal::TooLarge { .. } | Refusal::LevelTooLow { needed: ETCD_LIMITS, .. } => TOO_LARGE,
+        Refusal::TooLarge { .. } => TOO_LARGE,
         Refusal::NoSpace => NO_SPACE,
         Refusal::Compacted { .. } => COMPACTED,
         _ if refusal.denial() == Some(Denial::Unauthenticated) => AUTH_OLD_REVISION,

@@ -5,9 +5,7 @@ use bytes::Bytes;
 use super::errors::{self, Result};
 use super::messages::mvccpb::event::EventType;
 use super::messages::mvccpb::{Event, KeyValue};
-use crate::proto::command::Level;
-use crate::proto::level::ETCD_LIMITS;
-use crate::proto::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX};
+use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::{End, KeyRange};
 use crate::store::{Change, Row, Versioned};
 
@@ -24,14 +22,6 @@ pub(super) fn range<'a>(key: &'a [u8], range_end: &'a [u8]) -> Result<KeyRange<'
         end => end,
     };
     Ok(KeyRange { from, to })
-}
-
-/// Turns a single key that is too long for the feature level into the range of only that key, which
-/// every level accepts. The result is also correct if the level rises before the request applies.
-pub(super) fn fit_level(key: &[u8], range_end: &mut Bytes, level: &impl Fn() -> Level) {
-    if key.len() > SHORT_KEY_BYTES_MAX && range_end.is_empty() && level() < ETCD_LIMITS {
-        *range_end = [key, &[0]].concat().into();
-    }
 }
 
 fn shorten(bound: &[u8]) -> &[u8] {

@@ -5,8 +5,9 @@
 //! log, and a password change revokes it. Logins therefore do not displace each other, and nobody
 //! can create a token from the log or from a backup.
 //!
-//! Below feature level 13, a token has the form `NONCE..TIME`, and is its own ID. Neither form has
-//! exactly one dot, because etcd would take the suffix for a Raft index after a rollback, and wait.
+//! A node of release 0.1.4 that has not caught up issues tokens of the form `NONCE..TIME`, each of
+//! which is its own ID. Neither form has exactly one dot, because etcd would take the suffix for a
+//! Raft index after a rollback, and wait.
 //!
 //! As in etcd, a token expires a fixed time after its last use on the node that verifies it.
 
@@ -82,11 +83,6 @@ impl Signer {
     }
 }
 
-/// Generates a token for a cluster below feature level 13.
-pub(super) fn issue_unsigned() -> String {
-    format!("{}..{}", random::hex::<32>(), wall_ms())
-}
-
 impl Tokens {
     pub(super) fn new(ttl: Duration) -> Tokens {
         let uses = Mutex::new(Uses { last: BTreeMap::new(), swept_at: Instant::now() });
@@ -160,7 +156,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_use_resets_the_ttl_of_a_token() {
-        for token in [Signer::generate().unwrap().issue(), issue_unsigned()] {
+        for token in
+            [Signer::generate().unwrap().issue(), format!("{}..{}", random::hex::<32>(), wall_ms())]
+        {
             assert_ne!(token.split('.').count(), 2, "the form of etcd's tokens");
             let tokens = Tokens::new(TTL);
             for (idle_s, is_valid) in [(0, true), (800, true), (800, true), (1100, false)] {

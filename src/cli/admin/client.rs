@@ -7,15 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
 pub(super) use crate::cli::console::permissions::describe;
 use crate::cli::console::permissions::permissions_json;
 use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, terminal_text};
-use crate::client::{Client, Error, Level, ScanMode, ScanRequest};
+use crate::client::{Client, Error, ScanMode, ScanRequest};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
-use crate::proto::level::CONFINEMENT;
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 use crate::store::Withdrawal;
@@ -220,12 +218,8 @@ pub(super) async fn ranges_of(
     client.query_leader(CertificateRequest::Access { name: name.to_owned(), change: None }).await
 }
 
-/// The known clients; none if the cluster's feature level is too low to record them.
 pub(super) async fn known_clients(client: &Client) -> Result<Vec<ClientInfo>> {
-    match client.query_leader(CertificateRequest::ListClients).await {
-        Err(Error::Invalid { .. } | Error::LevelTooLow { .. }) => Ok(Vec::new()),
-        clients => Ok(clients?),
-    }
+    Ok(client.query_leader(CertificateRequest::ListClients).await?)
 }
 
 /// The roles of a client's accepted certificates, or else of its join tokens; `None` if unknown.
@@ -261,7 +255,7 @@ pub(super) async fn change(
     change: AccessChange,
 ) -> Result<Option<Vec<Permission>>> {
     let request = |change| CertificateRequest::Access { name: name.to_owned(), change };
-    let ranges = query_since(client, CONFINEMENT, request(Some(change))).await?;
+    let ranges = client.query_leader(request(Some(change))).await?;
     let members = client.members();
     let limit = MEMBER_TIMEOUT + 2 * client.rtt();
     let replies = client.query_members::<Json>(&members, &request(None), limit).await;
@@ -273,22 +267,6 @@ pub(super) async fn change(
         ));
     }
     Ok(ranges)
-}
-
-/// Sends a request that versions below the `needed` feature level reject as malformed.
-async fn query_since<T: DeserializeOwned>(
-    client: &Client,
-    needed: Level,
-    request: CertificateRequest,
-) -> Result<T, Error> {
-    let result = client.query_leader(request).await;
-    if let Err(Error::Invalid { .. }) = result
-        && let Ok(status) = client.local_status().await
-        && status.level < needed
-    {
-        return Err(Error::LevelTooLow { needed: needed.0, level: status.level.0 });
-    }
-    result
 }
 
 /// Reports a withdrawal that a restore has carried forward from its own cluster or from

@@ -37,7 +37,6 @@ use crate::disk::PacedWriter;
 use crate::node;
 use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::command::Revision;
-use crate::proto::level;
 use crate::server::{self, Member, Settings};
 use crate::startup::{self, Backup, Reservation, RevisionGap};
 use crate::store::Scratch;
@@ -208,14 +207,14 @@ fn save(path: &Path, overwrite: bool, skip_unreadable: bool, flags: &ClientFlags
     let copy = staged.try_clone()?;
     let dir = dir_of(path, copy);
     let mut about = describe(&dir, path)?;
-    if about.level >= level::LABELS {
-        let label = Label { taken_ms: started.as_millis() as u64, cluster };
-        let bytes = label.encode();
-        let appended = staged.write_all_at(&bytes, about.bytes);
-        appended.map_err(|error| target.staging_failure(Failure::Output(error)))?;
-        about.bytes += bytes.len() as u64;
-        about.label = Some(label);
-    }
+
+    let label = Label { taken_ms: started.as_millis() as u64, cluster };
+    let bytes = label.encode();
+    let appended = staged.write_all_at(&bytes, about.bytes);
+    appended.map_err(|error| target.staging_failure(Failure::Output(error)))?;
+    about.bytes += bytes.len() as u64;
+    about.label = Some(label);
+
     let log_time_ms = dir.preview(path).map_err(Failure::refused)?.time_ms;
     target.publish_staged(staged, &summary(path, &about, log_time_ms, flags.output))
 }

@@ -4,20 +4,18 @@
 use clap::Subcommand;
 use serde_json::json;
 
-use super::client::{Prefixes, change, describe, known_clients, ranges_of};
+use super::client::{Prefixes, describe, known_clients, ranges_of};
 use super::role::{RoleFlag, role_parser};
 use super::snapshot::time_text;
 use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text,
     terminal_width,
 };
-use crate::client::{Client, Error};
+use crate::client::Client;
 use crate::pki::{JoinToken, Role, token_digest};
 use crate::proto::certificates::{CertificateRequest, TokenInfo, token_id};
 use crate::proto::inspect::{AdminRequest, Pass};
-use crate::proto::level::{CONFINEMENT, DEFAULT_ROLES, TOKEN_GRANTS};
 use crate::proto::users::Permission;
-use crate::proto::users::access::AccessChange;
 
 /// Subcommands of `quicraft token`.
 #[derive(Clone, Debug, Subcommand)]
@@ -101,21 +99,24 @@ async fn create_client_token(
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
     let unused = unused_tokens(client, name).await?;
-    let role = choose_role(client, flags, name, role, &unused).await?;
-    let pass = if granted.is_empty() {
+    let role = choose_role(client, flags, name, role).await?;
+    let request = if granted.is_empty() {
         if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
-            && ranges_of(client, name).await.unwrap_or_default().is_none()
+            && ranges_of(client, name).await?.is_none()
         {
             return Err(Failure::refused(format!(
                 "the unused token {id} confines {name}, but this one would give access to all \
                  keys: repeat the prefixes, or revoke that token first"
             )));
         }
-        client.create_join_token(&plain_token_request(name, role)).await?
+        AdminRequest::CreateJoinToken { name: Some(name.to_owned()), role: Some(role.to_string()) }
     } else {
-        create_confined_token(client, name, role, &granted).await?
+        let (name, ranges) = (name.to_owned(), granted.clone());
+        AdminRequest::CreateConfinedToken { name, role: role.to_string(), ranges }
     };
-    // An older cluster has no ranges.
+    let pass = client.create_join_token(&request).await?;
+
+    // The token exists, so a failed lookup must not keep it from being printed.
     let mut ranges = ranges_of(client, name).await.unwrap_or_default();
     if ranges.is_none() && !granted.is_empty() {
         for TokenInfo { id, .. } in unused.iter().filter(|it| !it.confines) {
@@ -142,13 +143,7 @@ async fn create_client_token(
 
 /// The join tokens with which the client can still enroll.
 async fn unused_tokens(client: &Client, name: &str) -> Result<Vec<TokenInfo>> {
-    let mut tokens = match client.join_tokens().await {
-        Err(error @ (Error::Timeout { .. } | Error::Unreachable { .. })) => {
-            return Err(error.into());
-        }
-        // An older cluster cannot list its tokens.
-        listed => listed.unwrap_or_default(),
-    };
+    let mut tokens = client.join_tokens().await?;
     tokens
         .retain(|it| it.role.is_some() && it.used_by.is_none() && it.name.as_deref() == Some(name));
     Ok(tokens)
@@ -160,7 +155,6 @@ async fn choose_role(
     flags: &ClientFlags,
     name: &str,
     flag: RoleFlag,
-    unused: &[TokenInfo],
 ) -> Result<Role> {
     let known = known_clients(client).await?.into_iter().flat_map(|it| it.certificates);
     let known: Vec<(bool, Role)> = known
@@ -169,15 +163,10 @@ async fn choose_role(
         .collect();
     let role = match flag.0 {
         Some(role) => role,
-        None if client.local_status().await?.level >= DEFAULT_ROLES => {
+        None => {
             let request = CertificateRequest::DefaultRole { name: name.to_owned() };
             let role: String = client.query_leader(request).await?;
             role.parse().map_err(Failure::refused)?
-        }
-        None => {
-            let pending = unused.iter().filter_map(|it| it.role.as_ref()?.parse().ok());
-            let mut roles = known.iter().map(|(_, role)| *role).chain(pending);
-            flag.resolve(roles.any(|role| role == Role::ReadOnly))
         }
     };
     if flag.0.is_none() && role == Role::ReadOnly {
@@ -202,47 +191,6 @@ async fn choose_role(
         ));
     }
     Ok(role)
-}
-
-async fn create_confined_token(
-    client: &Client,
-    name: &str,
-    role: Role,
-    granted: &[Permission],
-) -> Result<Pass> {
-    let (owned, ranges) = (name.to_owned(), granted.to_vec());
-    let request = AdminRequest::CreateConfinedToken { name: owned, role: role.to_string(), ranges };
-    let error = match client.create_join_token(&request).await {
-        Ok(pass) => return Ok(pass),
-        Err(error) => error,
-    };
-    match client.local_status().await.map(|status| status.level) {
-        Ok(CONFINEMENT) => {}
-        Ok(level) if level < CONFINEMENT => {
-            return Err(Error::LevelTooLow { needed: CONFINEMENT.0, level: level.0 }.into());
-        }
-        _ => return Err(error.into()),
-    }
-    // The token stays secret until the client is confined.
-    let pass = client.create_join_token(&plain_token_request(name, role)).await?;
-    let changed = change(client, name, AccessChange::Grant(granted.to_vec())).await;
-    if changed.is_err()
-        && let Ok(token) = pass.token.parse::<JoinToken>()
-    {
-        // If this fails too, the token expires without anybody having seen it.
-        let id = token_id(&token_digest(token.secret()));
-        let _ = client.revoke(CertificateRequest::RevokeToken { id }).await;
-    }
-    changed?;
-    eprint_line(format_args!(
-        "warning: below feature level {TOKEN_GRANTS}, the prefixes apply immediately, and remain \
-         if the token or the client is revoked"
-    ));
-    Ok(pass)
-}
-
-fn plain_token_request(name: &str, role: Role) -> AdminRequest {
-    AdminRequest::CreateJoinToken { name: Some(name.to_owned()), role: Some(role.to_string()) }
 }
 
 const COLUMNS: [Column; 6] =

@@ -20,7 +20,6 @@ use crate::client::{Client, Error};
 use crate::config::count;
 use crate::proto::address::url_address;
 use crate::proto::inspect::NO_HTTP_PORT;
-use crate::proto::level;
 use crate::task;
 
 /// Arguments of `quicraft ui`.
@@ -49,7 +48,7 @@ pub(crate) async fn run(args: UiArgs, client: &Client, output: &Output) -> Resul
     };
     if pass.is_remote || !is_reachable(&pass.url).await {
         // A script expects the command to exit.
-        if output.terminal && client.local_status().await?.level >= level::PAGES {
+        if output.terminal {
             return serve(&args, client, output).await;
         }
         eprint_line("This machine cannot reach the node's HTTP port: run `quicraft ui --serve`.");
@@ -63,9 +62,6 @@ async fn is_reachable(url: &str) -> bool {
 }
 
 async fn serve(args: &UiArgs, client: &Client, output: &Output) -> Result {
-    if !client.uses_etcd_port() && client.local_status().await?.level < level::PAGES {
-        return Err(Failure::refused("to serve the status page, first upgrade all members"));
-    }
     let mut signals = Signals::new()?;
     let proxy = Proxy::bind(args.serve.unwrap_or(0), client).await?;
     let shown = async {

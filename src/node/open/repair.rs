@@ -21,11 +21,7 @@ use super::{
 };
 use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
-use crate::proto::command::Level;
-use crate::proto::level;
-use crate::proto::peer::{
-    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, FetchedKeys,
-};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchRange, FetchSnapshot, FetchedKeys};
 use crate::raft::{Body, Bootstrap, Contact, EntryKind, Index, Membership, Message, NodeId};
 use crate::store::{Export, IntactKeys, PartialStore, SnapshotRepair};
 use crate::text::counted;
@@ -55,8 +51,6 @@ pub struct Repair {
     lacking: BTreeSet<NodeId>,
     /// Peers that could not supply the current shard, and are asked for a snapshot next.
     declining: BTreeSet<NodeId>,
-    /// The highest feature level of each peer that has connected.
-    levels: BTreeMap<NodeId, Level>,
     /// Peers that were sent the current request, whether or not they responded.
     tried: BTreeSet<NodeId>,
     /// The peer that was sent the last request.
@@ -72,8 +66,6 @@ pub enum RepairRequest {
     Entries(FetchEntries),
     /// The keys of one snapshot shard.
     Range(FetchRange),
-    /// The same for a peer below [`level::MUTUAL_REPAIR`].
-    Keys(FetchKeys),
     /// A whole snapshot, to be stored in the snapshot directory; see [`Repair::on_snapshot`].
     Snapshot(FetchSnapshot),
 }
@@ -259,7 +251,6 @@ impl Repair {
             contacts,
             lacking: BTreeSet::new(),
             declining: BTreeSet::new(),
-            levels: BTreeMap::new(),
             tried: BTreeSet::new(),
             last_peer,
             leader: None,
@@ -426,11 +417,6 @@ impl Repair {
 
     fn request_to(&mut self, peer: NodeId) -> Option<RepairRequest> {
         if self.needs_whole_snapshot() {
-            if *self.levels.get(&peer)? < level::MUTUAL_REPAIR {
-                self.lacking.insert(peer);
-                self.tried.insert(peer);
-                return None;
-            }
             let at_least = self.snapshot_index_min()?;
             return Some(RepairRequest::Snapshot(FetchSnapshot { at_least }));
         }
@@ -440,9 +426,7 @@ impl Repair {
             return Some(RepairRequest::Entries(want));
         };
         let want = snapshot.wanted()?;
-        Some(if *self.levels.get(&peer)? < level::MUTUAL_REPAIR {
-            RepairRequest::Keys(want.keys)
-        } else if self.declining.remove(&peer) || snapshot.exceeds_memory() {
+        Some(if self.declining.remove(&peer) || snapshot.exceeds_memory() {
             RepairRequest::Snapshot(FetchSnapshot { at_least: self.snapshot_index_min()? })
         } else {
             RepairRequest::Range(want)
@@ -457,12 +441,6 @@ impl Repair {
         let own = self.snapshot.as_ref().map(SnapshotRepair::meta);
         let ahead = own.filter(|meta| log.term(meta.index) != Some(meta.term));
         Some(ahead.map_or(log.base().0, |meta| meta.index))
-    }
-
-    /// Records the highest feature level that a peer supports. Shards are requested only from peers
-    /// whose level is known.
-    pub fn on_level(&mut self, peer: NodeId, level: Level) {
-        self.levels.insert(peer, level);
     }
 
     /// Records that a peer's snapshot at `index` has been verified and stored.
@@ -497,16 +475,8 @@ impl Repair {
         let missing = snapshot.shards().0;
         let is_taken = snapshot.supply(fetched).is_ok();
         self.fetched += (missing - snapshot.shards().0) as u64;
-        let has_snapshots = self.levels.get(&from).is_some_and(|it| *it >= level::MUTUAL_REPAIR);
-        if !is_taken && has_snapshots {
+        if !is_taken {
             self.declining.insert(from);
-        } else if !is_taken {
-            // On the first failure, retry all peers: one that was silent may have caught up.
-            if self.lacking.is_empty() {
-                self.tried.clear();
-            }
-            self.lacking.insert(from);
-            self.tried.insert(from);
         } else if *fetched == FetchedKeys::End {
             self.declining.clear();
             self.lacking.clear();

@@ -79,15 +79,3 @@ fn branches_nest_properly_and_have_limits() {
         Err(TxnError::Key)
     );
 }
-
-#[test]
-fn only_what_older_nodes_reject_is_large() {
-    let delete = Step::Delete { keys: KeyRange::key(b"k"), previous: false };
-    let of = |then: u32, otherwise: u32, copies: usize| {
-        let mut steps = vec![branch(then, otherwise)];
-        steps.resize(1 + (then + otherwise) as usize, delete.clone());
-        Txn { steps: vec![steps; copies].concat() }
-    };
-    assert!(!of(4096, 4096, 1).is_large());
-    assert!(of(4097, 0, 1).is_large() && of(4096, 4096, 2).is_large());
-}

@@ -17,7 +17,6 @@ use crate::proto::certificate_use::{
 };
 use crate::proto::certificates::ClientInfo;
 use crate::proto::client::Refusal;
-use crate::proto::level;
 use crate::server::activity::wall_clock_ms;
 use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
@@ -26,7 +25,7 @@ use crate::store::CertificateTable;
 /// Lists the clients in the replicated table, by name. The caller must already be authorized.
 ///
 /// # Errors
-/// If the feature level is too low, the caller is revoked, or there is no quorum.
+/// If the caller is revoked, or there is no quorum.
 pub(crate) async fn list_clients(
     service: &Service,
     caller: &Caller,
@@ -34,10 +33,6 @@ pub(crate) async fn list_clients(
     service.confirm_access(caller).await?;
     service.replicate_certificates().await;
     service.catch_up(caller, Instant::now() + TIMEOUT).await?;
-    let level = service.status().level;
-    if level < level::CERTIFICATE_USE {
-        return Err(Refusal::LevelTooLow { needed: level::CERTIFICATE_USE, level });
-    }
     let metadata = service.metadata().ok_or(Refusal::BUSY)?;
     let now_ms = wall_clock_ms();
     let acceptance = Acceptance::new(service, &metadata);
@@ -78,9 +73,7 @@ pub(crate) async fn default_role(
 
 /// The clients that use a certificate whose renewal is overdue, the first to expire first.
 pub(crate) fn expiring_clients(service: &Service, now_ms: u64) -> Vec<ExpiringClient> {
-    // Below this level, a node does not learn of the renewals on other nodes.
-    let is_tracked = service.published().status.level >= level::CERTIFICATE_USE;
-    let Some(metadata) = service.metadata().filter(|_| is_tracked) else { return Vec::new() };
+    let Some(metadata) = service.metadata() else { return Vec::new() };
     let seen = &service.enrollment.seen;
     let is_late = |it: &CertificateRecord| it.role.is_some() && is_used_late(it, now_ms);
     let replicated = metadata.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();

@@ -62,10 +62,7 @@ async fn create_token(
     role: Option<&str>,
     grant: Option<Box<ClientChange>>,
 ) -> Result<Pass, Refusal> {
-    if let Some(creator) = creator {
-        // A leader of an older version does not authorize the write below.
-        service.confirm_access(creator).await?;
-    } else if service.unrecorded_key_date_ms().is_some() {
+    if creator.is_none() && service.unrecorded_key_date_ms().is_some() {
         // The revocation of this node's earlier keys would also revoke its token.
         return Err(Refusal::BUSY);
     }
@@ -103,7 +100,7 @@ async fn create_token(
     })
 }
 
-/// Writes a join token to the log, with its creator if the feature level allows that.
+/// Writes a join token to the log, with its creator.
 async fn record_token(
     service: &Service,
     creator: Option<&Caller>,
@@ -117,24 +114,11 @@ async fn record_token(
     let credentials = service.credentials();
     let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
     let join_token = Box::new(join_token);
-    if let Some(grant) = grant {
-        let op = MetadataOp::CreateConfinedToken { digest, join_token, creator, grant };
-        return service.apply(writer, &Op::Users(op), until).await;
-    }
-    let op = MetadataOp::CreateJoinTokenBy { digest, join_token: join_token.clone(), creator };
-    match service.apply(writer, &Op::Users(op), until).await {
-        // A leader of an older version cannot decode the command, and rejects it as invalid.
-        Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
-            service
-                .apply(
-                    writer,
-                    &Op::Users(MetadataOp::CreateJoinToken { digest, join_token }),
-                    until,
-                )
-                .await
-        }
-        applied => applied,
-    }
+    let op = match grant {
+        Some(grant) => MetadataOp::CreateConfinedToken { digest, join_token, creator, grant },
+        None => MetadataOp::CreateJoinTokenBy { digest, join_token, creator },
+    };
+    service.apply(writer, &Op::Users(op), until).await
 }
 
 /// Lists the unexpired join tokens, including all that were acknowledged before the call.

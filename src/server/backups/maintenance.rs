@@ -14,7 +14,6 @@ use super::archiver::{refill, verified};
 use super::job::Job;
 use crate::backup::{self, Scrub};
 use crate::proto::backup::{ArchivedRange, Retention};
-use crate::proto::level;
 use crate::raft::Index;
 use crate::server::activity::wall_clock_ms;
 
@@ -150,10 +149,6 @@ async fn has_current_schedule(job: &Job) -> bool {
 
 /// Merges segments until a check or a full backup is waiting. Continues if more remain.
 async fn merge(job: &Job, cursor: &mut Index) -> Result<ControlFlow<()>, String> {
-    // The cluster can still be rolled back to a version that cannot read packs.
-    if job.service.status().level < level::PACKS {
-        return Ok(ControlFlow::Break(()));
-    }
     let Ok(_permit) = job.transfer.try_acquire() else { return Ok(ControlFlow::Continue(())) };
     let (service, started, mut next) = (Arc::clone(&job.service), Instant::now(), *cursor);
     let merged = job.with_target(move |target, timeline| {

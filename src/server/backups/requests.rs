@@ -17,7 +17,6 @@ use crate::proto::backup::{
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
-use crate::proto::level;
 use crate::proto::users::MetadataOp;
 use crate::random;
 use crate::server::service::caller::invalid;
@@ -98,10 +97,6 @@ pub(super) async fn prepare(
     target: String,
     schedule: Option<&Schedule>,
 ) -> Result<Destination, Refusal> {
-    let level = service.status().level;
-    if level < level::BACKUPS {
-        return Err(Refusal::LevelTooLow { needed: level::BACKUPS, level });
-    }
     check_target(&target)?;
     let BackupIdentity { cluster, mut lineage, .. } = backup_identity(service, schedule);
     // Two restores of one backup have the same origin, but their entries must never be mixed.

@@ -261,9 +261,6 @@ async fn fetch_from(
         RepairRequest::Range(want) => {
             fetch::request_keys(connection, FrameKind::FetchRange, &want).await?
         }
-        RepairRequest::Keys(want) => {
-            fetch::request_keys(connection, FrameKind::FetchKeys, &want).await?
-        }
     };
     loop {
         sender.send(RepairData::Keys(response.next().await?)).await.ok()?;
@@ -307,7 +304,6 @@ fn serve_fetches(repair: &mut Repair, inbox: &Inbox) {
     // Simulate a tick, so that requests withheld for batching are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
-    input.levels.into_iter().for_each(|(peer, level)| repair.on_level(peer, level));
     input.messages.iter().for_each(|(message, _)| repair.on_message(message));
     for Request { responder, body } in input.requests {
         responder.respond(match body {

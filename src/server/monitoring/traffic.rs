@@ -28,8 +28,6 @@ struct PeerConnections {
     open: Vec<Connection>,
     /// The outgoing connection, on which this node sends.
     link: Option<Connection>,
-    /// The incoming connections on which the peer would accept messages, oldest first.
-    reversible: Vec<Connection>,
     /// The incoming connection that replaces `link` while the peer cannot be dialed.
     reverse: Option<Connection>,
     /// Why the peer has been unreachable since it last responded.
@@ -105,17 +103,12 @@ impl Traffic {
         }
     }
 
-    /// Records that the peer accepts messages on a connection that it has dialed.
-    pub(crate) fn add_reversible(&self, peer: NodeId, connection: &Connection) {
-        self.0.lock().entry(peer).or_default().reversible.push(connection.clone());
-    }
-
-    /// The newest open connection from [`Traffic::add_reversible`].
+    /// The newest open connection that the peer has dialed, on which it also accepts messages.
     pub(crate) fn reversible(&self, peer: NodeId) -> Option<Connection> {
         let mut states = self.0.lock();
         let peer_state = states.get_mut(&peer)?;
         peer_state.reap_closed();
-        peer_state.reversible.last().cloned()
+        peer_state.open.iter().rfind(|open| open.side().is_server()).cloned()
     }
 
     /// Records on which incoming connection this node sends to a peer, if any.
@@ -271,7 +264,6 @@ impl PeerConnections {
             }
             !has_ended
         });
-        self.reversible.retain(|connection| connection.close_reason().is_none());
         self.reverse.take_if(|link| link.close_reason().is_some());
         self.link.take_if(|link| link.close_reason().is_some());
     }

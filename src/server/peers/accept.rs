@@ -284,9 +284,6 @@ impl PeerListener {
         if connection.side().is_server() {
             quic::widen(connection);
             self.service.monitoring.traffic.opened(from, connection);
-            if level >= proto::level::REVERSE_LINKS {
-                self.service.monitoring.traffic.add_reversible(from, connection);
-            }
         }
         self.service.inbox.update(|input| {
             input.levels.push((from, level));

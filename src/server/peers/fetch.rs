@@ -97,9 +97,8 @@ impl KeysResponse {
     }
 }
 
-/// Serves a request for keys that replace lost values, or from a node below feature level 8. Such
-/// a node takes `Unavailable` for final, so only a running node that has passed the requested
-/// revision sends that response.
+/// Serves a request for keys that replace lost values. The peer takes `Unavailable` for final, so
+/// only a running node that has passed the requested revision sends that response.
 async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(keys) = decode_request::<FetchKeys>(frame, from, service) else { return };
     let latest = service.published_view().map(|view| view.at.0);

@@ -24,7 +24,6 @@ use crate::node::{Mailbox, Origin, Request, RequestBody, Response};
 use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::lease::LeaseRequest;
-use crate::proto::level::CHANGE_CAUSES;
 use crate::proto::peer::{ForwardKind, ForwardedClient};
 use crate::proto::{self, Malformed, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
@@ -203,13 +202,6 @@ impl Inbound<'_> {
     /// Sends the node's responses back to the follower.
     fn respond(&mut self, responses: &mut Vec<(u64, Response)>, writer: &FrameWriter) {
         self.mailbox.take(responses);
-        for (_, response) in &mut *responses {
-            if let Response::Refused(refusal @ Refusal::Change { .. }) = response
-                && self.service.status().level < CHANGE_CAUSES
-            {
-                *refusal = refusal.clone().without_cause();
-            }
-        }
         let pushed = writer.push(|buffer| {
             for (number, response) in &*responses {
                 let reply = match response {

@@ -13,12 +13,12 @@ use crate::auth::{Access, Verb};
 use crate::enrollment::Request;
 use crate::node::{Responder, Response};
 use crate::pki::{Identity, Role, token_digest};
+use crate::proto;
 use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult};
 use crate::proto::certificates::token_id;
 use crate::proto::client::{Consistency, Denial, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::users::MetadataOp;
-use crate::proto::{self, level};
 use crate::random;
 use crate::server::audit::actions::grantee;
 use crate::server::{Action, Attempt, Remote};
@@ -84,7 +84,7 @@ impl Service {
     /// Reads a page of the audit log. The caller must already be authorized.
     ///
     /// # Errors
-    /// If the caller is revoked, there is no quorum, or the feature level is too low.
+    /// If the caller is revoked, or there is no quorum.
     pub async fn read_audit(
         &self,
         caller: &Caller,
@@ -94,12 +94,7 @@ impl Service {
         self.report_recovery(caller).await;
         self.flush_audit().await;
         let view = self.read(caller, &[], Consistency::Linearizable).await?;
-        match self.status().level {
-            level if level < level::AUDIT => {
-                Err(Refusal::LevelTooLow { needed: level::AUDIT, level })
-            }
-            _ => Ok(view.metadata.audit.page(query)),
-        }
+        Ok(view.metadata.audit.page(query))
     }
 
     /// Starts to audit the use of a join token.
@@ -120,14 +115,9 @@ impl Service {
 
     /// Waits briefly until this node's records are replicated, if they can be.
     pub(in crate::server) async fn flush_audit(&self) {
-        if self.can_replicate_audit() {
+        if self.can_write() {
             self.auditor.flush().await;
         }
-    }
-
-    fn can_replicate_audit(&self) -> bool {
-        let status = &self.published().status;
-        status.leader.is_some() && status.level >= level::AUDIT
     }
 
     fn unreported_recovery(&self) -> Option<Recovery> {
@@ -189,7 +179,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let replication = async {
         loop {
             service.auditor.until_queued().await;
-            while !service.can_replicate_audit() {
+            while !service.can_write() {
                 sleep(RETRY_INTERVAL).await;
             }
             let records = service.auditor.take_batch();

@@ -8,7 +8,6 @@ use tokio::task::spawn_blocking;
 use super::Service;
 use crate::compression::{Retirement, Samples, TrainingSchedule};
 use crate::proto::command::{Op, Revision};
-use crate::proto::level;
 use crate::store::Reader;
 
 /// Runs until dropped.
@@ -22,16 +21,14 @@ pub(crate) async fn run(service: Arc<Service>, trains: bool) {
             continue;
         };
         let (stats, number) = (service.stats(), reader.dictionaries().next_number());
-        if retirement.is_due(&reader, stats.dictionaries)
-            && service.leads_at(level::DICTIONARY_REMOVAL)
-        {
+        if retirement.is_due(&reader, stats.dictionaries) && service.can_write_as_leader() {
             drop(reader);
             if service.write_own(&Op::AddDictionary { number, content: &[] }).await {
                 tracing::info!("retired compression dictionary {}", number - 1);
                 schedule = TrainingSchedule::default();
             }
         } else if trains
-            && service.leads_at(level::COMPRESSION)
+            && service.can_write_as_leader()
             && schedule.take_due(stats.operations.put_bytes, number)
         {
             let first = std::mem::replace(&mut sampled_until, reader.revision());

@@ -10,7 +10,6 @@ use super::Service;
 use crate::datadir::MemberFile;
 use crate::pki;
 use crate::proto::etcd_ids::EtcdIds;
-use crate::proto::level;
 use crate::proto::mode::Mode;
 use crate::proto::users::MetadataOp;
 use crate::server::Settings;
@@ -51,9 +50,9 @@ impl Service {
         replicated.get().map(|ids| &**ids)
     }
 
-    /// The operation that replicates the initial IDs, if that is necessary and possible.
+    /// The operation that replicates the initial IDs, if that is necessary.
     pub(super) fn unreplicated_ids(&self) -> Option<MetadataOp> {
         let ids = self.id_sources.initial.as_ref().filter(|_| self.replicated_ids().is_none())?;
-        (self.status().level >= level::ETCD_IDS).then(|| MetadataOp::SetEtcdIds(ids.clone()))
+        Some(MetadataOp::SetEtcdIds(ids.clone()))
     }
 }

@@ -74,7 +74,7 @@ use crate::proto;
 use crate::proto::client::{
     Consistency, FrontendStats, HelloReply, MemberInfo, Refusal, Status, Watch,
 };
-use crate::proto::command::{Command, Level, Op, Outcome, Revision, SessionId};
+use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
 use crate::proto::handshake::TailWith;
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -355,11 +355,6 @@ impl Service {
 
     pub fn node_id(&self) -> u64 {
         self.published().status.node_id
-    }
-
-    /// The cluster's feature level, as far as this node has applied the log.
-    pub fn level(&self) -> Level {
-        self.published().status.level
     }
 
     pub fn status(&self) -> Status {

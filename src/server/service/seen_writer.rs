@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Service;
-use crate::proto::command::{Level, Op, Outcome};
-use crate::proto::level;
+use crate::proto::command::{Op, Outcome};
+use crate::proto::level::FLOOR;
 use crate::proto::users::MetadataOp;
 use crate::server::activity::wall_clock_ms;
 
@@ -32,18 +32,9 @@ impl Service {
         };
         let (seen, now_ms) = (&self.enrollment.seen, wall_clock_ms());
         seen.refresh(&table, now_ms);
-        let (leader, level) = {
-            let status = &self.published().status;
-            (status.leader, status.level)
-        };
-        let can_write = leader.is_some() && level >= level::CERTIFICATE_USE;
-        let records = if can_write { seen.due(&table) } else { Vec::new() };
-        let op = if level >= level::AUTHORITIES {
-            let records = records.iter().map(|it| (it.clone(), it.authority.clone())).collect();
-            MetadataOp::RecordChains { records, now_ms }
-        } else {
-            MetadataOp::RecordCertificates { records: records.clone(), now_ms }
-        };
+        let records = if self.can_write() { seen.due(&table) } else { Vec::new() };
+        let chains = records.iter().map(|it| (it.clone(), it.authority.clone())).collect();
+        let op = MetadataOp::RecordChains { records: chains, now_ms };
         if !records.is_empty() && self.write_own(&Op::Users(op)).await {
             seen.mark_written(records);
         }
@@ -51,7 +42,7 @@ impl Service {
 
     /// Has the leader record a change to its CAs, whether by `quicraft ca` or to its files.
     pub(crate) async fn replicate_authorities(&self) {
-        let can_write = self.leads_at(level::AUTHORITIES);
+        let can_write = self.can_write_as_leader();
         let Some(metadata) = self.metadata().filter(|_| can_write) else { return };
         let trusted = self.credentials().authority_ids();
         if metadata.authorities.is_outdated(&trusted) {
@@ -60,10 +51,14 @@ impl Service {
         }
     }
 
-    /// Whether this node is the leader, and the cluster has reached this feature level.
-    pub(super) fn leads_at(&self, level: Level) -> bool {
+    /// Whether this node knows a leader, and has reached the floor of the feature level.
+    pub(super) fn can_write(&self) -> bool {
         let status = &self.published().status;
-        status.leader == Some(status.node_id) && status.level >= level
+        status.leader.is_some() && status.level >= FLOOR
+    }
+
+    pub(super) fn can_write_as_leader(&self) -> bool {
+        self.can_write() && self.position().leader == Some(self.node_id())
     }
 
     /// Returns whether the operation was applied. Uses no session, because that would make an idle

@@ -8,10 +8,8 @@ use bytes::Bytes;
 use super::{Call, Result, errors, pb};
 use crate::api::etcd::messages::authpb;
 use crate::api::etcd::messages::authpb::permission;
-use crate::api::etcd::tokens::{self, Signer};
+use crate::api::etcd::tokens::Signer;
 use crate::auth::Verb;
-use crate::pki::token_digest;
-use crate::proto::level;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::{Keys, Login, MetadataOp, Permission, ROOT, Secret};
 
@@ -82,10 +80,6 @@ pub(crate) async fn authenticate(
 /// Issues an auth token whose ID is registered for the user.
 async fn issue_token(call: &Call, user: &str) -> Result<String> {
     let register = |digest| call.change_users(MetadataOp::AddToken { user: user.into(), digest });
-    if call.service().level() < level::SIGNED_TOKENS {
-        let token = tokens::issue_unsigned();
-        return register(token_digest(&token)).await.map(|_| token);
-    }
     let cell = call.shared.tokens.signer(&*call.local_metadata()?, user);
     let new_signer = || async {
         let signer = Signer::generate()?;

@@ -130,7 +130,6 @@ pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<UnaryResp
     }
     Box::pin(large_responses::run(request.encoded_len(), move |output| async move {
         let txn = Txn { steps: vec![put_step(&request)?] };
-        lease::check_txn(&call, &txn).await?;
         let reservation = results::reserve_before_write(&call, &txn, &request).await?;
         let (txn, view, done) = match call.try_transact(txn).await? {
             Ok(done) => done,
@@ -190,10 +189,9 @@ pub(crate) fn put_step(request: &pb::PutRequest) -> Result<Step<'_>> {
 
 pub(crate) async fn delete_range(
     call: Call,
-    mut request: pb::DeleteRangeRequest,
+    request: pb::DeleteRangeRequest,
 ) -> Result<UnaryResponse> {
     call.count_request(&request.key, true, &request);
-    keys::fit_level(&request.key, &mut request.range_end, &|| call.service().level());
     if let Step::Delete { keys: KeyRange { from: key, to: End::One }, previous: false } =
         delete_step(&request)?
     {

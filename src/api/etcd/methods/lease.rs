@@ -2,7 +2,6 @@
 //!
 //! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
 //! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
-//! The checks here are for etcd users below [`level::CONFINEMENT`], where the leader may not.
 
 use std::time::Duration;
 
@@ -20,9 +19,7 @@ use crate::node::Response;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
-use crate::proto::level;
 use crate::proto::limits::LEASE_TTL_S_MAX;
-use crate::proto::txn::{NewLease, Step, Txn};
 use crate::proto::usage::Load;
 use crate::random;
 use crate::server::{Reservation, retry_until};
@@ -57,7 +54,6 @@ pub(crate) async fn revoke(
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse> {
     let id = LeaseId(request.id as u64);
-    check_revoke(&call, id).await?;
     let (header, _) = call.write(&Op::RevokeLease { id }).await?;
     Ok(pb::LeaseRevokeResponse { header })
 }
@@ -120,10 +116,10 @@ pub(crate) async fn leases(call: Call, _: pb::LeaseLeasesRequest) -> Result<Unar
         call.confirm_auth().await?;
         let found = all(&call.as_frontend()).await?;
         // The leader omits the leases that the user may not read.
-        let readable = if leader_checks_keys(&call) { all(&call).await? } else { Vec::new() };
+        let readable = all(&call).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {
             if readable.binary_search_by_key(&lease.id, |it| it.id).is_err() {
-                check_keys(&call, lease.id, Verb::Read).await?;
+                check_keys(&call, lease.id).await?;
             }
         }
         found
@@ -204,21 +200,13 @@ async fn renew(
     call.refresh_auth()?;
     call.refresh_token();
 
-    let mut results = Vec::with_capacity(requests.len());
-    // A lease must not expire while the keys of all other leases are being fetched.
-    let chunk_len = if must_check_keys(call) { 1 } else { requests.len() };
-    for requests in requests.chunks(chunk_len) {
-        let call = &call.with_new_deadline();
-        let ids: Vec<_> = requests.iter().map(|request| LeaseId(request.id as u64)).collect();
-        for id in &ids {
-            call.caller.load.add(Load::request(false, size_of_val(id)));
-            check_revoke(call, *id).await?;
-        }
-        let renewals = call.service().renew_leases(&call.caller, &ids, call.deadline).map(Ok);
-        let renewals = call.with_catch_up(renewals, || catch_up.run(call).map(Ok)).await?;
-        results.extend(renewals);
+    let call = &call.with_new_deadline();
+    let ids: Vec<_> = requests.iter().map(|request| LeaseId(request.id as u64)).collect();
+    for id in &ids {
+        call.caller.load.add(Load::request(false, size_of_val(id)));
     }
-    Ok(results)
+    let renewals = call.service().renew_leases(&call.caller, &ids, call.deadline).map(Ok);
+    call.with_catch_up(renewals, || catch_up.run(call).map(Ok)).await
 }
 
 /// Sends a lease query to the leader.
@@ -272,44 +260,14 @@ async fn list_keys(
     }
 }
 
-/// Checks that the caller may revoke a lease.
-///
-/// # Errors
-/// If the caller lacks write permission for any key attached to the lease.
-async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
-    if must_check_keys(call) {
-        Box::pin(check_keys(call, id, Verb::Write)).await?;
-    }
-    Ok(())
-}
-
-/// Whether this node must fetch a lease's keys to authorize the caller.
-fn must_check_keys(call: &Call) -> bool {
-    !call.caller.user().is_none_or(Permissions::is_root) && !leader_checks_keys(call)
-}
-
-fn leader_checks_keys(call: &Call) -> bool {
-    call.service().level() >= level::CONFINEMENT
-}
-
-/// Checks that the caller may revoke every lease to which a transaction attaches a key.
-pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
-    for step in &txn.steps {
-        if let Step::Put { lease: NewLease::Attach(id), .. } = step {
-            check_revoke(call, *id).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the caller has a permission for all keys attached to a lease, page by page.
-async fn check_keys(call: &Call, id: LeaseId, verb: Verb) -> Result<()> {
+/// Checks that the caller may read all keys attached to a lease, page by page.
+async fn check_keys(call: &Call, id: LeaseId) -> Result<()> {
     let frontend = call.as_frontend();
     let mut after = Vec::new();
     while let LeaseReply::Keys { keys, more } =
         query(&frontend, LeaseRequest::Keys { id, after }).await?
     {
-        let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
+        let accesses: Vec<_> = keys.iter().map(|key| Access::key(Verb::Read, key)).collect();
         call.caller.authorize(&accesses).map_err(errors::of_read)?;
         after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
         if !more {

@@ -7,7 +7,7 @@ use tonic::Status;
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Verb};
 use crate::proto::address::{are_peer_urls, url_address};
-use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
+use crate::proto::client::{Manage, MemberInfo, MemberKind};
 use crate::raft::NodeId;
 use crate::server::{manage_members, retry_until};
 
@@ -167,13 +167,7 @@ async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     let service = call.service();
     let managed =
         retry_until(call.deadline, || manage_members(service, &call.caller, manage.clone())).await;
-    let managed = managed.map_err(|refusal| match refusal {
-        // Below `level::CHANGE_CAUSES`, another node reports no cause.
-        Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {
-            errors::LEARNER_NOT_READY.into()
-        }
-        refusal => errors::of_write(refusal),
-    })?;
+    let managed = managed.map_err(errors::of_write)?;
     match manage {
         // This node was removed, so it cannot catch up: its peers no longer respond to it.
         Manage::Remove { id } if id == service.node_id() => Ok(id),

@@ -268,7 +268,6 @@ async fn write_if_equal(
     let compare = Compare { keys: KeyRange::key(key), relation: Relation::Equal, operand };
     let condition = Step::If { compares: vec![compare], then: 1, otherwise: 0 };
     let txn = Txn { steps: vec![condition, step] };
-    lease::check_txn(call, &txn).await?;
     let (_, view, done) = call.transact(txn).await?;
     Ok((done.has_changed, view.reader, done.revision))
 }

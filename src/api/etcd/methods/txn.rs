@@ -6,27 +6,21 @@
 use prost::Message;
 
 use super::results::{self, Encode, Steps};
-use super::{Call, Result, errors, keys, kv, large_responses, lease, pb};
+use super::{Call, Result, errors, keys, kv, large_responses, pb};
 use crate::api::etcd::messages::etcdserverpb::compare::{
     CompareResult, CompareTarget, TargetUnion,
 };
 use crate::api::etcd::messages::etcdserverpb::request_op::Request;
 use crate::api::etcd::wire::responses::UnaryResponse;
 use crate::api::etcd::wire::rows::RowMessage;
-use crate::proto::command::Level;
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::{self, Operand, Relation, Step, Txn};
 use crate::server::Reservation;
 use crate::store::StepView;
 
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
-pub(crate) async fn txn(call: Call, mut request: pb::TxnRequest) -> Result<UnaryResponse> {
-    fit_level(&mut request, &|| call.service().level());
+pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<UnaryResponse> {
     let request_bytes = request.encoded_len();
-    // The ranges repeat their keys, and the log entry must still fit in a peer's frame.
-    if request_bytes > call.shared.request_bytes_max() {
-        return Err(errors::TOO_LARGE.into());
-    }
     large_responses::run(request_bytes, move |output| async move {
         let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
         call.count_request(txn.first_key().unwrap_or_default(), !txn.is_read_only(), &request);
@@ -35,30 +29,12 @@ pub(crate) async fn txn(call: Call, mut request: pb::TxnRequest) -> Result<Unary
             let (view, done) = call.query(&txn, is_serializable).await?;
             (txn, view, done)
         } else {
-            lease::check_txn(&call, &txn).await?;
             reservation = results::reserve_before_write(&call, &txn, &request).await?;
             call.transact(txn).await?
         };
         results::send(&call, output, &txn, &request, (&view, done), reservation).await
     })
     .await
-}
-
-/// Applies [`keys::fit_level`] to every key that the transaction compares, reads or deletes.
-fn fit_level(request: &mut pb::TxnRequest, level: &impl Fn() -> Level) {
-    for compare in &mut request.compare {
-        keys::fit_level(&compare.key, &mut compare.range_end, level);
-    }
-    for operation in request.success.iter_mut().chain(&mut request.failure) {
-        match &mut operation.request {
-            Some(
-                Request::RequestRange(pb::RangeRequest { key, range_end, .. })
-                | Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, .. }),
-            ) => keys::fit_level(key, range_end, level),
-            Some(Request::RequestTxn(nested)) => fit_level(nested, level),
-            Some(Request::RequestPut(_)) | None => {}
-        }
-    }
 }
 
 /// Flattens and validates a transaction. Also returns whether all its reads are serializable.

@@ -18,7 +18,6 @@ use crate::cli::console::{
 use crate::client::{Client, Error};
 use crate::health::BackupReports;
 use crate::proto::backup::{BackupIdentity, BackupRequest};
-use crate::proto::level;
 use crate::raft::Index;
 use crate::server::ChunkReader;
 use crate::store::snapshot::Label;
@@ -271,11 +270,10 @@ pub(super) fn upload(to: &str, flags: &ClientFlags) -> Result {
 async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
     let BackupIdentity { cluster, lineage, .. } =
         client.manage_backups(None, BackupRequest::Identity).await?;
-    let has_label = client.local_status().await?.level >= level::LABELS;
     let mut stream = client.snapshot().await?;
     stream.header().await?;
     let taken_ms = unix_ms(SystemTime::now());
-    let label = has_label.then(|| Label { taken_ms, cluster: cluster.clone() }.encode());
+    let label = Label { taken_ms, cluster: cluster.clone() }.encode();
     let (sender, mut source) = ChunkReader::new();
     let (target, timeline) = (target.clone(), Timeline { cluster, id: lineage.timeline });
     let upload = task::spawn_blocking(move || {
@@ -288,7 +286,7 @@ async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
             }
         }
         // If the upload has stopped, it reports the cause.
-        let _ = sender.send(Bytes::from(label.unwrap_or_default())).await;
+        let _ = sender.send(Bytes::from(label)).await;
         Ok::<(), Error>(())
     };
     let (downloaded, uploaded) = tokio::join!(download, upload);

@@ -61,7 +61,7 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
             }
             check_not_external(client, name).await?;
         }
-        // An older cluster has no ranges.
+        // The ranges are only reported, so a failed lookup must not prevent the revocation.
         let ranges = async || ranges_of(client, name).await.unwrap_or_default();
         let before = ranges().await;
         client.revoke(CertificateRequest::Revoke { owner: owner.clone() }).await?;
@@ -121,8 +121,6 @@ impl Evidence {
                     tokens.retain(|token| evidence.tokens.iter().all(|it| it.id != token.id));
                     evidence.tokens.extend(tokens);
                 }
-                // A member of an older version rejects the request.
-                Err(crate::client::Error::Invalid { .. }) => {}
                 Err(_) => evidence.silent.push(member.name.clone()),
             }
             evidence.members.push(member.name);
@@ -194,15 +192,6 @@ impl Evidence {
             };
             format!("warning: {joiner} enrolled with a token from {name}, and {access}.")
         }));
-        let is_unattributed = |it: &&TokenInfo| it.creator.is_none() && it.used_by.is_none();
-        let unattributed = self.tokens.iter().filter(is_unattributed).count();
-        if unattributed > 0 {
-            notes.push(format!(
-                "warning: the creator of {} from before feature level 8 is unknown, and may be \
-                 {name}. See `quicraft token list`.",
-                counted(unattributed as u64, "unused join token")
-            ));
-        }
         if !self.silent.is_empty() {
             notes.push(format!(
                 "warning: no response from {}. A member serves local reads to {name} until it has \

@@ -7,14 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value as Json, json};
 
-use super::{describe, permissions_json, query_since};
+use super::{describe, known_clients, permissions_json};
 use crate::cli::console::{
     Column, Output, Result, print_line, table, terminal_text, terminal_width,
 };
 use crate::client::Client;
 use crate::proto::certificate_use::{CertificateRecord, CertificateState};
-use crate::proto::certificates::{CertificateRequest, ClientInfo};
-use crate::proto::level::CERTIFICATE_USE;
+use crate::proto::certificates::ClientInfo;
 
 const COLUMNS: [Column; 7] = [
     ("NAME", 0),
@@ -27,8 +26,7 @@ const COLUMNS: [Column; 7] = [
 ];
 
 pub(super) async fn run(client: &Client, output: &Output) -> Result {
-    let clients: Vec<ClientInfo> =
-        query_since(client, CERTIFICATE_USE, CertificateRequest::ListClients).await?;
+    let clients = known_clients(client).await?;
     if output.is_json() {
         let clients: Vec<Json> = clients.iter().filter_map(client_json).collect();
         return print_line(output.json(&json!({"clients": clients})));

@@ -139,7 +139,7 @@ impl Export {
 /// A version with an empty value, and the value to read for it.
 type StoredVersion<'a> = (KeyVersion<'a>, Value<'a>);
 
-/// The message for a page. Without compressed values, it is the one that earlier releases know.
+/// The message for a page. Without compressed values, it has the shorter form.
 fn page_message(page: Vec<(KeyVersion<'_>, Option<Compression>)>) -> FetchedKeys<'_> {
     if page.iter().any(|(_, compression)| compression.is_some()) {
         return FetchedKeys::CompressedVersions(page);

@@ -174,7 +174,7 @@ impl PartialStore {
         let newest = Revision(want.keys.newest);
         let replayed = want.index.0.checked_sub(self.first.0);
         let replayed = replayed.and_then(|count| self.revisions.get(count as usize));
-        // A request from a node below feature level 8 has the index 0.
+        // A request for keys that replace lost values has the index 0.
         let is_certain = want.index > Index(0) && want.index <= self.certain;
         if is_certain && replayed.is_some_and(|revision| *revision != newest) {
             return None;

@@ -185,20 +185,3 @@ fn a_comparison_with_a_negative_number_is_constant() {
     let own = super::compare(&request).unwrap();
     assert_eq!(own.operand, Operand::Lease(LeaseId((-7_i64) as u64)), "a lease ID may be negative");
 }
-
-#[test]
-fn a_long_key_can_be_compared_read_and_deleted_below_its_feature_level() {
-    let key: &'static str = "k".repeat(4097).leak();
-    let nested = pb::TxnRequest { success: vec![get(key)], ..Default::default() };
-    let mut request = pb::TxnRequest {
-        compare: vec![pb::Compare { key: key.into(), ..Default::default() }],
-        success: vec![delete(key)],
-        failure: vec![inner(nested)],
-    };
-    fit_level(&mut request, &|| Level(13));
-    assert!(flatten(&request, 9).unwrap().0.has_key_above(4096));
-    fit_level(&mut request, &|| Level(12));
-    assert!(!flatten(&request, 9).unwrap().0.has_key_above(4096));
-    let range = compare(&request.compare[0]).unwrap().keys;
-    assert!(range.contains(key.as_bytes()) && !range.contains(format!("{key}\0").as_bytes()));
-}
