@@ -31,15 +31,14 @@ pub async fn enroll(
         send(stream, &request).await?;
         receive(stream).await
     };
-    with_connection(address, token, &[ALPN], exchange).await?.map_err(|refusal| (refusal, false))
+    with_connection(address, token, ALPN, exchange).await?.map_err(|refusal| (refusal, false))
 }
 
 /// The result of [`enroll_node`].
 pub struct NodeReply {
     /// The name of the token's cluster.
     pub cluster: String,
-    /// `None` if the node runs an older version, in which case nothing was sent.
-    pub response: Option<NodeResponse>,
+    pub response: NodeResponse,
 }
 
 /// Sends one step of a node's enrollment to the node whose client address is `address`.
@@ -54,14 +53,11 @@ pub async fn enroll_node(
 ) -> Result<NodeReply, (String, bool)> {
     let exchange = async |stream: &mut TlsStream<TcpStream>| {
         let cluster = cluster_of(stream)?;
-        if stream.get_ref().1.alpn_protocol() != Some(NODE_ALPN) {
-            return Ok(NodeReply { cluster, response: None });
-        }
         let request = signed(&node.request, key, stream)?;
         send(stream, &NodeRequest { request, ..node.clone() }).await?;
-        Ok(NodeReply { cluster, response: Some(receive(stream).await?) })
+        Ok(NodeReply { cluster, response: receive(stream).await? })
     };
-    with_connection(address, token, &[NODE_ALPN, ALPN], exchange).await
+    with_connection(address, token, NODE_ALPN, exchange).await
 }
 
 /// Returns the name of the token's cluster, without sending the token.
@@ -70,7 +66,7 @@ pub async fn enroll_node(
 /// As [`enroll`].
 pub async fn cluster_name(address: &str, token: &JoinToken) -> Result<String, (String, bool)> {
     let exchange = async |stream: &mut TlsStream<TcpStream>| cluster_of(stream);
-    with_connection(address, token, &[ALPN], exchange).await
+    with_connection(address, token, ALPN, exchange).await
 }
 
 fn cluster_of(stream: &TlsStream<TcpStream>) -> io::Result<String> {
@@ -83,11 +79,11 @@ fn cluster_of(stream: &TlsStream<TcpStream>) -> io::Result<String> {
 async fn with_connection<T>(
     address: &str,
     token: &JoinToken,
-    protocols: &[&[u8]],
+    protocol: &[u8],
     exchange: impl AsyncFnOnce(&mut TlsStream<TcpStream>) -> io::Result<T>,
 ) -> Result<T, (String, bool)> {
     let verifier = Arc::new(ServerVerifier::from_token(token.clone()));
-    let exchanged = async { exchange(&mut connect(address, &verifier, protocols).await?).await };
+    let exchanged = async { exchange(&mut connect(address, &verifier, protocol).await?).await };
     let result = timeout(ENROLL_TIMEOUT, exchanged).await;
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(response) => Ok(response),
@@ -115,10 +111,10 @@ async fn with_connection<T>(
 async fn connect(
     address: &str,
     verifier: &Arc<ServerVerifier>,
-    protocols: &[&[u8]],
+    protocol: &[u8],
 ) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
-    let settings = pinned_client(protocols, Arc::clone(verifier)).map_err(io::Error::other)?;
+    let settings = pinned_client(&[protocol], Arc::clone(verifier)).map_err(io::Error::other)?;
     // With an IP address as the server name, TLS sends no SNI.
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().to_canonical().into());
     let connector = TlsConnector::from(Arc::new(settings));

@@ -69,14 +69,9 @@ pub struct StandbyContent {
 }
 
 impl StandbyContent {
-    /// Added to a revision in `keys` if its checksum is a sum, which earlier releases ignore. A
-    /// standby that supports sums and offers always lists this number itself.
+    /// Added to each revision in `keys`, which also lists this number itself. A standby of release
+    /// 0.1.4 otherwise compares another kind of checksum, and fetches no offer.
     pub const SUMS: u64 = 1 << 63;
-
-    /// Whether the standby supports sums and offers.
-    pub fn has_sums(&self) -> bool {
-        self.keys.contains_key(&StandbyContent::SUMS)
-    }
 }
 
 /// The initial state of the cluster that continues one standby's log, except for the keys and

@@ -108,13 +108,12 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
     enrollment.request.request.public_key.clone_from(&enrollment.key.public);
     listeners::check_free(&given.settings, &[])?;
     let has_fixed_data = exists || given.is_given("data");
-    let plan = enrollment.check(has_fixed_data).await?;
-    let model = plan.as_ref().map_or_else(listeners::of_new_cluster, |it| it.listeners.clone());
+    let model = enrollment.check(has_fixed_data).await?.listeners;
     if !exists {
         // The adopted listeners may conflict with the flags.
         Config::parse(&file, &render(name, &host, &model)?)?;
     }
-    let name = enrollment.redeem(plan.is_some()).await?;
+    let name = enrollment.redeem().await?;
     if !exists {
         write_config(&file, &render(&name, &host, &model)?)?;
     }
@@ -155,9 +154,9 @@ impl Enrollment<'_> {
         };
         self.check_certificates(&cluster)?;
         match response {
-            Some(NodeResponse::Plan(_)) => Ok(self.request.rejoins || self.is_revoked().await),
-            Some(NodeResponse::Removed(why)) => Err(Error::Rejected(why)),
-            Some(NodeResponse::Refused(_) | NodeResponse::Enrolled(_)) | None => Ok(false),
+            NodeResponse::Plan(_) => Ok(self.request.rejoins || self.is_revoked().await),
+            NodeResponse::Removed(why) => Err(Error::Rejected(why)),
+            NodeResponse::Refused(_) | NodeResponse::Enrolled(_) => Ok(false),
         }
     }
 
@@ -170,8 +169,8 @@ impl Enrollment<'_> {
         probed.is_err_and(|error| error.is_revoked())
     }
 
-    /// Runs all checks. Returns `None` if the node at `via` is too old to take part in them.
-    async fn check(&self, has_fixed_data: bool) -> Result<Option<JoinPlan>> {
+    /// Runs all checks.
+    async fn check(&self, has_fixed_data: bool) -> Result<JoinPlan> {
         drop(self.settings.client_listen.map(PathProbe::open).transpose()?);
         let probe = PathProbe::open(self.settings.peer_listen)?;
         let mut deadline = None;
@@ -180,18 +179,14 @@ impl Enrollment<'_> {
             let NodeReply { cluster, response } =
                 with_retries(self.warn, async || self.send(step).await).await?;
             self.check_certificates(&cluster)?;
-            let plan = match response {
-                Some(NodeResponse::Plan(plan)) => plan,
-                Some(other) => return Err(refusal(other)),
-                None => return check_data(&self.settings.data, &cluster).map(|()| None),
-            };
+            let NodeResponse::Plan(plan) = response else { return Err(refusal(response)) };
             let by_name = PathBuf::from(format!("data/{}", plan.name));
             let data = if has_fixed_data { &self.settings.data } else { &by_name };
             check_data(data, &cluster)?;
             preview(data, &intent(self.request.rejoins))?;
             let Err(PathError { why, is_permanent }) = self.check_paths(&probe, &plan).await?
             else {
-                return Ok(Some(plan));
+                return Ok(plan);
             };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATH_TIMEOUT);
             if is_permanent || Instant::now() >= deadline {
@@ -232,16 +227,11 @@ impl Enrollment<'_> {
     }
 
     /// Redeems the token and writes the certificates. Returns the node's name.
-    async fn redeem(&self, is_checked: bool) -> Result<String> {
-        let Enrollment { via, token, key, request, settings, warn } = self;
-        let enrolled = if is_checked {
-            match with_retries(self.warn, async || self.send(Step::Redeem).await).await?.response {
-                Some(NodeResponse::Enrolled(enrolled)) => enrolled,
-                Some(other) => return Err(refusal(other)),
-                None => request_certificate(via, token, &request.request, key, *warn).await?,
-            }
-        } else {
-            request_certificate(via, token, &request.request, key, *warn).await?
+    async fn redeem(&self) -> Result<String> {
+        let Enrollment { key, request, settings, .. } = self;
+        let reply = with_retries(self.warn, async || self.send(Step::Redeem).await).await?;
+        let NodeResponse::Enrolled(enrolled) = reply.response else {
+            return Err(refusal(reply.response));
         };
         enrolled.files.write(&settings.certs, key)?;
         remember_signer(&settings.certs);

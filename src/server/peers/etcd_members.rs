@@ -99,7 +99,6 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         StartRequest::Standby(query)
         | StartRequest::StandbyContent(query)
         | StartRequest::Offer(query) => {
-            // Only a standby of an earlier release ends the stream here.
             let mut rest = Vec::new();
             frames.next_batch(&mut rest).await.ok()?;
             let end = rest.first().map(|frame| proto::decode(&frame.body, "log end"));

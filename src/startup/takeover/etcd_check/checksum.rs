@@ -31,17 +31,12 @@ impl Checksum {
     }
 }
 
-/// The checksum of earlier releases: one CRC over all keys.
-pub(crate) fn sequential(keys: &Reader, revision: u64) -> Result<u32, Unreadable> {
-    keys.scan(Range::ALL, Revision(revision)).try_fold(0, crc)
-}
-
 fn sum<'a>(mut rows: impl Iterator<Item = Row<'a>>) -> Result<u32, Unreadable> {
-    rows.try_fold(0_u32, |sum, row| Ok(sum.wrapping_add(crc(0, row)?)))
+    rows.try_fold(0_u32, |sum, row| Ok(sum.wrapping_add(crc(row)?)))
 }
 
-fn crc(initial: u32, row: Row<'_>) -> Result<u32, Unreadable> {
-    let mut crc = Hasher::new_with_initial(initial);
+fn crc(row: Row<'_>) -> Result<u32, Unreadable> {
+    let mut crc = Hasher::new();
     let [key_bytes, value_bytes] = [row.key.len() as u64, row.value.len() as u64];
     let numbers =
         [key_bytes, value_bytes, row.revision.0, row.create_revision.0, row.version, row.lease];

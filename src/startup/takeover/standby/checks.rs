@@ -14,7 +14,6 @@ use crate::proto::standby::{StandbyContent, StandbyReport, StandbyStage};
 use crate::server::{self, Settings};
 use crate::startup::error::{Error, Result};
 use crate::startup::takeover::etcd_check::check_disk;
-use crate::startup::takeover::etcd_check::checksum::sequential;
 use crate::startup::takeover::etcd_check::copy::MemberData;
 use crate::startup::takeover::etcd_check::survey::{Findings, LocalMember, Survey};
 
@@ -59,13 +58,9 @@ impl Checks {
             self.content.reached.insert(report.member);
             let Some(at) = comparison::common_revision(&self.content, theirs) else { continue };
             let (keys, latest) = (self.data.imported.store.reader(), self.data.checksum);
-            let (slot, has_sums) = (comparison::slot(theirs, at), theirs.has_sums());
+            let slot = StandbyContent::SUMS | at;
             let compute = move || {
-                let computed = if has_sums {
-                    latest.at(&keys, at).map(|it| it.sum)
-                } else {
-                    sequential(&keys, at)
-                };
+                let computed = latest.at(&keys, at).map(|it| it.sum);
                 computed.map_err(|error| Error::Failed(error.to_string()))
             };
             let checksum = match known.get(&slot) {

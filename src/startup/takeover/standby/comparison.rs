@@ -15,7 +15,7 @@ use crate::proto::standby::{StandbyContent as Content, StandbyReport as Report, 
 pub(super) enum Verdict {
     /// The other standby has not reached this one, or is computing its checksum.
     Pending,
-    /// The other standby has voted or runs an earlier release, or no revision is in common.
+    /// The other standby has voted, or no revision is in common.
     Incomparable,
     Equal(Coverage),
     Different(Coverage),
@@ -45,11 +45,6 @@ pub(super) fn content(imported: &Imported, commit_index: u64) -> Content {
     }
 }
 
-/// The entry of `keys` by which this standby is compared with another one at `revision`.
-pub(super) fn slot(theirs: &Content, revision: u64) -> u64 {
-    if theirs.has_sums() { Content::SUMS | revision } else { revision }
-}
-
 /// The latest committed revision that both standbys can read.
 pub(super) fn common_revision(a: &Content, b: &Content) -> Option<u64> {
     Some(a.revision.min(b.revision)).filter(|it| *it >= a.oldest.max(b.oldest))
@@ -60,7 +55,7 @@ pub(super) fn compare(own: &Report, ours: &Content, other: &Report, theirs: &Con
     let has_tables = (own.last_term, own.last_index) == (other.last_term, other.last_index);
     let lacks_writes =
         |a: &Content, b: &Content| a.commit_index >= b.commit_index && a.revision < b.revision;
-    let slot = common_revision(ours, theirs).map(|at| slot(theirs, at));
+    let slot = common_revision(ours, theirs).map(|at| Content::SUMS | at);
     let keys = slot.map(|at| ours.keys.get(&at).zip(theirs.keys.get(&at)));
     if lacks_writes(ours, theirs)
         || lacks_writes(theirs, ours)

@@ -244,7 +244,7 @@ impl Standby {
         let trusted = comparison::trusted(others);
         let will_offer = |id| {
             let can_offer = |it: &StartResponse| match it {
-                StartResponse::StandbyContent(it, content) => it.member == id && content.has_sums(),
+                StartResponse::StandbyContent(it, _) => it.member == id,
                 _ => false,
             };
             agreement::allows_early_offer(own, &trusted) && responses.values().any(can_offer)

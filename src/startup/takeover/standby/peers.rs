@@ -180,34 +180,16 @@ impl Shared {
         self.report.lock().clone().unwrap_or_else(checking)
     }
 
-    /// Requests a member's report, with its content unless it runs an earlier release.
-    async fn query(&self, urls: &str) -> Result<StartResponse, quic::Error> {
-        let with_content = StartRequest::StandbyContent(self.query.clone());
-        let without = StartRequest::Standby(self.query.clone());
-        let mut attempts = 0;
-        loop {
-            match self.client.send(&with_content, urls).await {
-                Err(error) if !is_absent(&error) => attempts += 1,
-                response => return response,
-            }
-            // One lost connection must not be taken for an earlier release, which is not compared.
-            let response = self.client.send(&without, urls).await?;
-            if attempts == CONTENT_ATTEMPTS || report_in(&response).is_none() {
-                return Ok(response);
-            }
-        }
-    }
-
     /// Fetches the offer that may accompany a response. Returns whether one has arrived.
     async fn update_offer(&self, target: &(u64, String), response: &StartResponse) -> bool {
-        let StartResponse::StandbyContent(report, content) = response else { return false };
+        let StartResponse::StandbyContent(report, _) = response else { return false };
         let previous = self.responses.borrow().get(target).and_then(report_in).cloned();
         if previous.as_ref() != Some(report) {
             // The member's takeover may have been cancelled in the meantime.
             self.offers.lock().remove(&target.0);
         }
         let is_known = self.offers.lock().contains_key(&target.0);
-        if is_known || report.stage != StandbyStage::Fenced || !content.has_sums() {
+        if is_known || report.stage != StandbyStage::Fenced {
             return false;
         }
         let request = StartRequest::Offer(self.query.clone());
@@ -221,8 +203,10 @@ impl Shared {
 
     async fn poll(self: Arc<Self>, target: (u64, String), wake: Arc<Notify>) {
         let (mut responded, mut changed) = (None::<Instant>, Instant::now());
+        let request = StartRequest::StandbyContent(self.query.clone());
         loop {
-            let response = match timeout(QUERY_TIMEOUT, self.query(&target.1)).await {
+            let response = match timeout(QUERY_TIMEOUT, self.client.send(&request, &target.1)).await
+            {
                 Ok(Ok(other)) if report_in(&other).is_some_and(|it| it.member != target.0) => {
                     StartResponse::Unavailable("another member responds at its URLs".to_owned())
                 }
@@ -276,7 +260,6 @@ fn is_absent(error: &quic::Error) -> bool {
 }
 
 pub(super) const ABSENT: &str = "runs etcd, or is unreachable";
-const CONTENT_ATTEMPTS: u32 = 3;
 /// How long after a change in a response the next one is expected.
 const ACTIVE: Duration = Duration::from_millis(500);
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(25);
