@@ -3,31 +3,40 @@
 //! Modes: both, with one test for each.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use harness::documents::{blocks, run_sample, run_transcript, run_until};
 use harness::supervisor::Supervisor;
 use harness::{Bootstrap, Cluster};
 
 /// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
-const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/membership.md", "docs/etcd.md"];
+const TESTED_ELSEWHERE: &[&str] = &["operate.md", "membership.md", "etcd.md"];
 
 /// The path and text of each page, in execution order: the quick start, then all other pages.
-fn pages() -> Vec<(PathBuf, String)> {
-    let files = fs::read_dir("docs").unwrap();
+fn pages(manual: &str) -> Vec<(PathBuf, String)> {
+    let files = fs::read_dir(manual).unwrap();
     let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
+    pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| !path.ends_with(other)));
     pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
     pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
 #[test]
 fn transcripts_in_the_manual_are_accurate() {
+    run_transcripts("docs");
+}
+
+#[test]
+fn transcripts_in_the_manual_of_the_latest_release_still_work() {
+    run_transcripts("tests/released/latest/manual");
+}
+
+fn run_transcripts(manual: &str) {
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::start(dir.path());
     supervisor.wait_until_complete();
-    for (path, page) in &pages() {
+    for (path, page) in &pages(manual) {
         eprintln!("{}", path.display());
         blocks(page, "console")
             .iter()
@@ -46,7 +55,9 @@ async fn the_commands_and_runbooks_work_with_etcds_flags() {
     let applies = |transcript: &&Vec<&str>| !transcript[0].starts_with("$ quicraft ui");
     let shared =
         ["docs/commands.md", "docs/keys.md", "docs/tune.md", "docs/monitor.md", "docs/recover.md"];
-    for (path, page) in pages().iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at))) {
+    for (path, page) in
+        pages("docs").iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at)))
+    {
         eprintln!("{}", path.display());
         let adapt = |line: &str| match line {
             _ if line.starts_with("to undo: ") => format!("{line} --endpoints …\n"),

@@ -1,7 +1,6 @@
 //! Builds and runs the Cargo examples.
 
 use std::env::{var_os, vars_os};
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -35,13 +34,18 @@ pub fn first_line(child: &mut ChildGuard) -> String {
 }
 
 /// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
-/// The examples of earlier releases are binaries of the package in `tests/released`.
 pub fn example_command(example: &str, dir: &Path) -> Command {
+    built_command(["quicraft", "--example", example], dir)
+}
+
+/// Like [`example_command`], for the example as it was in the latest release.
+pub fn released_example_command(example: &str, dir: &Path) -> Command {
+    built_command(["quicraft-released", "--bin", example], dir)
+}
+
+fn built_command([package, kind, example]: [&str; 3], dir: &Path) -> Command {
     let profile = profile_directory();
     let target = profile.parent().unwrap();
-    let is_current = Path::new(&format!("examples/{example}.rs")).exists();
-    let (package, kind) =
-        if is_current { ("quicraft", "--example") } else { ("quicraft-released", "--bin") };
     let mut cargo = Command::new(var_os("CARGO").unwrap_or("cargo".into()));
     cargo.args(["build", "--quiet", "-p", package, kind, example, "--target-dir"]).arg(target);
     cargo.arg("--message-format=json-render-diagnostics");
@@ -64,26 +68,4 @@ pub fn example_command(example: &str, dir: &Path) -> Command {
     let mut command = Command::new(program["executable"].as_str().unwrap());
     command.current_dir(dir);
     command
-}
-
-/// The Cargo target that builds a program of a release: the current example if it differs only in
-/// comments, or else a binary in `tests/released/Cargo.toml` that has the same code.
-pub fn target_of(program: &Path) -> Option<String> {
-    let released = code(program);
-    if code(&Path::new("examples").join(program.file_name()?)) == released {
-        return Some(program.file_stem()?.display().to_string());
-    }
-    let package = Path::new("tests/released");
-    let manifest = fs::read_to_string(package.join("Cargo.toml")).unwrap();
-    let manifest: toml::Table = manifest.parse().unwrap();
-    let mut targets = manifest["bin"].as_array()?.iter();
-    let same = targets.find(|it| code(&package.join(it["path"].as_str().unwrap())) == released)?;
-    same["name"].as_str().map(str::to_owned)
-}
-
-/// The lines of a program without comments and crate attributes.
-pub fn code(program: &Path) -> Vec<String> {
-    let text = fs::read_to_string(program).unwrap_or_default();
-    let lines = text.lines().map(str::trim);
-    lines.filter(|it| !it.starts_with("//") && !it.starts_with("#![")).map(str::to_owned).collect()
 }

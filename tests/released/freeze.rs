@@ -1,5 +1,5 @@
-//! Records the interfaces of a release in `tests/released/NAME`, and the data samples whose format
-//! has changed:
+//! Records the interfaces of a release in `tests/released/latest`, and the data samples whose
+//! format has changed in `tests/released/NAME`:
 //!
 //! ```sh
 //! TEST_BINARY=$PWD/target/release/quicraft cargo test --test freeze -- NAME [SAMPLE]...
@@ -11,15 +11,12 @@
 #![allow(clippy::unwrap_used, reason = "this program fails by panicking")]
 #![allow(dead_code, reason = "the modules other than `record` also serve the tests")]
 
-mod auto_traits;
 mod data;
 mod layout;
-mod library;
 mod members;
 mod node;
 #[warn(dead_code)]
 mod record;
-mod renames;
 mod surface;
 
 use std::fs;
@@ -27,7 +24,7 @@ use std::path::Path;
 
 use clap::Parser;
 
-use crate::layout::{DIGESTS, ROOT, digest_line};
+use crate::layout::{DIGESTS, LATEST, ROOT, digest_line};
 
 /// Records the interfaces of a release in tests/released.
 #[derive(Parser)]
@@ -46,11 +43,13 @@ async fn main() {
 
     // A failure must not leave an incomplete release in the source tree.
     let staging = tempfile::tempdir().unwrap();
-    record::interfaces(staging.path()).await;
-    for sample in arguments.samples {
-        record::sample(staging.path(), sample).await;
+    for sample in &arguments.samples {
+        record::sample(staging.path(), *sample).await;
     }
+    record::interfaces(Path::new(LATEST)).await;
 
-    node::copy(staging.path(), &release);
-    fs::write(DIGESTS, fs::read_to_string(DIGESTS).unwrap() + &digest_line(&release)).unwrap();
+    if !arguments.samples.is_empty() {
+        node::copy(staging.path(), &release);
+        fs::write(DIGESTS, fs::read_to_string(DIGESTS).unwrap() + &digest_line(&release)).unwrap();
+    }
 }

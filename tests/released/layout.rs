@@ -7,7 +7,9 @@ use aws_lc_rs::digest::{Context, SHA256};
 use harness::test_size;
 
 pub(crate) const ROOT: &str = "tests/released";
-/// The name and the digest of each release, from the oldest to the latest.
+/// The record of the latest release's interfaces.
+pub(crate) const LATEST: &str = "tests/released/latest";
+/// The name and the digest of each release with data samples, from the oldest to the latest.
 pub(crate) const DIGESTS: &str = "tests/released/digests.txt";
 pub(crate) const PROTOCOL: &str = "tests/golden/protocol-v1.txt";
 

@@ -1,7 +1,8 @@
-//! Checks that the current build is compatible with the data and the interfaces of each release.
+//! Checks that the current build opens the data of every release, and that the documented
+//! interfaces of the latest release still work.
 //!
-//! `tests/released` has one directory per release, which is never modified. Every release records
-//! its interfaces (the last three rows), but only the data samples whose format it changed:
+//! `tests/released` has one directory per release that has changed a stored format. It contains the
+//! data samples with that format, and is never modified:
 //!
 //! | file | content |
 //! |---|---|
@@ -18,49 +19,41 @@
 //! | `second-copies` | three nodes, which together have each kind of second copy of a snapshot file |
 //! | `restored`, `etcd-restored` | a restored node, three restored members with etcd's flags, and their backups |
 //! | `expected.jsonl` | the node's responses to queries about its data |
-//! | `surface.txt` | commands, flags, settings, JSON fields, metrics, library items … |
-//! | `protocol.txt` | the encoded bytes of frames and commands |
-//! | `programs` | the examples whose code no earlier release has |
 //!
 //! At the quick size, the tests open every stored format, but skip most queries and some samples
 //! whose format a later release also has. `FULL_TESTS=1` runs every check on every release.
 //!
 //! The certificates expire in December 2036.
 //!
-//! The program in `freeze.rs` records a release.
-//!
-//! To break a line of `surface.txt` or `protocol.txt` deliberately, add an entry to `breaks.txt`:
-//! the old line, ` => `, and what users should do instead.
+//! The directory `latest` records the interfaces of the latest release (see `interfaces.rs`). The
+//! program in `freeze.rs` records a release.
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
-mod auto_traits;
 mod compared_texts;
 mod compressed;
 mod data;
 mod drop_in;
+mod interfaces;
 mod layout;
 mod level_12;
-mod library;
 mod members;
 mod node;
-mod programs;
-mod renames;
 mod restored;
 mod second_copies;
 mod sections;
 mod standby;
 mod surface;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use harness::test_size;
 
-use crate::data::{Expected, check_audit, check_clients, check_grants, populated_node, small_node};
+use crate::data::{Expected, check_audit, check_clients, check_grants};
 use crate::layout::{
-    DIGESTS, ETCD_SNAPSHOT, PROTOCOL, ROOT, digest, digest_line, latest_or_all, releases, samples,
+    DIGESTS, ETCD_SNAPSHOT, LATEST, ROOT, digest, digest_line, latest_or_all, releases,
 };
 use crate::node::{Node, copy};
 
@@ -213,43 +206,12 @@ async fn an_etcd_snapshot_is_restored_with_the_metadata_of_its_cluster() {
     }
 }
 
-#[tokio::test]
-async fn the_surface_of_each_release_is_still_provided() {
-    let node = if test_size(true, false) { small_node().await } else { populated_node().await };
-    // `backup list` reports an archived range only after the first upload.
-    node.run("put archived yes");
-    node.cluster.until_archived().await;
-    let current = surface::lines(&node);
-    drop(node);
-    let undocumented = surface::undocumented(&current);
-    assert!(undocumented.is_empty(), "internals/json-fields.md lacks {undocumented:?}");
-    let protocol = fs::read_to_string(PROTOCOL).unwrap();
-    let protocol: BTreeSet<String> = frames(&protocol).into_iter().collect();
-    let breaks = fs::read_to_string(Path::new(ROOT).join("breaks.txt")).unwrap();
-    let breaks = breaks.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    let mut breaks: BTreeMap<&str, &str> =
-        breaks.map(|line| line.split_once(" => ").expect("expected `LINE => ADVICE`")).collect();
-    // Most lines are the same in all releases.
-    let texts = |file| samples(file).into_iter().map(|path| fs::read_to_string(path).unwrap());
-    let mut missing: BTreeSet<String> = texts("protocol.txt").flat_map(|it| frames(&it)).collect();
-    missing.retain(|frame| !renames::contains(&protocol, frame));
-    missing.extend(surface::missing(&texts("surface.txt").collect::<String>(), &current));
-    missing.retain(|line| breaks.remove(&**line).is_none());
-    assert!(missing.is_empty(), "removed or changed since a release: {missing:#?}");
-    assert!(breaks.is_empty(), "breaks.txt lists lines that are not broken: {breaks:?}");
-}
-
-/// Joins the line pairs of a protocol golden file: a frame's description and its bytes.
-fn frames(text: &str) -> Vec<String> {
-    text.lines().collect::<Vec<_>>().chunks(2).map(|pair| pair.join(" ")).collect()
-}
-
 #[test]
 fn no_file_of_a_release_was_changed() {
     let digests = fs::read_to_string(DIGESTS).unwrap();
     let recorded: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
     let dirs = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
-    let dirs = dirs.filter(|dir| dir.is_dir() && !dir.ends_with("record"));
+    let dirs = dirs.filter(|dir| dir.is_dir() && !dir.ends_with("record") && dir != LATEST);
     let current = dirs.map(|release| digest_line(&release)).collect();
     assert_eq!(
         recorded, current,

@@ -1,32 +1,28 @@
 //! Lists the interfaces that programs and scripts rely on, one per line: commands, flags,
-//! variables, defaults, settings, exit codes, JSON fields, HTTP paths, metrics and library items.
+//! variables, defaults, settings, exit codes, JSON fields, HTTP paths and metrics.
 //!
 //! [`lines`] derives the current list from the definitions in the code and the responses of a node.
 //! [`missing`] compares that list with the list of a release.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use clap::{Arg, Command};
-use harness::files::{files, module};
 use quicraft::cli::{EXIT_CODES, definition};
 use quicraft::config::{Config, KEYS};
 use quicraft::health::Name;
 use serde_json::Value as Json;
 
 use crate::node::{Node, copy};
-use crate::{library, renames};
 
 /// Returns the surface of the current build. `node` must contain every kind of data.
 pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
-    let mut lines = library::lines();
+    let mut lines = BTreeSet::new();
     let mut definition = definition();
     definition.build();
     commands(&definition, "quicraft", &mut lines);
     lines.extend(EXIT_CODES.iter().map(|(code, _)| format!("exit code {code}")));
     lines.extend(Name::all().map(|name| format!("finding {}", name.as_str())));
-    lines.extend(log_targets().map(|target| format!("log target {target}")));
     let defaults = Config::load(None, |_| None, &[], None).unwrap().to_toml();
     lines.extend(defaults.lines().filter_map(|line| {
         let (setting, _) = line.split_once(" # ").filter(|(setting, _)| setting.contains('='))?;
@@ -59,22 +55,6 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     lines
 }
 
-/// The targets of all log messages: the paths of the modules that log.
-fn log_targets() -> impl Iterator<Item = String> {
-    files(Path::new("src"), "rs").into_iter().filter_map(|path| {
-        let text = fs::read_to_string(&path).unwrap();
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let macros = ["error!(", "warn!(", "info!(", "debug!(", "trace!("];
-        let logs = code.contains("tracing::") && macros.iter().any(|name| code.contains(name));
-        let module = module(path.strip_prefix("src").unwrap().to_str().unwrap());
-        let is_test = module.iter().any(|name| name == "tests");
-        let pinned = code.split("const LOG_TARGET: &str = \"").nth(1);
-        let pinned = pinned.and_then(|rest| rest.split('"').next()).map(str::to_owned);
-        let target = pinned.unwrap_or(format!("quicraft::{}", module.join("::")));
-        (logs && !is_test).then(|| quicraft::diagnostics::released_target(&target).to_owned())
-    })
-}
-
 /// Returns the lines of a release's surface that the current build no longer provides.
 pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
     let mut definition = definition();
@@ -85,7 +65,7 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
             let value = line.split('"').nth(1).unwrap().to_owned();
             Config::load(None, |_| None, &[("log_io", value)], None).is_ok()
         }
-        None => renames::contains(current, &library::with_true_receiver(line)),
+        None => current.contains(*line),
     };
     BTreeSet::from_iter(released.lines())
         .into_iter()
@@ -125,13 +105,18 @@ fn commands(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
     }
 }
 
-fn argument(argument: &Arg, path: &str, lines: &mut BTreeSet<String>) {
-    let value = if argument.get_action().takes_values() { "=" } else { "" };
+/// The spellings of a flag, with their dashes.
+pub(crate) fn names_of(argument: &Arg) -> Vec<String> {
     let long = argument.get_long_and_visible_aliases().unwrap_or_default();
     let hidden = argument.get_all_aliases().unwrap_or_default();
     let names = long.into_iter().chain(hidden).map(|name| format!("--{name}"));
     let short = argument.get_short_and_visible_aliases().unwrap_or_default();
-    let names: Vec<String> = names.chain(short.iter().map(|name| format!("-{name}"))).collect();
+    names.chain(short.iter().map(|name| format!("-{name}"))).collect()
+}
+
+fn argument(argument: &Arg, path: &str, lines: &mut BTreeSet<String>) {
+    let value = if argument.get_action().takes_values() { "=" } else { "" };
+    let names = names_of(argument);
     lines.extend(names.iter().map(|name| format!("flag {path} {name}{value}")));
     let name = names.first().cloned().unwrap_or(argument.get_id().to_string());
     if let Some(variable) = argument.get_env() {

@@ -4,7 +4,6 @@
 mod compressed;
 mod drop_in;
 mod level_12;
-mod programs;
 mod restored;
 mod second_copies;
 mod standby;
@@ -13,6 +12,7 @@ use std::fs;
 use std::path::Path;
 
 use harness::etcd_binary;
+use harness::files::files;
 use serde_json::{Value as Json, json};
 
 use crate::data::{Expected, login, populated_node, replay, rows};
@@ -41,13 +41,29 @@ pub(crate) enum Sample {
     Standby,
 }
 
-/// Writes `surface.txt`, `protocol.txt` and the changed examples to the directory `release`.
-pub(crate) async fn interfaces(release: &Path) {
+/// Replaces the record of interfaces in the directory `record` with the current ones.
+pub(crate) async fn interfaces(record: &Path) {
     let surface = surface::lines(&populated_node().await);
     let surface: String = surface.iter().map(|line| format!("{line}\n")).collect();
-    fs::write(release.join("surface.txt"), surface).unwrap();
-    copy(Path::new(PROTOCOL), &release.join("protocol.txt"));
-    programs::freeze(release);
+    fs::write(record.join("surface.txt"), surface).unwrap();
+    fs::write(record.join("removed.txt"), "").unwrap();
+    fs::copy(PROTOCOL, record.join("protocol.txt")).unwrap();
+
+    replace_files(&record.join("manual"), "docs", "md", "");
+    // The examples are exempt from future lints and formatting.
+    let attributes = "#![allow(warnings)]\n#![cfg_attr(rustfmt, rustfmt_skip)]\n";
+    replace_files(&record.join("src/bin"), "examples", "rs", attributes);
+}
+
+/// Fills `dir` with the files directly in `source` that have this extension, each after `prefix`.
+fn replace_files(dir: &Path, source: &str, extension: &str, prefix: &str) {
+    fs::remove_dir_all(dir).unwrap();
+    fs::create_dir(dir).unwrap();
+    let source = Path::new(source);
+    for path in files(source, extension).iter().filter(|path| path.parent() == Some(source)) {
+        let text = fs::read_to_string(path).unwrap();
+        fs::write(dir.join(path.file_name().unwrap()), format!("{prefix}{text}")).unwrap();
+    }
 }
 
 /// Writes a data sample to the directory `release`.
