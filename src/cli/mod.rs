@@ -196,7 +196,6 @@ pub fn main() -> ExitCode {
         },
         Command::Log(command) => host::log::run(&command),
         Command::Snapshot(SnapshotCommand::Restore(ref args))
-        | Command::Backup(BackupCommand::Snapshot(SnapshotCommand::Restore(ref args)))
             if let Some(dir) = &args.etcd.data_dir =>
         {
             etcd::restore::run(args, dir)
@@ -272,7 +271,7 @@ pub fn definition() -> clap::Command {
             None => command,
         }
     });
-    console::overview::add_to(admin::backup::hide_aliases(console::examples::add_to(definition)))
+    console::overview::add_to(console::examples::add_to(definition))
 }
 
 /// Moves connection and output flags that precede the command to after it, where clap expects them:

@@ -89,8 +89,8 @@ fn the_parser_of_one_command_agrees_with_the_complete_definition() {
         "--timeout 1s MEMBERS LS",
         "--certs c certs ls",
         "election mail --observe -w json",
-        "backup save f --json",
-        "backup restore f --heartbeat 1s",
+        "snapshot save f --json",
+        "snapshot restore f --heartbeat 1s",
         "migrate from-etcd a:1 --cert c --key k --target-cert d --target-key e",
     ] {
         lines.push(["quicraft"].into_iter().chain(line.split(' ')).map(OsString::from).collect());

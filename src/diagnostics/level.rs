@@ -11,7 +11,6 @@ use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::{Registry, reload};
 
-use super::targets::moved_from;
 use super::{AUDIT_TARGET, Diagnostics};
 use crate::lock::Mutex;
 
@@ -73,8 +72,7 @@ fn with_audit(targets: Targets, configured: LevelFilter) -> Targets {
 /// A filter for the targets that start with `target`, with or without the crate's name.
 fn for_target(target: &str, level: LevelFilter) -> Targets {
     let qualified = format!("quicraft::{target}");
-    let moved = moved_from(target).chain(moved_from(&qualified)).map(|module| (module, level));
-    Targets::new().with_targets(moved).with_target(target, level).with_target(&qualified, level)
+    Targets::new().with_target(target, level).with_target(&qualified, level)
 }
 
 impl Diagnostics {
@@ -126,13 +124,6 @@ impl Diagnostics {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_released_target_selects_the_module_that_has_moved() {
-        let filter = for_target("server::setup", LevelFilter::DEBUG);
-        assert!(filter.would_enable("quicraft::server::settings::setup", &tracing::Level::DEBUG));
-        assert!(!filter.would_enable("quicraft::server::settings", &tracing::Level::DEBUG));
-    }
 
     #[test]
     fn only_the_last_change_restores_the_configured_level() {

@@ -108,7 +108,7 @@ fn json(node: &str, event: &Event<'_>) -> Value {
     let now = humantime::format_rfc3339_micros(SystemTime::now());
     line.insert("timestamp".to_owned(), now.to_string().into());
     line.insert("level".to_owned(), event.metadata().level().as_str().into());
-    line.insert("target".to_owned(), super::released_target(event.metadata().target()).into());
+    line.insert("target".to_owned(), event.metadata().target().into());
     line.insert("node".to_owned(), node.into());
     let mut line = Value::Object(line);
     if has_etcd_fields() {

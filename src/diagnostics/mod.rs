@@ -17,7 +17,6 @@ mod outputs;
 mod recent;
 mod report;
 mod stderr_writer;
-mod targets;
 mod warnings;
 
 use std::io::{self, IsTerminal};
@@ -42,7 +41,6 @@ pub use self::end_reasons::{fatal_line, log_exit, log_panic};
 pub use self::lines::{LogFormat, fields, is_journal, is_journal_stream};
 pub use self::outputs::{LogOutput, Rotation};
 pub use self::report::BundleFile;
-pub use self::targets::released_target;
 pub use self::warnings::Warning;
 
 /// The log target of audit records.

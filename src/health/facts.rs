@@ -26,7 +26,7 @@ pub struct ClusterState {
 #[derive(Clone, Debug)]
 pub struct MemberView {
     pub member: MemberInfo,
-    /// The member's report, or why there is none. Older versions may report only their status.
+    /// The member's report, or why there is none. It may have only the status.
     pub report: Result<Report, Unreachable>,
     /// The round-trip time to the member; `None` for the observer itself.
     pub round_trip: Option<Duration>,

@@ -37,7 +37,6 @@ mod credentials;
 #[cfg(feature = "server")]
 mod enrolled;
 mod files;
-mod former_names;
 mod identity;
 #[cfg(feature = "server")]
 mod join_token;
@@ -96,14 +95,6 @@ pub(crate) const CA_CERT_FILE: &str = "ca.crt";
 /// The file in a certificate directory that holds the CA's private key.
 #[cfg(feature = "server")]
 pub(crate) const CA_KEY_FILE: &str = "ca.key";
-
-/// Former name of [`IdentityKind`].
-#[doc(hidden)]
-pub use identity::IdentityKind as Who;
-/// Former name of [`generate_token`].
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use token::generate_token as draw_token;
 
 /// A problem with a name or with the contents of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

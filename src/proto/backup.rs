@@ -100,9 +100,6 @@ pub struct BackupIdentity {
     pub target: Option<String>,
     /// The interval in seconds and the retention of that schedule.
     pub settings: Option<(u64, Retention)>,
-    /// Why the last writes were not archived. Only set by earlier releases, which disable the
-    /// schedule regardless.
-    pub disable_error: Option<String>,
 }
 
 /// A node's view of the scheduled backups, as part of its JSON status report.

@@ -182,8 +182,7 @@ pub struct Authorities {
     pub life_s: u64,
     /// The certificates that the cluster has revoked.
     pub revoked: Vec<Revoked>,
-    /// Whether [`AuthorityStep::Sign`] gives the node a new key. Earlier releases keep their key.
-    #[serde(default)]
+    /// Always true. Without it, `quicraft ca` of release 0.1.4 warns that the node keeps its key.
     pub replaces_key: bool,
 }
 

@@ -94,8 +94,7 @@ pub struct Watch<'a> {
     pub kinds: ChangeKinds,
 }
 
-/// An option that may follow a [`Watch`] in its frame. A node that does not support feature level 9
-/// rejects such a frame as invalid.
+/// An option that may follow a [`Watch`] in its frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchOption {
     /// Requests [`Reply::StampedChanges`] instead of [`Reply::Changes`].

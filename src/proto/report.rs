@@ -50,7 +50,7 @@ pub struct Report {
     pub clients: Vec<Client>,
     /// The etcd connections and watches that the node has rejected since it started.
     pub limit_rejections: LimitRejections,
-    /// How the process was started; `None` from older versions.
+    /// How the process was started.
     pub start: Option<Start>,
     /// The time since the node's last event-loop iteration.
     pub silent_ms: Option<u64>,
@@ -76,7 +76,7 @@ pub struct Report {
     pub has_space_alarm: bool,
     /// Why the node has not enabled the backups to its `backup_target`.
     pub backup_target_error: Option<String>,
-    /// The IDs that etcd clients see; `None` from older versions.
+    /// The IDs that etcd clients see.
     pub etcd_ids: Option<EtcdIds>,
     /// Whether machines can enroll at this node with a join token.
     pub accepts_tokens: bool,
@@ -101,13 +101,13 @@ pub struct Report {
     /// The peers that have the data of another cluster with the same members: their names, or their
     /// addresses if this cluster does not list them.
     pub foreign_peers: Vec<String>,
-    /// How the node's cluster started; `None` from older versions, and while that is unknown.
+    /// How the node's cluster started; `None` while that is unknown.
     pub origin: Option<ClusterOrigin>,
     /// The peers with which a connection has just failed because their cluster has another origin.
     pub separate_peers: Vec<SeparatePeer>,
     /// Whether the node is waiting for the first election of a new cluster.
     pub is_bootstrapping: bool,
-    /// The node's view of the other members; `None` from older versions.
+    /// The node's view of the other members.
     pub peers: Option<Vec<Peer>>,
     /// The node's view of the scheduled backups; `None` if there is no schedule.
     pub backup: Option<BackupReport>,

@@ -7,9 +7,6 @@ use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
 
-/// The log target, which differs from the module path so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::tls::refusals";
-
 /// The time each kind of rejection was last logged, and the number of repeats since.
 #[derive(Debug, Default)]
 pub struct RejectionLog {
@@ -22,7 +19,7 @@ impl RejectionLog {
     /// each attempt.
     pub fn warn(&self, key: &str, text: String) {
         if let Some(line) = self.line(key.to_owned(), text, Instant::now()) {
-            tracing::warn!(target: LOG_TARGET, "{line}");
+            tracing::warn!("{line}");
         }
     }
 

@@ -14,7 +14,6 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::health;
-use super::snapshot::{self, SnapshotCommand};
 use crate::backup::{Location, format_time};
 use crate::cli::console::{
     ClientFlags, Failure, Output, Result, counted, eprint_line, human_bytes, terminal_text,
@@ -65,9 +64,6 @@ pub(crate) enum BackupCommand {
         #[command(flatten, next_help_heading = "Cluster")]
         flags: ClientFlags,
     },
-    // `quicraft backup` was released as an alias of `quicraft snapshot`.
-    #[command(flatten)]
-    Snapshot(SnapshotCommand),
 }
 
 /// Arguments of `quicraft backup enable`.
@@ -122,18 +118,6 @@ pub(crate) struct TargetArgs {
     flags: ClientFlags,
 }
 
-/// Hides the subcommands that `quicraft backup` shares with `quicraft snapshot`.
-pub(crate) fn hide_aliases(definition: clap::Command) -> clap::Command {
-    let snapshot = definition.find_subcommand("snapshot").cloned().unwrap_or_default();
-    let hide = |own: clap::Command| {
-        snapshot.find_subcommand(own.get_name()).map_or(own, |it| it.clone().hide(true))
-    };
-    definition.mut_subcommands(|command| match command.get_name() {
-        "backup" => command.mut_subcommands(hide),
-        _ => command,
-    })
-}
-
 /// Runs a `quicraft backup` subcommand.
 pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
     match command {
@@ -153,7 +137,6 @@ pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
         BackupCommand::Disable { force, flags } => {
             flags.with_client(false, async |client, output| disable(force, client, output).await)
         }
-        BackupCommand::Snapshot(command) => snapshot::run(command),
     }
 }
 
@@ -170,12 +153,7 @@ fn suggest_variable(failure: Failure) -> Failure {
 /// The settings of the cluster's schedule, even if it is disabled or suspended.
 async fn current_settings(client: &Client) -> Result<Option<Settings>> {
     let identity: BackupIdentity = client.manage_backups(None, BackupRequest::Identity).await?;
-    if identity.target.is_none() || identity.settings.is_some() {
-        return Ok(identity.settings);
-    }
-    // An older version includes the settings only in its status report.
-    let facts = collect(client).await?;
-    Ok(BackupReports::of(&facts).map(|it| (it.schedule.interval_s, it.schedule.retention)))
+    Ok(identity.settings)
 }
 
 async fn disable(is_forced: bool, client: &Client, output: &Output) -> Result {
@@ -183,14 +161,7 @@ async fn disable(is_forced: bool, client: &Client, output: &Output) -> Result {
     // Do not wait for the target's timeout on a cluster that is unavailable.
     client.current_members().await?;
     let missing = match patient.disable_backups().await {
-        Ok(node) => {
-            // A node of an earlier release disables backups even if writes are missing.
-            let identity =
-                client.manage_backups::<BackupIdentity>(Some(node), BackupRequest::Identity);
-            let error =
-                identity.await.map_err(|it| Failure::from(it).after_change())?.disable_error;
-            error.map(|why| format!("the last writes may not be archived: {}", sanitize_line(&why)))
-        }
+        Ok(_) => None,
         Err(Error::Invalid { reason }) if is_forced => {
             client.manage_backups::<()>(None, BackupRequest::ForceDisable).await?;
             Some(reason)
@@ -206,14 +177,9 @@ async fn disable(is_forced: bool, client: &Client, output: &Output) -> Result {
 
     let text = "backups are disabled; the existing backups are kept";
     output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)?;
-    let Some(missing) = missing else { return Ok(()) };
-    if !is_forced {
-        return Err(Failure::Partial(format!(
-            "backups are disabled, but {missing}; to archive them, enable backups again and run \
-             `quicraft backup now`"
-        )));
+    if let Some(missing) = missing {
+        eprint_line(format_args!("warning: {missing}"));
     }
-    eprint_line(format_args!("warning: {missing}"));
     Ok(())
 }
 

@@ -92,20 +92,11 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
 
 /// Switches the operator's directory to the new CA, once all nodes use it.
 fn adopt_next_ca(certs: &Path, members: &Members) -> Result {
-    let mut files = certificates_in(certs)?;
-    for (name, _) in members.iter().filter(|(_, state)| !state.replaces_key) {
-        files.retain(|file| !file.ends_with(format!("{name}.crt")));
-        eprint_line(format_args!(
-            "warning: {name} runs an earlier release, so its private key stays valid. To replace \
-             that key, finish this rotation, upgrade {name}, and rotate the CA again"
-        ));
-    }
-    if members.iter().all(|(_, state)| state.replaces_key) {
-        eprint_line(
-            "Each node has replaced its private key. Stop any deployment tool from writing to the \
-             nodes' certificate directories, because its copies are now revoked.",
-        );
-    }
+    let files = certificates_in(certs)?;
+    eprint_line(
+        "Each node has replaced its private key. Stop any deployment tool from writing to the \
+         nodes' certificate directories, because its copies are now revoked.",
+    );
     let names: Vec<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
     let removed = pki::remove_node_files(certs, &files, &names)?;
     if !removed.is_empty() {

@@ -125,7 +125,6 @@ pub(crate) struct Dir {
     /// Certificate directory
     #[arg(
         long = "certs",
-        alias = "dir",
         env = "QUICRAFT_CERTS",
         default_value = "certs",
         value_name = "DIR",

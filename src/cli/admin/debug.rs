@@ -10,15 +10,13 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::json;
 
 use super::{member, status};
-use crate::cli::console::{
-    ClientFlags, Exit, Failure, Format, Output, Result, Target, human_bytes,
-};
+use crate::cli::console::{ClientFlags, Exit, Failure, Output, Result, Target, human_bytes};
 use crate::client::Client;
 use crate::config::TIMEOUT_OR_ZERO;
 use crate::unix_time::unix_time;
@@ -31,9 +29,6 @@ pub(crate) struct DebugArgs {
     /// Output file, or - for standard output [default: NODE.tar.gz]
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Output format; any other value is taken as the output file, for backward compatibility
-    #[arg(short = 'o', hide = true, value_name = "FORMAT", conflicts_with = "file")]
-    given: Option<PathBuf>,
     /// Replace the output file if it exists
     #[arg(long)]
     overwrite: bool,
@@ -55,10 +50,7 @@ pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
 }
 
 async fn collect(args: DebugArgs, client: &Client, output: &Output) -> Result {
-    let DebugArgs { node, file, given, overwrite, wait } = args;
-    let format = given.as_ref().and_then(|it| Format::from_str(it.to_str()?, false).ok());
-    let file = file.or(given.filter(|_| format.is_none()));
-    let output = &Output { format: format.unwrap_or(output.format), ..*output };
+    let DebugArgs { node, file, overwrite, wait } = args;
     let id = member::named(&client.members(), &node, |_| true)?.id;
     let archive = Archive::open(node, file, overwrite)?;
     let metrics = client.metrics(id).await?;

@@ -40,7 +40,7 @@ async fn collect_once(client: &Client) -> ClusterState {
 fn member_facts(probe: NodeReport) -> MemberView {
     let NodeReport { status: NodeStatus { member, status }, facts, is_closed, is_withheld } = probe;
     let reported = facts.as_deref().map(serde_json::from_slice::<Report>);
-    // An older node version reports only its status.
+    // A node whose disk hangs may report only its status.
     let reported = reported.and_then(Result::ok).unwrap_or_default();
     let report = status.map(|status| Report { status, is_withheld, ..reported });
     let report = report.map_err(|error| Unreachable { is_closed, why: error.to_string() });

@@ -69,7 +69,7 @@ fn as_json(node: &EndpointHealth, problem: Option<&str>, report: Option<&[u8]>) 
         "ready": problem.is_none(),
         "problem": problem,
         "checks": checks,
-        // Null if the node is unreachable or runs an older version.
+        // Null if the node has sent no report.
         "findings": report.map(|report| report.findings),
     })
 }

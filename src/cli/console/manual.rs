@@ -2,7 +2,7 @@
 //! references in messages work on a machine that has nothing else.
 
 mod commands;
-mod moved;
+mod runbooks;
 
 use std::cmp::Reverse;
 use std::sync::OnceLock;
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
 /// The text of a page, or of a section with its subsections.
 fn look_up(reference: &str) -> Option<&'static str> {
     text_at(reference)
-        .or_else(|| moved_text(reference))
+        .or_else(|| runbook_text(reference))
         .or_else(|| section_of_any_page(reference))
         .or_else(|| command_text(reference))
         .or_else(|| finding_text(reference))
@@ -71,7 +71,7 @@ fn look_up(reference: &str) -> Option<&'static str> {
 
 fn finding_text(finding: &str) -> Option<&'static str> {
     let page = Name::all().find(|name| name.as_str() == finding)?.page();
-    text_at(page).or_else(|| moved_text(page))
+    text_at(page).or_else(|| runbook_text(page))
 }
 
 fn command_text(command: &str) -> Option<&'static str> {
@@ -79,17 +79,10 @@ fn command_text(command: &str) -> Option<&'static str> {
     text_at(reference)
 }
 
-/// The text for a reference whose page or section has moved.
-fn moved_text(reference: &str) -> Option<&'static str> {
-    let (path, anchor) = split(reference);
-    let moved_page = moved::PAGES.iter().find(|(old, _)| stem(old) == stem(path));
-    let replacement = moved_page.and_then(|(_, new)| text_at(new));
-    let page = replacement.or_else(|| text_at(path))?;
-    let renamed = moved::SECTIONS.iter().find(|(old, _)| *old == anchor);
-    section(page, anchor)
-        .or_else(|| text_at(renamed?.1))
-        .or_else(|| section_of_any_page(anchor))
-        .or(replacement)
+fn runbook_text(alert: &str) -> Option<&'static str> {
+    let (path, _) = split(alert);
+    let (_, reference) = runbooks::SECTIONS.iter().find(|(name, _)| stem(name) == stem(path))?;
+    text_at(reference)
 }
 
 /// The name of a page, without the directory of an alert or a link, and without its extension.
@@ -200,18 +193,6 @@ mod tests {
         for name in Name::all() {
             assert!(look_up(name.page()).is_some(), "{}", name.page());
             assert!(look_up(name.as_str()).is_some(), "{}", name.as_str());
-        }
-    }
-
-    #[test]
-    fn released_references_lead_to_the_moved_text() {
-        for line in include_str!("../../../tests/golden/manual-references.txt").lines() {
-            let (reference, heading) = line.split_once(' ').unwrap();
-            let first_line = look_up(reference).and_then(|text| text.lines().next());
-            assert_eq!(first_line, Some(heading), "{reference}");
-        }
-        for (old, new) in moved::PAGES.iter().chain(moved::SECTIONS) {
-            assert!(text_at(new).is_some(), "{old}: {new}");
         }
     }
 

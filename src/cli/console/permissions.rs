@@ -19,7 +19,6 @@ pub(crate) async fn explain_denial(failure: Failure, client: &Client) -> Failure
             failure.exit(),
             format!("{failure} (its permissions: {})", describe(Some(&ranges))),
         ),
-        // An older node does not report the ranges.
         Ok(None) | Err(_) => failure,
     }
 }

@@ -203,8 +203,8 @@ impl Plan {
     /// compacts its history.
     async fn check_space(&self, client: &Client) -> Result<bool> {
         let leader = match client.leader_report().await {
-            // A confined client may not read the size of the store, and an old node has no report.
-            Err(Error::Denied { .. } | Error::Invalid { .. }) => {
+            // A confined client may not read the size of the store.
+            Err(Error::Denied { .. }) => {
                 if self.wanted.is_large() {
                     eprint_line("warning: this client cannot check whether the keys fit");
                 }

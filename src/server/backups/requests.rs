@@ -88,7 +88,7 @@ fn backup_identity(service: &Service, schedule: Option<&Schedule>) -> BackupIden
     let target = schedule.map(|schedule| schedule.destination.target.clone());
     let settings = schedule.map(|schedule| (schedule.interval_s, schedule.retention));
     let cluster = service.status().cluster;
-    BackupIdentity { cluster, lineage, target, settings, disable_error: None }
+    BackupIdentity { cluster, lineage, target, settings }
 }
 
 /// Creates this cluster's directory in the target.

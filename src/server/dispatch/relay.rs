@@ -65,7 +65,7 @@ pub(super) async fn send(
     };
     response.map(|frame| frame.body).map_err(|error| match error {
         quic::Error::Lost(_) => unreachable(&error.to_string()),
-        _ => failure("the member accepts no relayed requests, and may run an older version"),
+        _ => failure("the member accepts no relayed requests"),
     })
 }
 

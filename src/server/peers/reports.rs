@@ -218,7 +218,7 @@ async fn request_report(
     let response = streams::request(connection, &query, REPORT_BYTES_MAX).await;
     let response = response.map_err(|error| match error {
         quic::Error::Lost(_) => text::sanitize_fragment(&error.to_string()),
-        _ => "sends no health reports, and may run an older version".to_owned(),
+        _ => "sends no health reports".to_owned(),
     })?;
     let report: Option<Report> = serde_json::from_slice(&response.body).ok();
     let is_its_own =

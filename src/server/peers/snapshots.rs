@@ -191,7 +191,7 @@ async fn send_to(
     }
 }
 
-/// Whether the receiver stopped the stream for lack of disk space. Older versions give no reason.
+/// Whether the receiver stopped the stream for lack of disk space.
 async fn is_out_of_space(stream: &SendStream) -> bool {
     let stopped = timeout(REASON_TIMEOUT, stream.stopped()).await;
     matches!(stopped, Ok(Ok(Some(code))) if code == NO_SPACE.into())

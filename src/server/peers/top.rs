@@ -2,7 +2,7 @@
 //!
 //! The node that receives the request sends it to its peers in a `GetReport` frame. Every member
 //! measures for the requested interval, and the results are added up. Neither the event loop nor a
-//! quorum is involved. An older version ignores the request and sends its health report instead.
+//! quorum is involved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ async fn request_load(service: &Service, peer: NodeId, request: TopRequest) -> M
     let response = response.map_err(|error| text::sanitize_fragment(&error.to_string()))?;
     match serde_json::from_slice::<Body<Measured>>(&response.body) {
         Ok(body) => body.top,
-        Err(_) => Err("it runs an older version".to_owned()),
+        Err(_) => Err("its response is malformed".to_owned()),
     }
 }
 

@@ -106,7 +106,7 @@ async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_n
     let listed = cluster.backup(&["list"]).await;
     let newest = listed["timelines"][0]["backups"].as_array().unwrap().last().unwrap();
     assert_eq!(newest["taken_ms"], taken["taken_ms"]);
-    let inspected = cluster.cli(&["backup", "inspect", newest["url"].as_str().unwrap()]);
+    let inspected = cluster.cli(&["snapshot", "inspect", newest["url"].as_str().unwrap()]);
     assert!(printed(&inspected).contains("taken"), "{inspected:?}");
     cluster.backup(&["disable"]).await;
     cluster.until_backups("disabled backups", |status| status["enabled"] == false).await;

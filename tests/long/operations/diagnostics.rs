@@ -92,7 +92,7 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets(mode: Bootstrap) {
     let response = post("/v3/auth/authenticate", root);
     let token = response.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
 
-    let output = cluster.cli(&["debug", "n1", "-o", "n1.tar.gz", "--wait", "0s"]);
+    let output = cluster.cli(&["debug", "n1", "--file", "n1.tar.gz", "--wait", "0s"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (setting, keys) = match mode {
         Bootstrap::EtcdFlags => ("log_level = \"debug\"", ["pki/peer", "pki/server", "pki/client"]),

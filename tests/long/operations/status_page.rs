@@ -66,7 +66,7 @@ async fn any_node_reports_the_health_of_the_whole_cluster(mode: Bootstrap) {
     let wait_for = async |summary: &str| {
         until(summary, async || {
             let (_, status) = page.get("status");
-            let text = status["health"][0]["text"].as_str()?.to_owned();
+            let text = status["findings"][0]["text"].as_str()?.to_owned();
             text.starts_with(summary).then_some(status)
         })
         .await
@@ -101,7 +101,7 @@ async fn any_node_reports_the_health_of_the_whole_cluster(mode: Bootstrap) {
     assert_eq!((&status["takes_writes"], &status["failure_tolerance"]), (&true.into(), &0.into()));
     let finding = &status["findings"][0];
     assert_eq!((&finding["name"], &finding["severity"]), (&"voter_down".into(), &"warning".into()));
-    assert_eq!(finding["command"], status["health"][0]["command"][0]);
+    assert_eq!(finding["command"].is_string(), mode != Bootstrap::EtcdFlags, "{finding}");
     let node = &status["nodes"][2];
     assert_eq!((&node["answers"], &node["role"]), (&false.into(), &Json::Null));
     assert!(node["heard_ms_ago"].is_u64() && node["term"].is_u64(), "{node}");

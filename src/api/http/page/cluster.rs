@@ -7,13 +7,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
 use super::series::{self, ClusterEvent, Series};
 use crate::health::{
-    BackupStatus, ClusterState, Evaluation, Finding, MemberView, Severity, WriteAvailability,
-    evaluate,
+    BackupStatus, ClusterState, Evaluation, Finding, MemberView, WriteAvailability, evaluate,
 };
 use crate::proto::client::{MemberKind, RoleName};
 use crate::proto::report::Report;
@@ -34,8 +32,6 @@ pub(super) struct View {
     failure_tolerance: usize,
     /// The health findings, most severe first; never empty.
     findings: Vec<Finding>,
-    /// The findings in their original JSON format, kept for compatibility.
-    health: Vec<Json>,
     /// The state of the scheduled backups, which the findings also summarize.
     backup: Option<BackupStatus>,
     nodes: Vec<Node>,
@@ -57,14 +53,6 @@ pub(super) fn view(
     let members = &facts.members;
     let own_report = members.iter().find(|seen| seen.member.id == own);
     let own_status = own_report.and_then(|seen| seen.status());
-    let health = |finding: &Finding| {
-        let command = finding.command.iter().zip(&finding.place).next();
-        let weight = match finding.severity {
-            Severity::Notice => Severity::Warning,
-            severity => severity,
-        };
-        json!({ "weight": weight, "text": finding.text, "command": command })
-    };
     View {
         cluster: own_status.map_or_else(String::new, |status| status.cluster.clone()),
         node: own,
@@ -72,7 +60,6 @@ pub(super) fn view(
         takes_writes,
         writes,
         failure_tolerance: tolerance,
-        health: findings.iter().map(health).collect(),
         findings,
         backup,
         nodes: members

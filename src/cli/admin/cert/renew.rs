@@ -41,7 +41,6 @@ use crate::text::{counted, sanitize_line};
 
 /// Arguments of `quicraft cert renew`.
 #[derive(Clone, Debug, Args)]
-#[command(mut_arg("certs", |certs| certs.alias("dir")))]
 pub(crate) struct RenewArgs {
     /// Name of the node or client [default: as for --name]
     name: Option<String>,
@@ -402,7 +401,7 @@ fn fetch_revocations(cluster: &ClientFlags) -> ClusterRevocations {
     cluster.builder().ok().and_then(fetch).unwrap_or_else(|| {
         eprint_line(
             "warning: cannot read the cluster's revocations. Revoked certificates are renewed \
-             too, but stay revoked, except on nodes of earlier releases",
+             too, but stay revoked",
         );
         ClusterRevocations::default()
     })

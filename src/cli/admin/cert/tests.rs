@@ -13,7 +13,7 @@ struct Cli {
 /// Runs `quicraft cert` with `args`, and returns its standard output or its error message.
 fn cert(dir: &Path, args: &[&str]) -> Result<String, String> {
     let dir = dir.to_str().unwrap();
-    let args = [&["cert"], args, &["--dir", dir]].concat();
+    let args = [&["cert"], args, &["--certs", dir]].concat();
     let command = Cli::try_parse_from(args).map_err(|error| error.to_string())?.command;
     let command = match command {
         CertCommand::OfFiles(command) => command,

@@ -2,6 +2,7 @@
 
 /// The section for each command that has no page or heading of its own name.
 pub(super) const SECTIONS: &[(&str, &str)] = &[
+    ("audit", "security.md#auditing"),
     ("append", "keys.md#put"),
     ("bench", "tune.md"),
     ("ca", "security.md#rotating-the-ca"),
