@@ -3,7 +3,6 @@
 use harness::rpc::Connection;
 use harness::web::free_address;
 use harness::{Cluster, until};
-use quicraft::proto::level::AUTHORS;
 use tokio::net::TcpStream;
 
 /// Repeats a request until it succeeds, or finds that an earlier attempt has.
@@ -22,11 +21,7 @@ async fn a_write_through_any_node_records_its_etcd_user() {
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     }
-    // A write has no author until the leader has raised the feature level.
-    until("the feature level", async || {
-        cluster.statuses().await.iter().any(|it| it.level >= AUTHORS).then_some(())
-    })
-    .await;
+    cluster.converge().await;
     let mut connections = Vec::new();
     for address in addresses {
         until("the etcd port", async || TcpStream::connect(address).await.ok()).await;

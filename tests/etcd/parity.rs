@@ -1,9 +1,9 @@
 //! Flags and requests that work on etcd, although a stricter server might reject them.
 
+use harness::binary;
 use harness::drop_in::DropIn;
 use harness::rpc::Connection;
 use harness::web::send_head;
-use harness::{binary, until};
 use serde_json::json;
 
 async fn member_with(flags: &[&str]) -> DropIn {
@@ -70,10 +70,7 @@ async fn a_key_may_fill_most_of_a_request() {
     let key = format!("\"{}\"", "k".repeat(600_000));
     let put = format!("key: {key} value: \"v\" lease: 1");
     let mut client = Connection::open(members[0].client).await;
-    until("the feature level", async || {
-        client.call("KV/Put", &put).await.unwrap().starts_with("PutResponse").then_some(())
-    })
-    .await;
+    assert!(client.call("KV/Put", &put).await.unwrap().starts_with("PutResponse"));
     members[1].kill9();
     members[1].start(binary());
     for member in &members {

@@ -92,8 +92,6 @@ pub(crate) async fn a_member_catches_up_under_continuous_writes(store: MemberSto
     cluster.converge().await;
     let client =
         cluster.client_for(Vec::from([0, 1].map(|i| cluster.endpoint(i))), WAIT_TIMEOUT).await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     for key in (0..STORED_KEYS).filter(|_| matches!(store, MemberStore::Outdated)) {
         replace(&client, key, STORED_KEYS + key).await;
     }
@@ -175,8 +173,6 @@ async fn start(size: usize, rate: &str) -> (Cluster, Mount, Client) {
     cluster.converge().await;
     make_leader(&mut cluster, 0).await;
     let client = cluster.client_for(vec![cluster.endpoint(0)], WAIT_TIMEOUT).await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     // When a node records its key, all nodes replace their connections, which ends a transfer.
     let has_keys = |it: &Printed| it.stdout.matches("revoked: node").count() == size;
     until_output(cluster.command().args(["ca", "status"]), has_keys).await;

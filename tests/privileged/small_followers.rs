@@ -63,8 +63,6 @@ pub(crate) async fn corrupt_follower_and_peer() {
     let disk = Mount::under(&cluster, 2, &TMPFS);
     (0..3).for_each(|i| cluster.spawn(i));
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     for key in 0..KEYS {
         // A leader reads values to train dictionaries, so n1 could find its loss too early.
         make_leader(&mut cluster, 1).await;
@@ -122,8 +120,6 @@ pub(crate) async fn rejoined_follower() {
     let disk = Mount::under(&cluster, 2, &TMPFS);
     (0..3).for_each(|i| cluster.spawn(i));
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     for key in 0..KEYS {
         client.put(format!("key{key}"), seeded(key, VALUE_BYTES)).await.unwrap();
     }

@@ -6,12 +6,15 @@ use super::repair::corrupt_and_repair;
 use super::shards::StorePair;
 use super::shared_files::Fixture;
 use super::{Client, OPTIONS, Random, apply};
-use crate::proto::command::{Command, Op, Outcome, Revision};
+use crate::proto::command::{Command, Level, Op, Outcome, Revision};
 use crate::proto::compression::{CompressedValue, Compression, DICTIONARIES_MAX, PLAIN_BYTES_MAX};
 use crate::proto::level;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, Sort, Step, Txn};
 use crate::store::{Range, Rebase, Store};
+
+/// The only feature level at which a write can use any dictionary.
+const BEFORE_REMOVAL: Level = Level(level::DICTIONARY_REMOVAL.0 - 1);
 
 fn dictionary(number: u8) -> Vec<u8> {
     Random(u64::from(number) + 1).bytes(600)
@@ -169,13 +172,13 @@ fn a_write_with_a_replaced_dictionary_is_not_applied_and_can_be_retried() {
         assert_eq!(apply(&mut client.store, &stale), Outcome::SessionFull);
         assert_eq!(apply(&mut client.store, &retry), Outcome::Written { revision, existed: true });
     }
-    client.store.level = level::COMPRESSION;
+    client.store.level = BEFORE_REMOVAL;
     assert!(matches!(apply(&mut client.store, &once(3, 0)), Outcome::Written { .. }));
 }
 
 #[test]
 fn a_replaced_dictionary_is_dropped_with_its_last_value() {
-    for level in [level::COMPRESSION, level::DICTIONARY_REMOVAL] {
+    for level in [BEFORE_REMOVAL, level::DICTIONARY_REMOVAL] {
         let mut fixture = Fixture::of(Client::new());
         fixture.client.store.level = level;
         for number in 0..3 {
@@ -186,7 +189,7 @@ fn a_replaced_dictionary_is_dropped_with_its_last_value() {
         let found = |bytes: &[u8]| {
             [0, 1, 2].map(dictionary).map(|content| bytes.windows(600).any(|it| it == content))
         };
-        let expected = [true, level == level::COMPRESSION, true];
+        let expected = [true, level == BEFORE_REMOVAL, true];
         fixture.remove(&[1]);
         fixture.remove(&[2]);
         compact(&mut fixture.client.store, Revision(u64::MAX));

@@ -47,7 +47,7 @@ impl Supervisor {
     /// Waits until all nodes have joined, so that the cluster tolerates a failure.
     pub fn wait_until_complete(&self) {
         run_until(&self.dir, "quicraft put ready yes", |_| true);
-        // Two nodes suffice for that write, but the feature level is raised only by all three.
+        // Two nodes suffice for that write, but only a node that has caught up has the level.
         run_until(&self.dir, "quicraft status -o json 2>/dev/null", |status| {
             let status: serde_json::Value = serde_json::from_str(status).unwrap();
             let highest = serde_json::json!(Levels::OWN.highest);

@@ -73,11 +73,6 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster(mo
     });
     until("the first write of the load", async || client.get("busy").await.unwrap()).await;
     let before = client.put("last", "before the snapshot").await.unwrap();
-    until("the feature level that dates backups", async || {
-        let status = cluster.statuses().await;
-        (!status.is_empty() && status.iter().all(|it| it.level.0 >= 8)).then_some(())
-    })
-    .await;
     let started = SystemTime::now();
     let saved = text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
     load.abort();

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 
 use harness::web::free_address;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
-use quicraft::proto::level;
 use serde_json::Value as Json;
 
 use crate::clients::watch::WatchProcess;
@@ -16,13 +15,9 @@ test_native_and_etcd! {
     every_view_shows_the_same_author_and_time_after_a_restart,
 }
 
-/// Starts one node, and waits until it records authors.
+/// Starts one node, and waits until it knows the client.
 async fn start(mode: Bootstrap, settings: &str) -> Cluster {
     let mut cluster = Cluster::builder().mode(mode).settings(settings).start().await;
-    until("the feature level", async || {
-        cluster.statuses().await.iter().any(|it| it.level >= level::AUTHORS).then_some(())
-    })
-    .await;
     // A client of an external CA is shown under its common name only once it is listed.
     until("the client's certificate record", async || {
         let listed = cluster.cli(&["client", "list"]).stdout;

@@ -195,7 +195,6 @@ fn fails(cluster: &Cluster, name: &str, line: &str, text: &str) {
 /// Enrolls a client, whose certificate directory has its name.
 async fn enroll(cluster: &Cluster, name: &str, flags: &str) {
     until("an enrollment", async || {
-        // A new cluster rejects prefixes until it has raised its feature level.
         let output = run_as(cluster, "client", &format!("token client {name} {flags} -o json"));
         let pass: Json = serde_json::from_slice(&output.stdout).ok()?;
         let (address, token) = (pass["address"].as_str()?, pass["token"].as_str()?);

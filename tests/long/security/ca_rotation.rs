@@ -97,7 +97,6 @@ async fn a_revoked_client_is_rejected_by_all_nodes_until_it_enrolls_again() {
     let (ok, output) = run(&site.admin, &format!("quicraft cert revoke {member} --node"));
     assert!(!ok && output.contains("quicraft member remove"), "{output}");
 
-    // Retry until the cluster has raised its feature level to one that supports revocation.
     run_until(&site.admin, "quicraft cert revoke app", |_| true);
     for connection in connections {
         let reason = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap();

@@ -71,8 +71,6 @@ fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
 async fn transferred(mode: Bootstrap) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::builder().mode(mode).size(3).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     let down = (cluster.leader().await + 1) % 3;
     cluster.kill9(down);
     let first = client.put(key(0), value(0)).await.unwrap();
@@ -123,8 +121,6 @@ async fn a_rejoined_node_supplies_values_from_files_that_differ_from_those_of_it
 ) {
     let mut cluster = Cluster::builder().mode(mode).size(3).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     // A snapshot ends the current file, so n3 divides the values differently.
     cluster.kill9(2);
     cluster.spawn_with_settings(2, "snapshot_after = '64KiB'");
@@ -182,8 +178,6 @@ async fn a_sole_node_rewrites_deleted_files_and_loses_only_the_values_of_truncat
 ) {
     let mut cluster = Cluster::builder().mode(mode).settings(&settings(mode)).start().await;
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     for number in 0..KEYS {
         client.put(key(number), value(number)).await.unwrap();
     }
@@ -228,8 +222,6 @@ async fn a_follower_fetches_a_snapshot_if_an_entry_needs_a_value_that_its_peers_
     let mut cluster =
         Cluster::builder().mode(mode).size(3).settings("value_cache = \"256KiB\"\n").start().await;
     let client = cluster.client().await;
-    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
-    until("the feature level", is_raised).await;
     for number in 0..8 {
         client.put(key(number), value(number)).await.unwrap();
     }

@@ -143,11 +143,6 @@ async fn a_follower_that_has_missed_an_enrollment_serves_no_key_to_the_client() 
     let local = format!("get out/secret --local --endpoints {}", cluster.endpoint(2));
     let has_key = |cluster: &Cluster| run_as(cluster, "client", &local).status.success();
     until("the key on the follower", async || has_key(&cluster).then_some(())).await;
-    until("the feature level", async || {
-        let all = cluster.statuses().await;
-        all.iter().all(|status| status.level == status.level_supported).then_some(())
-    })
-    .await;
     cluster.term(2).await;
     enroll(&cluster, "app", "--prefix in/").await;
     (0..2).for_each(|i| cluster.kill9(i));
