@@ -217,8 +217,6 @@ async fn history(client: &Client) -> Result<(), Error> {
         bytes += chunk.len() as u64;
     }
     assert_eq!(bytes, length);
-    #[expect(deprecated, reason = "the former name of `snapshot`")]
-    client.save_snapshot().await?;
     Ok(())
 }
 

@@ -492,7 +492,7 @@ impl Client {
     /// each of the node's addresses.
     ///
     /// # Errors
-    /// As [`Client::current_members`]; [`Error::Invalid`] if the leader runs an older version.
+    /// As [`Client::current_members`].
     pub(crate) async fn dial_back(
         &self,
         request: &AdminRequest,

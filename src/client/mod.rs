@@ -45,7 +45,6 @@ mod connections;
 mod coordination;
 mod data;
 pub(crate) mod directory;
-mod former_names;
 mod options;
 mod requests;
 mod survey;
@@ -112,13 +111,6 @@ pub use crate::proto::inspect::CheckResult;
 pub use crate::proto::inspect::{LogLevel, ParseLogLevelError};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};
 pub use crate::proto::txn::{Filter, Relation, Sort};
-
-/// Former names of types.
-#[doc(hidden)]
-pub use self::{
-    CheckResult as Finding, FrontendStats as Doors, NodeReport as Look,
-    ParseLogLevelError as NoLevel, PortStats as Door, UiToken as BrowserPass,
-};
 
 /// How long [`Client::close`] waits for background lease revocations. Unit tests check that this
 /// best-effort cleanup happens, so they wait longer.

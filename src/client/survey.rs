@@ -45,7 +45,7 @@ pub struct NodeStatus {
 pub struct NodeReport {
     /// The member and its status.
     pub status: NodeStatus,
-    /// The member's health report on itself and its peers, as JSON. `None` from an older version.
+    /// The member's health report on itself and its peers, as JSON, if it has arrived in time.
     pub facts: Option<Bytes>,
     /// Whether the member is unreachable because nothing is listening on its port.
     pub is_closed: bool,
@@ -202,7 +202,7 @@ async fn query(
             _ => Err(Silence::from(unexpected(member.id, STATUS))),
         }
     };
-    // The report is optional: a hung disk may delay it, and older versions do not support it.
+    // The report is optional, because a hung disk may delay it.
     let is_late = async {
         has_status.notified().await;
         routes.within(FACTS_TIMEOUT, 2, std::future::pending::<()>()).await

@@ -241,7 +241,6 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "directory",
             "options.rs",
             "blocking.rs",
-            "former_names.rs",
         ],
     ),
     ("cli", &["console", "keys", "admin", "host", "etcd", "data.rs", "tips.rs", "shell.rs"]),

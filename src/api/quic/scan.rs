@@ -16,7 +16,6 @@ use crate::metrics::Op;
 use crate::proto;
 use crate::proto::client::{Reply, Scan, ScanMode};
 use crate::proto::command::Revision;
-use crate::proto::limits::SHORT_KEY_BYTES_MAX;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
 use crate::server::{Service, WorkClass, invalid};
@@ -43,10 +42,6 @@ pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
 
 /// Sends the pages and returns the final reply, or `None` if the client has disconnected.
 async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Reply<'static>> {
-    if scan.revision == Some(UNRESUMABLE) {
-        let reason = "upgrade this client to resume a scan of keys longer than 4096 bytes";
-        return Some(Reply::Refused(invalid(reason)));
-    }
     let service = &stream.service;
     let accesses = [Access::range(Verb::Read, keys(scan))];
     let view = service.read(&stream.caller, &accesses, scan.consistency).await;
@@ -80,8 +75,6 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
             },
         };
         let rows = page(scan, &ready, at, &mut cursor);
-        let is_unresumable =
-            rows.last().is_some_and(|it| resume_may_skip(scan, &ready, at, it.key));
         let reads = ReadAhead::start(rows.iter().map(|row| row.value));
         let (loaded, _permit) = read_ahead(service, reads).await;
         let rows = match rows.iter().map(|it| rows::row(it, &loaded)).collect::<Result<Vec<_>, _>>()
@@ -93,9 +86,6 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
             if !std::mem::replace(&mut has_started, true) {
                 reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }
-            if is_unresumable {
-                reply(buffer, request_id, &Reply::ScanStart { revision: UNRESUMABLE });
-            }
             if !rows.is_empty() {
                 reply(buffer, request_id, &Reply::Rows(rows));
             }
@@ -104,20 +94,6 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         reader = Some(ready);
     }
     Some(Reply::ScanEnd { rows: cursor.rows, revision: at.0, more: cursor.more })
-}
-
-/// Whether an older client could miss rows if it resumed the scan after the key `last`. It assumes
-/// that no key exceeds [`SHORT_KEY_BYTES_MAX`], and skips the keys that extend one of that size.
-fn resume_may_skip(scan: &Scan<'_>, reader: &Reader, at: Revision, last: &[u8]) -> bool {
-    if scan.reverse || last.len() < SHORT_KEY_BYTES_MAX {
-        return false;
-    }
-    let rest = Range { from: Bound::Excluded(last), ..Range::of(&keys(scan)) };
-    let mut steps = SCAN_PAGE_STEPS.get();
-    match reader.scan(rest, at).next_within(&mut steps) {
-        Ok(next) => next.is_some_and(|row| row.key.starts_with(last)),
-        Err(deleted) => deleted.starts_with(last),
-    }
 }
 
 /// Whether the scan only counts keys, and would need several pages for them.
@@ -218,9 +194,6 @@ fn page<'r>(
     page
 }
 
-/// The revision of a repeated `ScanStart`. Older clients adopt it, so that their attempt to resume
-/// is rejected; current clients keep the first revision.
-const UNRESUMABLE: u64 = u64::MAX - 1;
 /// The limit on pages queued for a slow client, in bytes. At the limit, the scan pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// How long a scan that is blocked on its client keeps its store reader.

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value as Json, json};
 
 use crate::cli::console::{Failure, Output, Result, terminal_text};
-use crate::client::{Client, EndpointHealth, Finding};
+use crate::client::{CheckResult, Client, EndpointHealth};
 use crate::proto::report::Report;
 
 /// Checks each node and prints one line for it. If `is_local` is set, a node without a quorum is
@@ -39,7 +39,7 @@ fn problem(node: &EndpointHealth, is_local: bool) -> Option<String> {
         Ok(checks) => checks,
         Err(error) => return Some(error.to_string()),
     };
-    let is_relevant = |it: &&Finding| !(is_local && it.check == QUORUM_CHECK);
+    let is_relevant = |it: &&CheckResult| !(is_local && it.check == QUORUM_CHECK);
     let problems = checks.iter().filter(is_relevant).filter_map(|it| it.problem.as_deref());
     let problems = problems.collect::<Vec<_>>().join(", ");
     (!problems.is_empty()).then_some(problems)
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_quorum_passes_the_local_check() {
-        let finding = |check: &str, problem: Option<&str>| Finding {
+        let finding = |check: &str, problem: Option<&str>| CheckResult {
             check: check.to_owned(),
             problem: problem.map(str::to_owned),
         };

@@ -63,7 +63,7 @@ pub(in crate::client) async fn call(
         Response::Relayed(Err(failure)) => {
             Ok(Err(RelayFailure { reason: text::sanitize_line(&failure.reason), ..failure }))
         }
-        // The node is busy, or runs an older version.
+        // The node is busy.
         _ => {
             Err(ConnectionLost { reason: format!("cannot relay the request to node {to}") }.into())
         }

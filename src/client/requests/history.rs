@@ -5,7 +5,6 @@ use crate::client::connections::response::{Failure, Replies, Response};
 use crate::client::{Change, Client, Error, Keys, Revision, unexpected};
 use crate::proto::client::History;
 use crate::proto::frame::FrameKind;
-use crate::proto::level;
 
 /// The replies to a history request. It does not resume on another node.
 pub(crate) struct HistoryStream {
@@ -26,14 +25,8 @@ impl Client {
     /// Requests the newest `limit` changes to `keys`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the node's version is too old; otherwise as [`Client::get`].
+    /// As [`Client::get`].
     pub(crate) async fn history(&self, keys: &Keys, limit: u64) -> Result<HistoryStream, Error> {
-        // An older node would close the connection without a reason.
-        let node = self.local_status().await?;
-        if node.level_supported < level::AUTHORS {
-            let reason = format!("{} runs a version that has no history command", node.name);
-            return Err(Error::Invalid { reason });
-        }
         let request = History { keys: keys.wire(), limit };
         let response = self.send(FrameKind::History, Target::Any, &request).await?;
         let node_id = response.node_id;

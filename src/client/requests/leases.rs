@@ -70,14 +70,7 @@ impl Client {
         Box::pin(async move {
             let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
             let take = |reply| parse_revision(reply, is_by_clock);
-            match self.leases().query(LeaseRequest::Ago { ms }, take).await {
-                // Older nodes do not support `Ago`, so fall back to the less accurate `RevisionAt`.
-                Err(Error::Invalid { .. }) => {
-                    let time_ms = unix_ms(SystemTime::now()).saturating_sub(ms);
-                    self.leases().query(LeaseRequest::RevisionAt { time_ms }, take).await?
-                }
-                result => result?,
-            }
+            self.leases().query(LeaseRequest::Ago { ms }, take).await?
         })
     }
 

@@ -383,7 +383,7 @@ impl Source {
 
     fn on_response(&mut self, response: Response) -> Result<(), Interruption> {
         match response {
-            // A repeated start has an invalid revision, which keeps older clients from resuming.
+            // A node of release 0.1.4 may repeat the start with an invalid revision.
             Response::ScanStart { revision } => self.revision = self.revision.or(Some(revision)),
             Response::Rows(rows) => {
                 self.received += rows.len() as u64;

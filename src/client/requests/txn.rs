@@ -1,7 +1,5 @@
 //! Atomic multi-key transactions.
 
-use std::time::Duration;
-
 use super::leases::new_id;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
@@ -103,8 +101,7 @@ impl Client {
     /// order.
     ///
     /// These leases are created atomically with their keys, and are revoked when the key is
-    /// overwritten or deleted. If a member runs an older version, they are instead granted
-    /// beforehand, and outlive their keys until they expire.
+    /// overwritten or deleted.
     async fn transact_with_leases(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
         loop {
             let mut wire = txn.wire();
@@ -122,44 +119,9 @@ impl Client {
             }
             match self.write_transaction(txn, wire).await {
                 Err(Error::LeaseExists) if !leases.is_empty() => {}
-                Err(Error::LevelTooLow { .. } | Error::Invalid { .. }) if !leases.is_empty() => {
-                    return self.transact_granting(txn).await;
-                }
                 done => return Ok((done?, leases)),
             }
         }
-    }
-
-    /// Fallback for clusters with an older member: grants the leases before the transaction.
-    async fn transact_granting(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
-        let mut wire = txn.wire();
-        let mut leases = Vec::new();
-        let mut granted = Ok(());
-        for lease in own_leases(&mut wire) {
-            if let NewLease::Own { ttl_s, .. } = lease {
-                match self.leases().grant(Duration::from_secs(*ttl_s)).await {
-                    Ok((id, _)) => {
-                        *lease = NewLease::Attach(id);
-                        leases.push(id);
-                    }
-                    Err(error) => {
-                        granted = Err(error);
-                        break;
-                    }
-                }
-            }
-        }
-        let done = match granted {
-            Ok(()) => self.write_transaction(txn, wire).await,
-            Err(error) => Err(error),
-        };
-        for &id in leases.iter().filter(|_| !matches!(&done, Err(it) if it.may_have_happened())) {
-            // Revoke the lease if no key uses it. If that fails, the lease expires.
-            if self.leases().show(id).await.is_ok_and(|lease| lease.keys == 0) {
-                let _ = self.leases().revoke(id).await;
-            }
-        }
-        Ok((done?, leases))
     }
 
     /// Sends a transaction that writes. `wire` is `txn` in wire format, with lease IDs assigned.

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 use super::fake::{Act, Cluster};
 use crate::client::{Error, Lease, key};
 use crate::proto::client::Refusal;
-use crate::proto::command::Level;
 
 const TTL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -84,24 +83,14 @@ async fn a_canceled_close_still_revokes_the_lease() {
 }
 
 #[tokio::test]
-async fn leases_are_granted_beforehand_on_an_older_cluster() {
+async fn a_rejected_transaction_grants_no_lease() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
-    let counts = || cluster.with(|shared| (shared.leases.len(), shared.used_leases.len()));
-    let append = || client.txn().then(key("a").append("x").ttl(TTL).previous()).commit();
-    let unknown = || Act::Refuse(Refusal::Invalid { reason: "malformed command".to_owned() });
-    let too_low = || Act::Refuse(Refusal::LevelTooLow { needed: Level(2), level: Level(1) });
-    for (count, refuse) in [unknown(), too_low()].into_iter().enumerate() {
-        cluster.act(1, [refuse]);
-        append().await.unwrap();
-        assert_eq!(counts(), (count + 1, count + 1));
-    }
-    // If the transaction itself is invalid, the pre-granted lease is revoked.
-    cluster.act(1, [unknown(), Act::Serve, unknown()]);
-    assert!(matches!(append().await, Err(Error::Invalid { .. })));
-    assert_eq!(counts(), (2, 2));
-    let none = client.txn().then(key("a").append("x").ttl(Duration::ZERO)).commit().await;
-    assert!(matches!(none, Err(Error::Invalid { .. })), "{none:?}");
+    let append = |ttl| client.txn().then(key("a").append("x").ttl(ttl)).commit();
+    cluster.act(1, [Act::Refuse(Refusal::Invalid { reason: "too many operations".to_owned() })]);
+    assert!(matches!(append(TTL).await, Err(Error::Invalid { .. })));
+    assert!(matches!(append(Duration::ZERO).await, Err(Error::Invalid { .. })));
+    assert!(cluster.with(|shared| shared.leases.is_empty()));
 }
 
 #[tokio::test]

@@ -4,12 +4,13 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use quicraft::client::{Client, LeaseId, key, prefix};
 
 test_native_and_etcd! {
     unused_granted_leases_remain_until_they_are_revoked,
     an_implicit_lease_is_revoked_with_its_last_key,
+    a_rejected_transaction_with_ttls_writes_nothing,
 }
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -18,19 +19,9 @@ async fn lease_count(client: &Client) -> usize {
     client.leases().list().await.unwrap().len()
 }
 
-/// Waits for a feature level. A new cluster starts at level 1, which has no implicit leases.
-async fn until_level(client: &Client, level: u32) {
-    until("the feature level", async || {
-        let status = client.status(1).await.ok()?;
-        (status.level.0 >= level).then_some(())
-    })
-    .await;
-}
-
 async fn an_implicit_lease_is_revoked_with_its_last_key(mode: Bootstrap) {
     let mut cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
-    until_level(&client, 2).await;
     // Each put's lease replaces the previous one.
     for beat in 0..5 {
         client.write("beat").ttl(HOUR).put(beat.to_string()).await.unwrap();
@@ -75,7 +66,6 @@ async fn an_implicit_lease_is_revoked_with_its_last_key(mode: Bootstrap) {
 async fn unused_granted_leases_remain_until_they_are_revoked(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
-    until_level(&client, 2).await;
     let mut granted = Vec::new();
     for _ in 0..300 {
         granted.push(client.leases().grant(HOUR).await.unwrap().0);
@@ -105,4 +95,23 @@ async fn unused_granted_leases_remain_until_they_are_revoked(mode: Bootstrap) {
     assert_eq!(client.leases().revoke_unused(granted[7]).await, Ok(false), "the lease is in use");
     assert_eq!(client.leases().keys(granted[7]).await.unwrap(), ["used"]);
     assert_eq!(revoke(&[]).0, Some(2));
+}
+
+async fn a_rejected_transaction_with_ttls_writes_nothing(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    // One more than the limit of operations.
+    let steps: String = (0..129).map(|number| format!("put k{number} v --ttl 60s\n")).collect();
+    fs::write(cluster.path("steps"), steps).unwrap();
+    let rejected = cluster.cli(&["txn", "steps"]);
+    let error = String::from_utf8_lossy(&rejected.stderr);
+    assert!(!rejected.status.success() && error.contains("128"), "{error}");
+    cluster.client().await.put("marker", "").await.unwrap();
+
+    // The node's own records change the length of the log, so its content is checked.
+    cluster.kill9(0);
+    let data = cluster.node_path(0, "");
+    let dump = cluster.cli(&["log", "dump", data.to_str().unwrap(), "--bodies"]);
+    let dump = String::from_utf8(dump.stdout).unwrap();
+    assert!(dump.contains("marker"), "{dump}");
+    assert!(!dump.contains("lease") && !dump.contains("k0"), "{dump}");
 }

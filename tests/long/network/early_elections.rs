@@ -96,7 +96,6 @@ async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write
     kill_leaders(&mut cluster).await;
 }
 
-/// Older versions have no TCP port either.
 async fn a_killed_leader_without_a_tcp_port_is_replaced_early(mode: Bootstrap) {
     let mut cluster = Cluster::builder().mode(mode).size(3).settings(INITIAL_TIMEOUT).prepare();
     let _taken = [0, 1, 2].map(|node| TcpListener::bind(cluster.peer_endpoint(node)).unwrap());

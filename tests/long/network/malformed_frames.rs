@@ -19,7 +19,6 @@ test_native_and_etcd! {
     resetting_a_stream_mid_request_does_not_affect_other_requests,
     an_invalid_request_is_rejected_with_a_reason,
     a_key_above_value_max_does_not_close_the_connection,
-    an_older_client_cannot_resume_a_scan_where_it_would_skip_keys,
     garbage_from_a_peer_does_not_affect_the_cluster,
     a_large_value_does_not_block_small_ones,
 }
@@ -133,43 +132,6 @@ async fn a_key_above_value_max_does_not_close_the_connection(mode: Bootstrap) {
     encode(&Get { key: &key, consistency: Consistency::Local, revision: None }, &mut get);
     let frames = exchange(&connection, &frame(FrameKind::Get, &get)).await;
     assert!(matches!(decode(&frames[0].body, "reply"), Ok(Reply::NotFound)));
-}
-
-async fn an_older_client_cannot_resume_a_scan_where_it_would_skip_keys(mode: Bootstrap) {
-    let cluster = Cluster::builder().mode(mode).start().await;
-    let client = cluster.client().await;
-    let connection = cluster.connect(0, PortKind::Client, "client").await;
-    // A scan cannot use the connection's first stream.
-    exchange(&connection, &frame(FrameKind::Status, b"")).await;
-    let scan_at = async |revision: Option<u64>| {
-        let scan = Scan {
-            from: b"k",
-            to: None,
-            limit: 1,
-            reverse: false,
-            mode: ScanMode::Keys,
-            consistency: Consistency::Linearizable,
-            revision,
-            filter: Filter::ANY,
-        };
-        let mut body = Vec::new();
-        encode(&scan, &mut body);
-        exchange(&connection, &frame(FrameKind::Scan, &body)).await
-    };
-    for (key, is_rejected) in
-        [("k".repeat(4096), false), ("l".repeat(4097), false), ("k".repeat(4097), true)]
-    {
-        until("a write", async || client.put(key.as_str(), "v").await.ok()).await;
-        let mut adopted = None;
-        for received in scan_at(None).await {
-            if let Ok(Reply::ScanStart { revision }) = decode(&received.body, "reply") {
-                adopted = Some(revision);
-            }
-        }
-        let resumed = scan_at(adopted).await;
-        let reply: Reply<'_> = decode(&resumed[0].body, "reply").unwrap();
-        assert_eq!(format!("{reply:?}").contains("upgrade this client"), is_rejected, "{reply:?}");
-    }
 }
 
 async fn garbage_from_a_peer_does_not_affect_the_cluster(mode: Bootstrap) {

@@ -11,8 +11,6 @@ use bytes::Bytes;
 
 use crate::client::data::rows::Change;
 
-/// The log target, which differs from the module path so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
 /// The limit on the total length of the keys.
 const BYTES_MAX: usize = 128 << 20;
 /// The memory overhead of a changed key, in addition to its bytes.
@@ -39,7 +37,6 @@ impl KnownKeys {
     pub(super) fn within_limit(packed: PackedKeys) -> Option<KnownKeys> {
         if packed.exceeds_limit() {
             tracing::warn!(
-                target: LOG_TARGET,
                 "the watch has too many keys to track: it will fail if it falls behind a compaction"
             );
             return None;

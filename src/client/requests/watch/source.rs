@@ -157,11 +157,10 @@ impl Source {
         };
         let Watch { client, to: target, .. } = &self.watch;
         let last = client.request(FrameKind::Inspect, *target, &request, "a watch", take).await;
-        Ok(Event::RestoreFound(match last {
-            Ok(Some(revision)) => revision >= from,
-            // Version 0.1.1 neither records its restores nor knows the request.
-            Ok(None) | Err(Error::Invalid { .. }) => may_span_restore(from, to),
-            Err(error) => return Err(error),
+        Ok(Event::RestoreFound(match last? {
+            Some(revision) => revision >= from,
+            // The data of release 0.1.1 has no record of its restores.
+            None => may_span_restore(from, to),
         }))
     }
 
@@ -174,17 +173,10 @@ impl Source {
         let Watch { client, settings, previous, to, has_stamps } = &self.watch;
         let wire =
             WireWatch { keys: settings.keys.wire(), from: since, previous: *previous, kinds };
-        let mut stamped = None;
-        if *has_stamps {
-            let response = client.send(FrameKind::Watch, *to, &(&wire, WatchOption::Stamps)).await;
-            // An older node rejects the option.
-            if !matches!(response, Err(Error::Invalid { .. })) {
-                stamped = Some(response?);
-            }
-        }
-        let response = match stamped {
-            Some(response) => response,
-            None => client.send(FrameKind::Watch, *to, &wire).await?,
+        let response = if *has_stamps {
+            client.send(FrameKind::Watch, *to, &(&wire, WatchOption::Stamps)).await?
+        } else {
+            client.send(FrameKind::Watch, *to, &wire).await?
         };
 
         let node_id = response.node_id;
@@ -215,7 +207,6 @@ impl Source {
             Ok(Some(Response::Refused(refusal))) => match Error::from_refusal(&refusal) {
                 Some(error) => return Err(error),
                 None => {
-                    // A node of an earlier release would accept the watch again.
                     let routes = &self.watch.client.inner.routes;
                     routes.forget_leader(node_id);
                     routes.rotate();
