@@ -5,7 +5,7 @@ tools=$PWD/target/tools/usr/bin
 s3_tools=$PWD/target/tools/s3
 deny_tools=$PWD/target/tools/deny
 export ETCD=${ETCD:-$tools/etcd} ETCDCTL=${ETCDCTL:-$tools/etcdctl}
-export LOAD_PROGRAM=$PWD/target/tools/go/load
+export LOAD_PROGRAM=$PWD/target/tools/go/load HOLDER_PROGRAM=$PWD/target/tools/go/holder
 
 # unpack PACKAGE: unpacks a Debian package in target/tools. Installing it could start a service.
 unpack() (
@@ -23,13 +23,16 @@ install_etcd() {
     return 1
 }
 
-# Builds the etcd clients of the outage tests.
-build_etcd_load() (
+# build_etcd_client SOURCE PROGRAM: builds a Go file that uses etcd's client.
+build_etcd_client() (
     hash go || { echo "cannot build the etcd clients: install Go"; exit 1; }
-    mkdir -p target/tools/go && cp tests/privileged/outages/load.go target/tools/go &&
-        cd target/tools/go && { [[ -f go.mod ]] || go mod init load; } &&
-        go get go.etcd.io/etcd/client/v3@v3.7.4 && go build -mod=mod -o "$LOAD_PROGRAM"
+    mkdir -p target/tools/go && cp "$1" target/tools/go &&
+        cd target/tools/go && { [[ -f go.mod ]] || go mod init clients; } &&
+        go get go.etcd.io/etcd/client/v3@v3.7.4 && go build -mod=mod -o "$2" "${1##*/}"
 )
+
+build_etcd_load() { build_etcd_client tests/privileged/outages/load.go "$LOAD_PROGRAM"; }
+build_etcd_holder() { build_etcd_client tests/system/clients/holders/holder.go "$HOLDER_PROGRAM"; }
 
 install_cargo_deny() {
     [[ -x $deny_tools/bin/cargo-deny ]] && return

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use harness::clear_env;
+use quicraft::client::{Builder, Client, EtcdCredentials};
 use quicraft::pki::{Authority, Issue, Role};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::Value as Json;
@@ -223,10 +224,29 @@ impl Deployment {
     }
 
     async fn as_operator(&self, program: &Path, words: &str) -> Result<String> {
-        let mut command = Command::new("timeout");
+        output(self.operator_command("timeout".as_ref()), program, words).await
+    }
+
+    pub(crate) fn holder_command(&self) -> Command {
+        self.operator_command(&self.programs.holder)
+    }
+
+    fn operator_command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
         clear_env(&mut command);
         command.current_dir(&self.lab.dir).stdin(Stdio::null()).env("NO_PROXY", "*");
-        output(command, program, words).await
+        command
+    }
+
+    /// Configures the administrator's native client. With etcd's flags, it uses the etcd port.
+    pub(crate) fn client_builder(&self, endpoints: impl Iterator<Item = MachineId>) -> Builder {
+        let builder = Client::builder();
+        if self.setup.mode == Mode::Tokens {
+            return builder.endpoints(endpoints.map(native_address)).certs(&self.pki, ADMIN);
+        }
+        let [cert, key] = ["crt", "key"].map(|it| self.pki.join(format!("{ADMIN}.{it}")));
+        let credentials = EtcdCredentials::default().ca(self.pki.join("ca.crt"));
+        builder.endpoints(endpoints.map(client_url)).etcd_port(credentials.certificate(cert, key))
     }
 }
 
@@ -245,7 +265,7 @@ pub(crate) fn native_address(id: MachineId) -> String {
     format!("{}:7001", id.host())
 }
 
-fn client_url(id: MachineId) -> String {
+pub(crate) fn client_url(id: MachineId) -> String {
     format!("https://{}:{ETCD_PORT}", id.host())
 }
 

@@ -34,6 +34,8 @@ const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
 /// Interrupts a supervised takeover, which none of `FIXED_SEEDS` does.
 const SUPERVISED_SEED: u64 = 84;
 const SCRIPTS: &str = "tests/system/scripts";
+/// Where `build_etcd_holder` in .ci/tools.sh stores its program.
+const HOLDER: &str = "target/tools/go/holder";
 
 /// Without --seed, --replay or --duration, runs the saved scripts and a fixed set of seeds.
 #[derive(Parser)]
@@ -68,6 +70,9 @@ struct Programs {
     /// The etcd client
     #[arg(long, env = "ETCDCTL", default_value = "etcdctl", value_parser = find_program)]
     etcdctl: PathBuf,
+    /// The program built from holder.go
+    #[arg(long, env = "HOLDER_PROGRAM", default_value = HOLDER, value_parser = find_program)]
+    holder: PathBuf,
 }
 
 fn find_program(name: &str) -> Result<PathBuf, &'static str> {

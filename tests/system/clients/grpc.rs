@@ -23,7 +23,7 @@ use crate::plan::machine_set::MachineId;
 pub(crate) const ETCD_PORT: u16 = 2379;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// This exceeds the time after which a member responds with its own timeout error.
-const PATIENT_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const PATIENT_TIMEOUT: Duration = Duration::from_secs(15);
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// A client certificate, and the CA of the members.

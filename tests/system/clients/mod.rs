@@ -10,6 +10,7 @@ pub(crate) mod counts;
 mod cursor;
 pub(crate) mod grpc;
 pub(crate) mod history;
+pub(crate) mod holders;
 mod keys;
 mod late_watches;
 pub(crate) mod leases;

@@ -69,6 +69,11 @@ impl Lab {
         machines.iter().for_each(|id| self[id].set(condition, is_imposed));
     }
 
+    /// Limits the rate between the clients and the machines, or lifts the limit.
+    pub(crate) fn set_narrow_client_link(&self, is_narrow: bool) {
+        self.router.set_narrow_client_link(is_narrow);
+    }
+
     /// Makes some machines look to the `survivors` as if they had no power, or undoes that.
     pub(crate) fn set_unpowered(
         &self,

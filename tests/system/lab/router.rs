@@ -24,6 +24,8 @@ const IP_AND_UDP_HEADER_BYTES: usize = 28;
 const ONE_WAY_DELAY: Duration = Duration::from_millis(15);
 /// 24 Mbit/s.
 const NARROW_BYTES_PER_SECOND: f64 = 3e6;
+/// 8 Mbit/s in each direction.
+const NARROW_CLIENT_BYTES_PER_SECOND: f64 = 1e6;
 const NARROW_QUEUE: Duration = Duration::from_millis(50);
 /// Further delayed packets are dropped.
 const DELAYED_MAX: usize = 10_000;
@@ -44,6 +46,10 @@ impl Router {
 
     pub(super) fn set(&self, condition: Condition, machines: MachineSet) {
         self.rules.lock().unwrap().conditions[condition as usize] = machines;
+    }
+
+    pub(super) fn set_narrow_client_link(&self, is_narrow: bool) {
+        self.rules.lock().unwrap().client_link = is_narrow.then(Default::default);
     }
 }
 
@@ -98,8 +104,10 @@ struct Rules {
     conditions: [MachineSet; Condition::ALL.len()],
     /// The source and destination of what undialable machines have sent.
     outbound: HashSet<[(usize, u16); 2]>,
-    /// When the queue of each narrow link will be empty.
-    idle_at: [Option<Instant>; MACHINES],
+    /// The queue of each machine's narrow link.
+    queues: [Queue; MACHINES],
+    /// The queues to and from the client host, while its link is narrow.
+    client_link: Option<[Queue; 2]>,
     is_stopped: bool,
 }
 
@@ -120,7 +128,9 @@ impl Rules {
         {
             Verdict::Drop
         } else if ends.contains(CLIENT_HOST) {
-            Verdict::Pass
+            let Some([inbound, outbound]) = &mut self.client_link else { return Verdict::Pass };
+            let queue = if packet.to == CLIENT_HOST { inbound } else { outbound };
+            queue.push(packet, NARROW_CLIENT_BYTES_PER_SECOND, Duration::ZERO)
         } else if applies(Condition::Isolated)
             || applies(Condition::Undialable) && !self.track_connection(packet)
         {
@@ -133,17 +143,13 @@ impl Rules {
 
     /// Passes a packet through its sender's link, which adds `delay`.
     fn transmit(&mut self, packet: &Packet, delay: Duration) -> Verdict {
-        let now = Instant::now();
-        if !self.conditions[Condition::NarrowLink as usize].contains(packet.from) {
-            return if delay.is_zero() { Verdict::Pass } else { Verdict::Delay(now + delay) };
+        if self.conditions[Condition::NarrowLink as usize].contains(packet.from) {
+            self.queues[packet.from.0].push(packet, NARROW_BYTES_PER_SECOND, delay)
+        } else if delay.is_zero() {
+            Verdict::Pass
+        } else {
+            Verdict::Delay(Instant::now() + delay)
         }
-        let idle_at = self.idle_at[packet.from.0].get_or_insert(now);
-        if *idle_at > now + NARROW_QUEUE {
-            return Verdict::Drop;
-        }
-        let seconds = packet.bytes.len() as f64 / NARROW_BYTES_PER_SECOND;
-        *idle_at = now.max(*idle_at) + Duration::from_secs_f64(seconds);
-        Verdict::Delay(*idle_at + delay)
     }
 
     /// Returns whether the stateful firewall of an undialable machine passes the packet.
@@ -155,6 +161,25 @@ impl Rules {
             return true;
         }
         self.outbound.contains(&[destination, source])
+    }
+}
+
+/// The queue of a narrow link.
+#[derive(Default)]
+struct Queue {
+    empty_at: Option<Instant>,
+}
+
+impl Queue {
+    fn push(&mut self, packet: &Packet, bytes_per_second: f64, delay: Duration) -> Verdict {
+        let now = Instant::now();
+        let empty_at = self.empty_at.get_or_insert(now);
+        if *empty_at > now + NARROW_QUEUE {
+            return Verdict::Drop;
+        }
+        let seconds = packet.bytes.len() as f64 / bytes_per_second;
+        *empty_at = now.max(*empty_at) + Duration::from_secs_f64(seconds);
+        Verdict::Delay(*empty_at + delay)
     }
 }
 

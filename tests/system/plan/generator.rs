@@ -8,7 +8,8 @@ use harness::rng::Rng;
 use super::machine_set::{MachineId, MachineSet};
 use super::script::Condition::{self, *};
 use super::script::{
-    BackupTool, Cache, FileFault, Memory, Mode, Prefix, Procedure, Script, Setup, Shutdown, Step,
+    BackupTool, Cache, FileFault, Memory, Mode, Prefix, Procedure, Role, Script, Setup, Shutdown,
+    Step, Work,
 };
 use super::state::State;
 
@@ -68,6 +69,9 @@ pub(crate) fn generate(seed: u64) -> Script {
     if generator.rng.permille(300) {
         generator.add_bulk_writes();
     }
+    if generator.rng.permille(500) {
+        generator.add_holders();
+    }
     let mut steps = generator.plan.steps;
     steps.push(Step::Verify);
     Script { setup, steps }
@@ -123,6 +127,21 @@ impl Generator {
         plan.push(Step::Check);
         if plan.push(Step::BulkWrites(self.one(plan.state.serving()))).is_some() {
             self.plan = plan.recovered().expect("a minority can be restarted");
+        }
+    }
+
+    /// Holders also need a cluster without other faults.
+    fn add_holders(&mut self) {
+        let (mut plan, members) = (self.plan.clone(), self.plan.state.members);
+        if self.rng.permille(300) {
+            plan.push(Step::Impose(Delay, self.subset(members)));
+        }
+        plan.push(Step::Check);
+        let library = *self.rng.pick(plan.state.libraries());
+        let busy = Step::BusyHolder(library, *self.rng.pick(Work::ALL), self.one(members));
+        plan.push(Step::IsolateHolders(*self.rng.pick(Role::ALL)));
+        if plan.push(busy).is_some() {
+            self.plan = plan.recovered().expect("a delay can be healed");
         }
     }
 

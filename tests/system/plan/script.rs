@@ -158,6 +158,39 @@ keywords! {
     }
 }
 
+keywords! {
+    Role {
+        Leader = "leader",
+        Follower = "follower",
+    }
+}
+
+keywords! {
+    /// The client library of a holder.
+    Library {
+        /// etcd's Go client.
+        Go = "go",
+        /// The native library, which connects to the leader.
+        Native = "native",
+        /// The native library, restricted to its endpoints.
+        Pinned = "pinned",
+    }
+}
+
+keywords! {
+    /// The bulk work of a holder.
+    Work {
+        /// Large puts fill a narrow link.
+        Puts = "puts",
+        /// Large gets or lists fill a narrow link.
+        Gets = "gets",
+        /// Dozens of scans stay open and unread.
+        Scans = "scans",
+        /// Dozens of watches receive large values, and stay unread.
+        Watches = "watches",
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
     pub(crate) mode: Mode,
@@ -193,6 +226,12 @@ pub(crate) enum Step {
     /// Writes in bulk through a member, while a small client at each member must be served without
     /// an election. The machines of the stopped members have no power meanwhile.
     BulkWrites(MachineId),
+    /// Isolates a member from its peers for longer than a TTL, while holders of each library renew
+    /// their leases at that member. They must keep their leases.
+    IsolateHolders(Role),
+    /// A holder does bulk work on the connection that carries its keep-alives and its small
+    /// requests. It must keep its leases, and complete every request. Implies `Quiet`.
+    BusyHolder(Library, Work, MachineId),
     BackUp(BackupTool),
     /// Replaces the cluster with the backup of this index.
     Restore(usize),
@@ -247,6 +286,8 @@ impl fmt::Display for Step {
             Step::Compact => write!(f, "compact"),
             Step::StallWatchers(id) => write!(f, "stall-watchers {id}"),
             Step::BulkWrites(id) => write!(f, "bulk-writes {id}"),
+            Step::IsolateHolders(role) => write!(f, "isolate-holders {role}"),
+            Step::BusyHolder(library, work, id) => write!(f, "busy-holder {library} {work} {id}"),
             Step::BackUp(tool) => write!(f, "back-up {tool}"),
             Step::Restore(index) => write!(f, "restore {index}"),
             Step::Force(id) => write!(f, "force {id}"),
@@ -287,6 +328,10 @@ impl FromStr for Step {
             ["compact"] => Step::Compact,
             ["stall-watchers", id] => Step::StallWatchers(id.parse()?),
             ["bulk-writes", id] => Step::BulkWrites(id.parse()?),
+            ["isolate-holders", role] => Step::IsolateHolders(role.parse()?),
+            ["busy-holder", library, work, id] => {
+                Step::BusyHolder(library.parse()?, work.parse()?, id.parse()?)
+            }
             ["back-up", tool] => Step::BackUp(tool.parse()?),
             ["restore", index] => Step::Restore(index.parse().map_err(drop)?),
             ["force", id] => Step::Force(id.parse()?),

@@ -6,7 +6,7 @@
 use super::access::Access;
 use super::machine_set::{MACHINES, MachineId, MachineSet};
 use super::script::Condition::{self, *};
-use super::script::{BackupTool, FileFault, Mode, Procedure, Setup, Step};
+use super::script::{BackupTool, FileFault, Library, Mode, Procedure, Setup, Step};
 
 /// The conditions that may keep a member from serving. Clients must not notice the other ones.
 const DISRUPTIVE: [Condition; 5] = [Isolated, Undialable, NoDns, FullDisk, HungDisk];
@@ -207,6 +207,12 @@ impl State {
                     && (self.serving() - self.corrupt - self.under(FewDescriptors)).contains(id)
             }
             Step::BulkWrites(id) => is_quicraft && self.allows_bulk_writes(id),
+            Step::IsolateHolders(_) => self.allows_holders() && self.members.len() >= 3,
+            Step::BusyHolder(library, _, id) => {
+                self.allows_holders()
+                    && self.libraries().contains(&library)
+                    && self.members.contains(id)
+            }
             Step::Restore(index) => {
                 is_quicraft && self.is_undisrupted() && index < self.backups.len()
             }
@@ -241,6 +247,20 @@ impl State {
             && self.serving().contains(id)
             && self.corrupt.is_empty()
             && self.fills == 0
+    }
+
+    /// A short lease outlasts only one fault, so all members must have passed a check, and nothing
+    /// but the step may delay a keep-alive by more than a few round trips.
+    fn allows_holders(&self) -> bool {
+        Condition::ALL.iter().all(|&it| it == Delay || self.under(it).is_empty())
+            && self.connected - self.corrupt - self.on_etcd == self.members
+            && self.is_caught_up
+            && self.fills == 0
+    }
+
+    /// With etcd's flags, there is no native port, and a pinned client uses the etcd port.
+    pub(crate) fn libraries(&self) -> &'static [Library] {
+        if self.has_etcd_flags() { &[Library::Go, Library::Pinned] } else { Library::ALL }
     }
 
     fn allows_complete_rollout(&self) -> bool {

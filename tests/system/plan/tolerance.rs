@@ -35,9 +35,13 @@ impl Tolerance {
             _ => state.restarted_by(step),
         };
         let disrupted = self.disrupted | restarted | disrupted(&next);
-        // A load can outpace any follower.
-        let is_load = matches!(step, Step::Load | Step::BulkWrites(_));
-        let current = if is_load { MachineSet::NONE } else { next.serving() };
+        let current = match step {
+            // A load can outpace any follower.
+            Step::Load | Step::BulkWrites(_) | Step::BusyHolder(..) => MachineSet::NONE,
+            // The script does not determine which member is isolated.
+            Step::IsolateHolders(_) => MachineSet::NONE,
+            _ => next.serving(),
+        };
         Tolerance {
             disrupted,
             lagging: self.lagging | disrupted | (MachineSet::ALL - current),

@@ -3,6 +3,7 @@
 mod bulk;
 mod bulk_writes;
 mod checks;
+mod holders;
 mod permissions;
 mod recovery;
 mod rollout;
@@ -20,6 +21,8 @@ use quicraft::client::{Client, prefix};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use self::holders::Margins;
+use crate::clients::Clients;
 use crate::clients::cache::Cache;
 use crate::clients::compaction::Compactions;
 use crate::clients::counts::Port;
@@ -29,8 +32,7 @@ use crate::clients::leases::grant_lasting_lease;
 use crate::clients::revoked::RevokedReader;
 use crate::clients::watch::WatchStream;
 use crate::clients::workload::HOT;
-use crate::clients::{ADMIN, Clients};
-use crate::deployment::{Deployment, native_address};
+use crate::deployment::Deployment;
 use crate::lab::Lab;
 use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};
 use crate::plan::script::{Script, Step};
@@ -73,6 +75,7 @@ pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result
         revoked_readers: Vec::new(),
         backups: Vec::new(),
         replicated: Default::default(),
+        margins: Vec::new(),
         transcript,
     };
     tokio::select! {
@@ -109,6 +112,8 @@ struct Run {
     /// The restore arguments and the contents of each backup.
     backups: Vec<(String, RecoveryPoint)>,
     replicated: [Replicated; MACHINES],
+    /// The outcome of each step with holders.
+    margins: Vec<(Step, Margins)>,
     transcript: File,
 }
 
@@ -148,6 +153,10 @@ impl Run {
         let mut summary = format!("{} changes", self.clients.history.borrow().changes());
         for &port in self.ports() {
             summary += &format!("\n  on {port}: {}", self.clients.counts(port));
+        }
+        for (step, margins) in &self.margins {
+            let each = margins.iter().map(|(library, seconds)| format!("{library} {seconds:.1}s"));
+            summary += &format!("\n  lease margins in {step}: {}", Vec::from_iter(each).join(", "));
         }
         summary
     }
@@ -208,8 +217,8 @@ impl Run {
     }
 
     async fn connect_natively(&self) -> Result<Client> {
-        let builder = Client::builder().endpoints(MachineSet::ALL.iter().map(native_address));
-        Ok(builder.certs(&self.deployment.pki, ADMIN).timeout(REQUEST_TIMEOUT).connect().await?)
+        let builder = self.deployment.client_builder(MachineSet::ALL.iter());
+        Ok(builder.timeout(REQUEST_TIMEOUT).connect().await?)
     }
 
     async fn start_cache(&mut self) -> Result {

@@ -37,6 +37,14 @@ impl Run {
             Step::Compact => self.compact().await?,
             Step::StallWatchers(id) => self.stall_watchers(id).await?,
             Step::BulkWrites(id) => self.bulk_writes(id).await?,
+            Step::IsolateHolders(role) => {
+                let margins = self.isolate_holders(role).await?;
+                self.margins.push((step, margins));
+            }
+            Step::BusyHolder(library, work, id) => {
+                let margins = self.run_busy_holder(library, work, id).await?;
+                self.margins.push((step, margins));
+            }
             Step::BackUp(tool) => self.back_up(tool).await?,
             Step::Restore(index) => self.restore(index).await?,
             Step::Force(id) => self.force(id).await?,
