@@ -1,4 +1,4 @@
-//! A UDP socket wrapper that lets established connections overtake handshakes and probes.
+//! A UDP socket wrapper that lets established connections overtake handshakes.
 //!
 //! A handshake costs as much CPU time as hundreds of requests. In the socket's arrival order, a
 //! keep-alive would wait for the handshakes of a whole crowd, which takes seconds at a node that is
@@ -11,6 +11,8 @@
 //! - Handshakes in progress go before new ones, so that an overloaded node completes some.
 //! - No datagram overtakes a handshake in progress from the same address, because QUIC discards
 //!   requests that arrive before the end of their handshake.
+//! - A size probe needs no cryptography, and is treated like the packets of an established
+//!   connection. Its sender would otherwise conclude that UDP is blocked.
 //! - A socket that is never empty still starts a round after every [`BATCHES_MAX`] reads.
 //! - A datagram that does not fit in its queue is dropped, and its sender retransmits it.
 
@@ -28,6 +30,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quinn_proto::HashedConnectionIdGenerator;
 use tokio::task::yield_now;
 
+use super::fallback::wire::is_size_probe;
 use super::rate_limit::{has_local_id, retain_datagrams};
 use crate::lock::Mutex;
 
@@ -42,7 +45,7 @@ struct State {
     in_progress: Queue,
     /// The number of datagrams in `in_progress`, by sender.
     senders: BTreeMap<SocketAddr, usize>,
-    /// The first packets of handshakes, and probes.
+    /// The first packets of handshakes.
     new: Queue,
     /// The datagrams that have passed in this round.
     passed: usize,
@@ -76,8 +79,9 @@ impl State {
     /// Whether a datagram passes now. Otherwise it has been queued or dropped.
     fn admit(&mut self, meta: RecvMeta, datagram: &[u8]) -> bool {
         let has_long_header = datagram.first().is_some_and(|first| first & 0x80 != 0);
+        let is_handshake = has_long_header && !is_size_probe(datagram);
         let follows_handshake = self.senders.contains_key(&meta.addr);
-        if !has_long_header && !follows_handshake {
+        if !is_handshake && !follows_handshake {
             return true;
         }
         if self.passed < ROUND_DATAGRAMS && self.is_empty() {
@@ -85,7 +89,7 @@ impl State {
             return true;
         }
 
-        let is_in_progress = !has_long_header || has_local_id(&self.ids, datagram);
+        let is_in_progress = !is_handshake || has_local_id(&self.ids, datagram);
         let queue = if is_in_progress { &mut self.in_progress } else { &mut self.new };
         if !queue.push(meta, datagram) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -238,6 +242,7 @@ mod tests {
     use quinn_proto::ConnectionIdGenerator;
 
     use super::*;
+    use crate::quic::fallback::wire;
     use crate::quic::transport::bind;
 
     const ID_KEY: u64 = 7;
@@ -259,7 +264,11 @@ mod tests {
         /// Sends a packet whose last byte is `label`.
         fn send(&self, sender: usize, first: u8, id: &[u8], label: u8) {
             let packet = [&[first, 0, 0, 0, 1, id.len() as u8], id, &[label]].concat();
-            self.senders[sender].send_to(&packet, self.queue.local_addr().unwrap()).unwrap();
+            self.send_datagram(sender, &packet);
+        }
+
+        fn send_datagram(&self, sender: usize, datagram: &[u8]) {
+            self.senders[sender].send_to(datagram, self.queue.local_addr().unwrap()).unwrap();
         }
 
         /// Reads at most one datagram, and returns its label.
@@ -290,6 +299,20 @@ mod tests {
         port.send(0, 0x40, &local, 8);
         port.send(1, 0x40, &local, 9);
         assert_eq!(port.read_labels(9).await, [1, 2, 3, 4, 9, 7, 8, 5, 6]);
+    }
+
+    #[tokio::test]
+    async fn a_size_probe_keeps_its_position_among_the_packets_of_an_established_connection() {
+        let port = Port::open();
+        let local = HashedConnectionIdGenerator::from_key(ID_KEY).generate_cid();
+        (1..=5).for_each(|label| port.send(0, 0xc0, &[1; 20], label));
+        port.send(0, 0xe0, &local, 6);
+        for (sender, label) in [(0, 10), (1, 20)] {
+            port.send(sender, 0x40, &local, label);
+            port.send_datagram(sender, &[&wire::probe(1)[..32], &[label + 1]].concat());
+            port.send(sender, 0x40, &local, label + 2);
+        }
+        assert_eq!(port.read_labels(12).await, [1, 2, 3, 4, 20, 21, 22, 6, 10, 11, 12, 5]);
     }
 
     #[tokio::test]

@@ -46,6 +46,10 @@ pub(crate) fn probe(id: u64) -> Vec<u8> {
     packet
 }
 
+pub(crate) fn is_size_probe(datagram: &[u8]) -> bool {
+    datagram.get(1..).is_some_and(|rest| rest.starts_with(&RESERVED_VERSION[..]))
+}
+
 /// A handshake probe: an Initial packet without a token (RFC 9000, 17.2.2).
 pub(super) fn handshake_probe(id: u64) -> Vec<u8> {
     const TWO_BYTE_VARINT: u16 = 0x4000;

@@ -1,12 +1,13 @@
 //! Tests of the choice between UDP and TCP, through a proxy that drops some datagrams.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -37,11 +38,15 @@ impl Path {
     }
 
     async fn with_delay(rule: Rule, delay: Duration) -> Path {
-        let (cluster, kind) = (Cluster::new(), PortKind::Client);
+        let cluster = Cluster::new();
         let (rule, rules) = watch::channel(rule);
-        let proxy = start_proxy(start_echo(&cluster.credentials("n1")).await, rules, delay).await;
+        let server = start_echo(&cluster.credentials("n1"), &Arc::default()).await;
+        Path::dial(&cluster, start_proxy(server, rules, delay).await, rule).await
+    }
+
+    async fn dial(cluster: &Cluster, addr: SocketAddr, rule: watch::Sender<Rule>) -> Path {
         let (endpoint, credentials) = (client_endpoint().unwrap(), cluster.credentials("alice"));
-        let connection = dial(&endpoint, proxy, "n1", &credentials, kind).await.unwrap();
+        let connection = dial(&endpoint, addr, "n1", &credentials, PortKind::Client).await.unwrap();
         let mut monitor = PathMonitor::new(routes(&endpoint), &connection);
         tokio::spawn(async move { monitor.run().await });
         let path = Path { endpoint, connection, rule };
@@ -78,10 +83,11 @@ impl Path {
     }
 }
 
-async fn start_echo(credentials: &Credentials) -> SocketAddr {
+/// `dropped` counts the handshake packets that exceed the server's limits.
+async fn start_echo(credentials: &Credentials, dropped: &Arc<AtomicU64>) -> SocketAddr {
     let (endpoint, port) = loop {
         let opened =
-            server_endpoint(PortKind::Client, loopback(), credentials, None, &Arc::default());
+            server_endpoint(PortKind::Client, loopback(), credentials, Some([7; 32]), dropped);
         let endpoint = opened.unwrap();
         let port = listen_tcp(&endpoint).unwrap();
         // The TCP port with this number may be in use.
@@ -214,4 +220,36 @@ async fn a_slow_path_that_loses_most_probes_stays_on_udp() {
         PROBES.load(Ordering::Relaxed) > 48
     })
     .await;
+}
+
+/// Sends more Initial packets than the server can process, and slows down the shared runtime as
+/// their handshakes would.
+async fn crowd(server: SocketAddr) {
+    let socket = std::net::UdpSocket::bind(loopback()).unwrap();
+    let mut initial = vec![0xc0, 0, 0, 0, 1, 20];
+    initial.resize(1200, 1);
+    loop {
+        for _ in 0..16 {
+            socket.send_to(&initial, server).unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(4));
+        yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn an_established_connection_stays_on_udp_in_a_crowd_of_handshakes() {
+    let (cluster, dropped) = (Cluster::new(), Arc::default());
+    let server = start_echo(&cluster.credentials("n1"), &dropped).await;
+    let path = Path::dial(&cluster, server, watch::Sender::new(OPEN)).await;
+    path.return_to_udp().await;
+    tokio::spawn(crowd(server));
+    path.use_until(|| dropped.load(Ordering::Relaxed) > 0).await;
+
+    let routes = routes(&path.endpoint).unwrap();
+    for _ in 0..20 {
+        routes.test(server, path.connection.rtt());
+        path.echo(1).await;
+        assert!(!path.uses_tcp());
+    }
 }
