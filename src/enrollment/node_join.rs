@@ -1,7 +1,6 @@
 //! The messages with which a node checks that it can join before it redeems its token.
 //!
-//! They have their own ALPN name. If the other side does not offer it, the node enrolls with a
-//! plain [`Request`].
+//! They have their own ALPN name.
 
 use std::net::SocketAddr;
 

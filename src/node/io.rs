@@ -206,7 +206,7 @@ pub enum Forwarded {
     Lease(LeaseRequest),
     /// A membership change or leadership transfer.
     Manage(Manage),
-    /// A check that the client has not been revoked. Never sent to a legacy leader.
+    /// A check that the client has not been revoked.
     Authorize,
 }
 

@@ -92,7 +92,8 @@ impl PeerExtensions {
     }
 }
 
-/// Reads a trailing field that older versions omit.
+/// Reads a trailing field that a peer below the floor omits. Its hello must still be decoded, so
+/// that the rejection can name the release to upgrade it to.
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

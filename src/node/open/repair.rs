@@ -339,14 +339,11 @@ impl Repair {
     }
 
     /// Whether to give up the repair: every peer has been tried, and a majority lacks the missing
-    /// entries. Silent peers are not awaited, because they may be gone permanently. A corrupt shard
-    /// is lacking only at a peer that is too old to send a snapshot instead. One such peer is
-    /// enough, since all nodes compact their history at about the same time.
+    /// entries. Silent peers are not awaited, because they may be gone permanently.
     fn is_unrecoverable(&self) -> bool {
         let others = self.others().count();
-        let members = self.others().count() + 1;
-        let enough = if self.is_snapshot_repair() { 1 } else { members / 2 + 1 };
-        self.lacking.len() >= enough.min(others)
+        let members = others + 1;
+        self.lacking.len() >= (members / 2 + 1).min(others)
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
 

@@ -132,7 +132,7 @@ fn check_shutdown_reason(repair: &mut Repair, service: &Service) -> Result<(), S
 }
 
 /// Whether fetching from peers may start. A snapshot repair first gives all peers time to connect,
-/// because it gives up once one peer lacks the keys and the other peers do not respond.
+/// so that it can choose among them.
 fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
     !repair.is_snapshot_repair()

@@ -57,7 +57,7 @@ async fn restore_cluster(mode: Bootstrap, snapshot: &Path) -> Cluster {
 }
 
 async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster(mode: Bootstrap) {
-    let mut cluster = Cluster::builder().mode(mode).size(3).start().await;
+    let cluster = Cluster::builder().mode(mode).size(3).start().await;
     let client = cluster.client().await;
     for number in 0..500_u32 {
         client.put(format!("key {number:04}"), number.to_le_bytes().repeat(50)).await.unwrap();

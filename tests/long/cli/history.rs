@@ -17,7 +17,7 @@ test_native_and_etcd! {
 
 /// Starts one node, and waits until it knows the client.
 async fn start(mode: Bootstrap, settings: &str) -> Cluster {
-    let mut cluster = Cluster::builder().mode(mode).settings(settings).start().await;
+    let cluster = Cluster::builder().mode(mode).settings(settings).start().await;
     // A client of an external CA is shown under its common name only once it is listed.
     until("the client's certificate record", async || {
         let listed = cluster.cli(&["client", "list"]).stdout;

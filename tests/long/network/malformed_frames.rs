@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use harness::rng::Rng;
 use harness::{Bootstrap, Cluster, WAIT_TIMEOUT, test_native_and_etcd, until};
-use quicraft::proto::client::{Consistency, Get, Refusal, Reply, Scan, ScanMode};
+use quicraft::proto::client::{Consistency, Get, Refusal, Reply};
 use quicraft::proto::frame::{Frame, FrameKind, encode_frame};
 use quicraft::proto::peer::SnapshotDone;
-use quicraft::proto::txn::Filter;
 use quicraft::proto::{decode, encode};
 use quicraft::quic::{FrameReader, PortKind};
 use quinn::Connection;
