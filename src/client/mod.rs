@@ -58,7 +58,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
@@ -70,7 +69,7 @@ use self::connections::routes::Routes;
 use self::connections::timeline::Binding;
 use self::coordination::lock::LOCK_TTL;
 use self::directory::client_file;
-use self::requests::session::Session;
+use self::requests::session::Sessions;
 use crate::lock::Mutex;
 use crate::proto::client::Get;
 use crate::proto::encode;
@@ -147,9 +146,9 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     routes: Arc<Routes>,
-    /// The session that deduplicates all writes except the first. It is opened by the second write,
-    /// and replaced if the cluster has expired it.
-    session: Mutex<Arc<OnceCell<Arc<Session>>>>,
+    /// The sessions that deduplicate all writes except the first. Each is replaced if the cluster
+    /// has expired it.
+    sessions: Sessions,
     /// Whether the client's first write, which uses no session, has started.
     has_written: AtomicBool,
     /// Background tasks that revoke a lease after its `Lease` or `Lock` was dropped.
@@ -195,7 +194,7 @@ impl Client {
             let endpoints_dir = builder.endpoints_dir().map(PathBuf::from);
             let inner = Inner {
                 routes: builder.routes()?,
-                session: Mutex::default(),
+                sessions: Sessions::default(),
                 has_written: AtomicBool::new(false),
                 cleanup_tasks: Mutex::default(),
             };
@@ -392,7 +391,7 @@ impl Client {
             let routes = &self.inner.routes;
             routes.within(CLEANUP_TIMEOUT, 3, cleanup).await;
             // If closing the session times out, the cluster expires it after an idle hour.
-            routes.within(session_timeout, 2, self.close_session()).await;
+            routes.within(session_timeout, 2, self.close_sessions()).await;
             routes.close().await;
         })
     }

@@ -175,6 +175,7 @@ impl Dispatcher {
                 };
                 decode::<Hello>(&frame, "hello")?;
                 caller.authorize(&[Access::all(Verb::Status)])?;
+                stream.share();
                 stream.reply_directly(number, &Reply::Hello(service.hello(version)));
             }
             FrameKind::Status => {

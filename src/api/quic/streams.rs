@@ -10,7 +10,7 @@
 //! - A request is charged to its principal until it completes, even after its stream is closed.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,7 @@ pub(super) struct Stream {
     pub(super) service: Arc<Service>,
     pub(super) caller: Arc<Caller>,
     /// Whether many requests share this stream, so that it must not carry large replies.
-    pub(super) is_shared: bool,
+    is_shared: AtomicBool,
     bulk: Option<BulkStream>,
     /// The stream limit of the connection that this stream belongs to.
     pub(super) limits: Arc<StreamLimits>,
@@ -125,7 +125,7 @@ impl Streams {
             unread,
             service: Arc::clone(&self.service),
             caller,
-            is_shared,
+            is_shared: AtomicBool::new(is_shared),
             bulk,
             limits,
             mailbox: Arc::default(),
@@ -230,7 +230,7 @@ impl Stream {
 
     /// Reserves the stream for one streaming reply. False if it is shared or already reserved.
     pub(super) fn reserve(&self) -> bool {
-        !self.is_shared && !std::mem::replace(&mut self.state.lock().is_reserved, true)
+        !self.is_shared() && !std::mem::replace(&mut self.state.lock().is_reserved, true)
     }
 
     /// Lets the stream be reset early if its client does not read it while memory is short.
@@ -294,6 +294,15 @@ impl Stream {
         self.wait_for(bytes, || self.reply_memory() > 0).await
     }
 
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared.load(Ordering::Relaxed)
+    }
+
+    /// Records that the client sends many requests on this stream.
+    pub(super) fn share(&self) {
+        self.is_shared.store(true, Ordering::Relaxed);
+    }
+
     /// Whether [`Stream::wait_for_capacity`] would return immediately.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         self.writer.available_bytes(bytes) > 0 && self.reply_memory() > 0
@@ -318,7 +327,7 @@ impl Stream {
 
     /// The bytes of replies that the memory limits allow now. One reply may exceed them.
     pub(super) fn reply_memory(&self) -> usize {
-        if self.is_shared {
+        if self.is_shared() {
             self.memory_below(SMALL_REPLIES_PERCENT)
         } else if self.unread.bytes() < RESERVED_REPLY_BYTES || !self.is_memory_short() {
             self.memory_below(LARGE_REPLIES_PERCENT)
@@ -379,7 +388,7 @@ impl Stream {
             let mut bulk_gets = Gets::default();
             let recipient = Recipient {
                 caller: &self.caller,
-                is_shared: self.is_shared,
+                is_shared: self.is_shared(),
                 bulk: self.bulk.as_ref().map(|_| &mut bulk_gets),
                 prefixes: &self.service.monitoring.prefixes,
             };
@@ -517,7 +526,7 @@ impl Stream {
     }
 
     /// Like [`Stream::push`], for a response that counts as load on the prefix of `key`. On the
-    /// first stream, it must be the only reply to its request, which may be sent on another stream.
+    /// shared stream, it must be the only reply to its request, which may be sent on another stream.
     ///
     /// # Errors
     /// As [`Stream::push`].
@@ -526,21 +535,20 @@ impl Stream {
         key: &[u8],
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), PushError> {
-        let mut for_bulk = None;
+        let mut long_reply = None;
         self.push(|buffer| {
             let before = buffer.len();
             encode(buffer);
             let bytes = buffer.len() - before;
             self.service.monitoring.prefixes.record(key, Load::response(bytes));
-            if bytes > SMALL_BYTES {
-                for_bulk = self.bulk.as_ref().map(|bulk| (bulk, buffer.split_off(before)));
+            if bytes > SMALL_BYTES && self.is_shared() {
+                long_reply = Some(buffer.split_off(before));
             }
         })?;
-        let Some((bulk, frame)) = for_bulk else { return Ok(()) };
+        let Some(frame) = long_reply else { return Ok(()) };
 
-        let has_capacity =
-            bulk.writer.available_bytes(STREAM_REPLY_BYTES) > 0 && bulk.reply_memory() > 0;
-        if has_capacity && !bulk.has_deferred() {
+        let bulk: &Stream = self.bulk.as_ref().map_or(self, |bulk| bulk);
+        if bulk.has_capacity(STREAM_REPLY_BYTES) && !bulk.has_deferred() {
             bulk.push(|buffer| buffer.extend_from_slice(&frame))
         } else {
             // Unlike a get, a reply that has been built cannot wait without taking memory.

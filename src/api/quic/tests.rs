@@ -14,11 +14,13 @@ use super::streams::{
 };
 use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
-use crate::proto::client::{Consistency, Get, Scan, ScanMode};
+use crate::proto::client::{Consistency, Get, Query, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::limits::SMALL_BYTES;
-use crate::proto::txn::Filter;
+use crate::proto::handshake::Hello;
+use crate::proto::limits::{LARGE_BYTES, SMALL_BYTES};
+use crate::proto::range::KeyRange;
+use crate::proto::txn::{Filter, Select, Step, Txn};
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, Keyring, Meter, Progress, WriterDriver};
@@ -124,6 +126,15 @@ impl TestStream {
         self.stream.reply_memory() > 0
     }
 
+    /// Sends requests that need no event loop, and returns the bytes that are queued afterwards.
+    async fn exchange(&mut self, frames: impl IntoIterator<Item = Frame>) -> usize {
+        self.send(frames);
+        while self.stream.request_capacity() < STREAM_REQUESTS_MAX {
+            settle().await;
+        }
+        self.stream.writer.queued_bytes()
+    }
+
     fn fill(&self) {
         self.stream.writer.push(|buffer| buffer.resize(STREAM_REPLY_BYTES, 0)).unwrap();
     }
@@ -133,6 +144,19 @@ fn get(request_id: u64, key: &[u8], consistency: Consistency) -> Frame {
     let mut body = Vec::new();
     proto::encode(&Get { key, consistency, revision: None }, &mut body);
     Frame { kind: FrameKind::Get, request_id, body: body.into() }
+}
+
+fn query(request_id: u64, key: &[u8]) -> Frame {
+    let txn = Txn { steps: vec![Step::Select(Select::all(KeyRange::key(key)))] };
+    let mut body = Vec::new();
+    proto::encode(&Query { consistency: Consistency::Local, txn }, &mut body);
+    Frame { kind: FrameKind::Query, request_id, body: body.into() }
+}
+
+fn hello() -> Frame {
+    let mut body = Vec::new();
+    proto::encode(&Hello::OWN, &mut body);
+    Frame { kind: FrameKind::Hello, request_id: 0, body: body.into() }
 }
 
 fn open_session(request_id: u64) -> Frame {
@@ -369,6 +393,41 @@ async fn small_gets_pass_the_backlog_of_the_bulk_stream() {
     bulk.stream.writer.close();
     settle().await;
     assert!(bulk.stream.is_finished() && frontend.deferred() == (0, 0));
+}
+
+#[tokio::test]
+async fn a_stream_with_a_hello_carries_no_large_reply() {
+    let (frontend, _dir) = Frontend::new();
+    for request in [query(1, &[1]), get(1, &[1], Consistency::Local)] {
+        assert!(frontend.open(false).exchange([request.clone()]).await > LARGE_BYTES);
+        assert!(frontend.open(false).exchange([hello(), request]).await < SMALL_BYTES);
+    }
+}
+
+#[tokio::test]
+async fn unread_results_do_not_overflow_a_shared_stream() {
+    let (mut frontend, _dir) = Frontend::new();
+    put(&mut frontend.store, 10, b"bulk", &[2; 50_000]);
+    frontend.service.publish_view(&ReadView::of(&frontend.store));
+    for is_first in [true, false] {
+        let mut open = frontend.open(is_first);
+        open.send([hello()]);
+        let queued = open.exchange((1..=400).map(|id| query(id, b"bulk"))).await;
+        assert!((STREAM_REPLY_BYTES..2 * STREAM_REPLY_BYTES).contains(&queued), "{queued}");
+        assert!(!open.stream.writer.is_closed());
+    }
+}
+
+#[tokio::test]
+async fn bulk_transactions_leave_memory_for_small_requests() {
+    let (frontend, _dir) = Frontend::new();
+    let pending = &frontend.caller.account.deferred;
+    let _charge = pending.track(pending.bytes_max() - SMALL_BYTES);
+    let mut open = frontend.open(true);
+    open.exchange([query(1, b"k"), get(2, b"k", Consistency::Local)]).await;
+    assert_eq!(frontend.service.status().doors.busy, 0);
+    open.exchange([query(3, &[7; SMALL_BYTES])]).await;
+    assert_eq!(frontend.service.status().doors.busy, 1);
 }
 
 #[tokio::test]

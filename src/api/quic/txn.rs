@@ -19,7 +19,7 @@ use crate::node::{ReadView, Response};
 use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::limits::LARGE_BYTES;
+use crate::proto::limits::{LARGE_BYTES, SMALL_BYTES};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Operand, Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
@@ -30,7 +30,9 @@ use crate::store::{ReadMode, StepResult, TxnOutcome, Unreadable};
 pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
     let request_id = frame.request_id;
     let pending = &stream.caller.account.deferred;
-    let result = if pending.is_full() {
+    // Half of the memory is kept for small requests.
+    let is_full = pending.has_reached(if frame.body.len() > SMALL_BYTES { 50 } else { 100 });
+    let result = if is_full {
         stream.service.limits.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
     } else {
@@ -63,7 +65,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     };
     let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(error)))?;
     // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
-    let may_send = stream.is_shared || stream.reply_memory() > 0;
+    let may_send = stream.is_shared() || stream.has_capacity(STREAM_REPLY_BYTES);
     if may_send && !is_long(&txn, &applied.view) && !applied.has_slow_values(&txn) {
         applied.send(request_id, &txn, stream);
         return Ok(());
@@ -110,7 +112,7 @@ async fn long_read_permit(stream: &Stream, has_rows: bool) -> Option<(WorkPermit
         }
         let permit = stream.service.limits.slow_work.acquire(WorkClass::LongRead).await;
         // Other replies may have used up the space in the meantime.
-        if stream.reply_memory() > 0 {
+        if stream.has_capacity(STREAM_REPLY_BYTES) {
             return Some((permit, reservation));
         }
     }
@@ -186,7 +188,7 @@ impl Applied {
                     None if view.reader.has_corrupt_files() && examines_values(txn) => {
                         unreadable(*done)
                     }
-                    results => reply(*done, succeeded, results, stream.is_shared),
+                    results => reply(*done, succeeded, results, stream.is_shared()),
                 }
             }
             Err(refusal) => Reply::Refused(refusal),

@@ -1,9 +1,9 @@
 //! A connection to one node, which multiplexes requests and routes each reply to its caller.
 //!
-//! Replies are matched by request ID. Each class of traffic has its own carrier, so that none waits
+//! Replies are matched by request ID. Each class of traffic has its own channel, so that none waits
 //! behind a class with more data:
 //!
-//! | Traffic | Carrier |
+//! | Traffic | Channel |
 //! |---|---|
 //! | Keep-alives | QUIC datagrams (`datagrams`) |
 //! | Requests and values of up to [`SMALL_BYTES`] | The first stream |
@@ -16,8 +16,8 @@
 //! # Invariants
 //!
 //! - A request ends with its reply, with [`ConnectionLost`], or when its caller cancels it.
-//! - At most [`IN_FLIGHT_MAX`] requests are pending, apart from pings and keep-alives; further
-//!   callers wait.
+//! - At most [`IN_FLIGHT_MAX`] small requests are pending, apart from pings and keep-alives, and
+//!   half as many on the bulk stream. Further callers wait.
 //! - The caller's `is_sent` is set as soon as the node may receive the complete request.
 //! - A *bypassed* connection fails all requests except pings, as a closed one does. It is usable
 //!   again as soon as the node responds, without a new handshake.
@@ -46,7 +46,7 @@ use crate::proto::limits::{
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError};
 use crate::{task, text};
 
-/// The maximum number of pending requests per connection. Further callers wait.
+/// The maximum number of pending small requests per connection. Further callers wait.
 const IN_FLIGHT_MAX: usize = 8192;
 /// The maximum number of large requests and values in transit. The remaining streams of the
 /// connection are enough to start scans and watches, for which the node then permits more.
@@ -90,6 +90,7 @@ pub(in crate::client) struct Link {
     bypass_started: Notify,
     pending: Mutex<PendingRequests>,
     request_permits: Semaphore,
+    bulk_permits: Semaphore,
     keep_alive_permits: Semaphore,
     transfer_permits: Semaphore,
     /// One permit per byte of the pending large requests.
@@ -188,7 +189,7 @@ impl Link {
             progress_at: Instant::now(),
             is_silent: false,
         };
-        let (bulk_writer, bulk_driver) = FrameWriter::new(QUEUE_BYTES_MAX);
+        let (bulk_writer, bulk_driver) = bulk::writer();
         let link = Arc::new(Link {
             address,
             node_name,
@@ -204,6 +205,7 @@ impl Link {
             bypass_started: Notify::new(),
             pending: Mutex::new(pending),
             request_permits: Semaphore::new(IN_FLIGHT_MAX),
+            bulk_permits: Semaphore::new(IN_FLIGHT_MAX / 2),
             keep_alive_permits: Semaphore::new(PENDING_KEEP_ALIVES_MAX),
             transfer_permits: Semaphore::new(TRANSFERS_MAX),
             large_permits: Semaphore::new(PENDING_LARGE_BYTES_MAX),
@@ -269,6 +271,18 @@ impl Link {
         self.is_open() && !self.is_bypassed.load(Ordering::Acquire)
     }
 
+    /// Whether a request of about `bytes` bytes needs a dedicated stream.
+    pub(in crate::client) fn needs_transfer(&self, kind: FrameKind, bytes: usize) -> bool {
+        let has_results = !matches!(kind, FrameKind::Write | FrameKind::WriteAnywhere);
+        // A 0.1.4 node would send large results on the bulk stream.
+        bytes > LARGE_BYTES || (bytes > SMALL_BYTES && has_results && self.is_previous_release())
+    }
+
+    /// Whether the node runs 0.1.4, which accepts no datagrams.
+    fn is_previous_release(&self) -> bool {
+        self.connection.max_datagram_size().is_none()
+    }
+
     /// Sends a request of about `bytes` bytes on a shared stream, and waits for its reply.
     pub(in crate::client) async fn call(
         &self,
@@ -278,13 +292,13 @@ impl Link {
         purpose: Purpose,
         is_sent: &mut bool,
     ) -> Result<Frame, ConnectionLost> {
-        let _permit = self.request_permits.acquire().await.map_err(|_| self.lost())?;
-        let queue = if bytes > SMALL_BYTES {
+        let (queue, permits) = if bytes > SMALL_BYTES {
             self.bulk_used.notify_one();
-            &self.bulk_queue
+            (&self.bulk_queue, &self.bulk_permits)
         } else {
-            &self.first_queue
+            (&self.first_queue, &self.request_permits)
         };
+        let _permit = permits.acquire().await.map_err(|_| self.lost())?;
         self.exchange(queue, kind, encode, purpose, is_sent).await
     }
 
@@ -423,6 +437,7 @@ impl Link {
         drop(abandoned);
         self.connection.close(crate::proto::closing::Closing::Done.into(), b"");
         self.request_permits.close();
+        self.bulk_permits.close();
         self.keep_alive_permits.close();
         self.transfer_permits.close();
         self.large_permits.close();

@@ -321,7 +321,7 @@ async fn call(
     attempts: &mut Attempts,
 ) -> Result<Response, Failure> {
     let is_sent = &mut attempts.in_flight;
-    let body = if request.bytes > LARGE_BYTES {
+    let body = if link.needs_transfer(kind, request.bytes) {
         request.body()
     } else {
         let purpose =

@@ -157,11 +157,6 @@ impl Leases<'_> {
     /// # Errors
     /// As [`Leases::keep_alive`].
     pub async fn keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
-        let mut all = Vec::new();
-        if !self.add_next_page(id, &mut all).await? {
-            return Ok(all);
-        }
-
         let deadline = Instant::now() + self.client.timeout;
         let mut backoff = Backoff::default();
         loop {
@@ -192,7 +187,7 @@ impl Leases<'_> {
                         .map_or(Ok(Err(refusal_text(&refusal))), Err);
                 }
                 Ok(Ok(Some(page))) => page,
-                // Nodes before version 0.2 send one page per request.
+                // A 0.1.4 node sends one page per request.
                 Ok(Ok(None)) if all.len() == first_page_keys => {
                     while self.add_next_page(id, &mut all).await? {}
                     break;

@@ -10,12 +10,29 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::client::connections::timeline::Binding;
 use crate::lock::Mutex;
 use crate::proto::command::SessionId;
 use crate::proto::limits::{SESSION_IN_FLIGHT_MAX, SMALL_BYTES};
+
+/// The current session for one class of writes, which is opened on first use.
+pub(in crate::client) type SessionSlot = Mutex<Arc<OnceCell<Arc<Session>>>>;
+
+/// The sessions of a client. Small writes have their own, because a slow bulk write would keep the
+/// window of a shared session from advancing.
+#[derive(Debug, Default)]
+pub(in crate::client) struct Sessions {
+    pub(in crate::client) small: SessionSlot,
+    pub(in crate::client) bulk: SessionSlot,
+}
+
+impl Sessions {
+    pub(in crate::client) fn for_write(&self, bytes: usize) -> &SessionSlot {
+        if bytes <= SMALL_BYTES { &self.small } else { &self.bulk }
+    }
+}
 
 /// One open session of this client.
 #[derive(Debug)]
@@ -27,8 +44,6 @@ pub(in crate::client) struct Session {
     window: Mutex<Window>,
     /// One permit for each number by which the window can grow.
     free_numbers: Semaphore,
-    /// One permit for each pending write that is not small.
-    bulk_writes: Semaphore,
 }
 
 impl Session {
@@ -38,20 +53,7 @@ impl Session {
             binding,
             window: Mutex::default(),
             free_numbers: Semaphore::new(SESSION_IN_FLIGHT_MAX),
-            bulk_writes: Semaphore::new(SESSION_IN_FLIGHT_MAX / 2),
         }
-    }
-
-    /// Waits until a write of this size may take a number. Half of the numbers are kept for small
-    /// writes, which would otherwise wait for bulk writes on a narrow link.
-    pub(in crate::client) async fn reserve_share(
-        &self,
-        bytes: usize,
-    ) -> Option<SemaphorePermit<'_>> {
-        if bytes <= SMALL_BYTES {
-            return None;
-        }
-        Some(self.bulk_writes.acquire().await.expect("the semaphore is never closed"))
     }
 
     /// Allocates the next sequence number, waiting in arrival order while the window is full. The

@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{Instrument, debug_span};
 
-use super::session::{Seq, Session};
+use super::session::{Seq, Session, SessionSlot};
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Exchange, Request, random_u64};
@@ -164,14 +164,14 @@ impl Client {
             if is_first && let Some(done) = self.write_sessionless(write, attempts).await? {
                 return Ok(done);
             }
+            let slot = self.inner.sessions.for_write(write.bytes);
             loop {
-                let cell = Arc::clone(&self.inner.session.lock());
+                let cell = Arc::clone(&slot.lock());
                 let session = self.open_session(&cell, attempts).await?;
-                let _share = session.reserve_share(write.bytes).await;
                 let seq = session.take().await;
                 let done = self.write_in_session(write, &seq, attempts).await?;
                 if matches!(done, Response::Outcome(Outcome::SessionUnknown)) {
-                    self.renew_session(&cell);
+                    renew_session(slot, &cell);
                     if !attempts.unresolved {
                         continue;
                     }
@@ -284,17 +284,14 @@ impl Client {
         Ok(Arc::clone(session))
     }
 
-    /// Discards the session `old` so that the next write opens one, unless it was already replaced.
-    fn renew_session(&self, old: &Arc<OnceCell<Arc<Session>>>) {
-        let mut cell = self.inner.session.lock();
-        if Arc::ptr_eq(&cell, old) {
-            *cell = Arc::default();
-        }
+    /// Closes the sessions, on a best-effort basis. Otherwise they expire after an idle hour.
+    pub(in crate::client) async fn close_sessions(&self) {
+        let sessions = &self.inner.sessions;
+        tokio::join!(self.close_session(&sessions.small), self.close_session(&sessions.bulk));
     }
 
-    /// Closes the session, on a best-effort basis. Otherwise it expires after an idle hour.
-    pub(in crate::client) async fn close_session(&self) {
-        let cell = std::mem::take(&mut *self.inner.session.lock());
+    async fn close_session(&self, slot: &SessionSlot) {
+        let cell = std::mem::take(&mut *slot.lock());
         let Some(session) = cell.get() else { return };
         let id = session.id;
         let encode =
@@ -306,10 +303,10 @@ impl Client {
             .await;
     }
 
-    /// The session of this client's writes, if one is open.
+    /// The session of this client's small writes, if one is open.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn session(&self) -> Option<SessionId> {
-        self.inner.session.lock().get().map(|session| session.id)
+        self.inner.sessions.small.lock().get().map(|session| session.id)
     }
 
     /// Starts a single-key write with conditions or options. Finish it with [`Write::put`],
@@ -344,6 +341,14 @@ impl Client {
     /// As [`Client::put`].
     pub async fn delete_keys(&self, keys: impl Into<Keys>) -> Result<Removed, Error> {
         removed(self.txn().then(keys.into().delete()).commit().await?)
+    }
+}
+
+/// Discards the session `old` so that the next write opens one, unless it was already replaced.
+fn renew_session(slot: &SessionSlot, old: &Arc<OnceCell<Arc<Session>>>) {
+    let mut cell = slot.lock();
+    if Arc::ptr_eq(&cell, old) {
+        *cell = Arc::default();
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quinn::crypto::rustls::QuicServerConfig;
 use tokio::sync::Semaphore;
 
 use self::state::{Shared, apply};
@@ -22,6 +23,7 @@ use crate::proto::handshake::TailWith;
 use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES, SMALL_BYTES};
 use crate::proto::{decode, encode};
 use crate::quic::{self, FrameReader, PortKind};
+use crate::tls;
 
 use crate::client::{Client, Options};
 
@@ -101,6 +103,20 @@ impl Cluster {
         let shared = Arc::clone(&self.shared);
         let members = self.members.clone();
         tokio::spawn(Node { id, shared, members }.serve(endpoint));
+    }
+
+    /// Starts one node that accepts no QUIC datagrams, like a 0.1.4 node.
+    pub(super) fn start_without_datagrams() -> Cluster {
+        let (cluster, kind) = (Cluster::start(1), PortKind::Client);
+        let credentials = Credentials::load(cluster.dir.path(), "n1").unwrap();
+        let tls = tls::server(kind, kind.alpn(), &credentials).unwrap();
+        let crypto = QuicServerConfig::try_from(tls).unwrap();
+        let mut transport = quinn::TransportConfig::default();
+        transport.datagram_receive_buffer_size(None);
+        let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
+        config.transport_config(Arc::new(transport));
+        cluster.endpoints[0].set_server_config(Some(config));
+        cluster
     }
 
     pub(super) async fn client(&self) -> Client {
@@ -194,6 +210,10 @@ impl Node {
                 self.shared.lock().unwrap().resets += 1;
             }
             return;
+        }
+        if self.shared.lock().unwrap().holds_bulk {
+            // Like a node, grant a connection window that one unread stream cannot fill.
+            connection.set_receive_window((1_u32 << 20).into());
         }
         let mut reader = FrameReader::new(receive, FRAME_BYTES_MAX);
         let mut frames = Vec::new();

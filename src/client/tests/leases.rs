@@ -130,6 +130,19 @@ async fn a_transaction_may_have_happened_though_its_results_are_refused() {
 }
 
 #[tokio::test]
+async fn each_page_of_the_keys_of_a_lease_is_requested_once() {
+    let cluster = Cluster::start_without_datagrams();
+    let client = cluster.client().await;
+    let (id, _) = client.leases().grant(TTL).await.unwrap();
+    for count in 0..=3 {
+        let keys = Vec::from_iter((1..=count).map(|byte| vec![byte]));
+        cluster.with(|shared| (shared.lease_keys, shared.lease_pages) = (keys.clone(), 0));
+        assert_eq!(client.leases().keys(id).await.unwrap(), keys);
+        assert_eq!(cluster.with(|shared| shared.lease_pages), keys.len().max(1));
+    }
+}
+
+#[tokio::test]
 async fn invalid_transactions_are_not_sent() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;

@@ -19,6 +19,7 @@ use super::{Client, Error};
 use crate::client::Builder;
 use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
+use crate::proto::limits::SMALL_BYTES;
 
 #[tokio::test]
 async fn everything_works_on_one_node() {
@@ -33,7 +34,7 @@ async fn everything_works_on_one_node() {
     assert!(client.delete("a").await.unwrap().existed);
     assert!(!client.delete("a").await.unwrap().existed);
     assert_eq!(client.status(1).await.unwrap().name, "n1");
-    client.close_session().await;
+    client.close_sessions().await;
     assert!(cluster.with(|shared| shared.sessions.is_empty()));
     client.close().await;
     assert_eq!(client.get("a").await, Err(Error::Closed));
@@ -284,6 +285,28 @@ async fn an_expired_session_is_replaced_only_if_nothing_can_have_been_applied() 
     cluster.act(1, [Act::Drop, Act::Respond(Outcome::SessionUnknown)]);
     assert_eq!(client.put("a", "3").await, Err(Error::Unknown));
     client.put("a", "4").await.unwrap();
+}
+
+#[tokio::test]
+async fn the_sessions_of_small_and_bulk_writes_are_replaced_separately_and_closed_together() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    let sessions = || cluster.with(|shared| shared.sessions.clone());
+    let bulk = [7; SMALL_BYTES + 1];
+    for value in [&bulk[..1], &bulk[..1], &bulk, &bulk[..1], &bulk] {
+        client.append("a", value).await.unwrap();
+    }
+    let [small, expired] = sessions()[..] else { panic!("{:?}", sessions()) };
+
+    cluster.with(|shared| shared.sessions.retain(|session| *session != expired));
+    client.append("a", bulk).await.unwrap();
+    cluster.act(1, [Act::ApplyAndDrop]);
+    client.append("a", bulk).await.unwrap();
+    assert_eq!(client.get("a").await.unwrap().unwrap().bytes.len(), 3 + 4 * bulk.len());
+    assert_eq!((client.session(), sessions().len()), (Some(small), 2));
+
+    client.close().await;
+    assert_eq!(sessions(), []);
 }
 
 #[tokio::test]

@@ -6,8 +6,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::fake::{Act, Cluster, LONG_TIMEOUT};
-use crate::client::{Client, Lease};
-use crate::proto::limits::{PENDING_KEEP_ALIVES_MAX, SESSION_IN_FLIGHT_MAX, SMALL_BYTES};
+use crate::client::{Client, Lease, key};
+use crate::proto::limits::{
+    LARGE_BYTES, PENDING_KEEP_ALIVES_MAX, SESSION_IN_FLIGHT_MAX, SMALL_BYTES,
+};
 
 const TTL: Duration = Duration::from_secs(9);
 
@@ -101,14 +103,40 @@ async fn a_small_write_passes_a_bulk_write() {
 }
 
 #[tokio::test]
-async fn bulk_writes_leave_sequence_numbers_for_small_ones() {
+async fn a_small_request_passes_any_number_of_bulk_requests() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
-    client.put("first", "").await.unwrap();
-    client.put("opens a session", "").await.unwrap();
-    cluster.act(1, vec![Act::Ignore; SESSION_IN_FLIGHT_MAX]);
-    let _bulk = start_puts(&client, SESSION_IN_FLIGHT_MAX, SMALL_BYTES + 1);
-    cluster.until(|shared| shared.writes.len() >= 2 + SESSION_IN_FLIGHT_MAX / 2).await;
-    cluster.with(|shared| shared.acts.clear());
-    client.with_timeout(LONG_TIMEOUT / 2).put("small", "").await.unwrap();
+    cluster.with(|shared| shared.holds_bulk = true);
+    let get = |client: Client| async move { client.get([7; SMALL_BYTES + 1]).await.is_ok() };
+    let _gets: JoinSet<_> = (0..10_000).map(|_| get(client.clone())).collect();
+    cluster.until(|shared| shared.own_streams == 1).await;
+    assert_eq!(client.with_timeout(LONG_TIMEOUT / 2).get("small").await, Ok(None));
+}
+
+#[tokio::test]
+async fn only_a_node_that_knows_the_bulk_stream_gets_requests_with_results_on_it() {
+    for (cluster, streams) in [(Cluster::start(1), 1), (Cluster::start_without_datagrams(), 3)] {
+        let client = cluster.client().await;
+        let bulk = vec![7; SMALL_BYTES + 1];
+        client.put("a", &bulk).await.unwrap();
+        client.put("b", &bulk).await.unwrap();
+        client.txn().then(key("a").append(&*bulk).previous()).commit().await.unwrap();
+        client.get(&bulk).await.unwrap();
+        assert_eq!(cluster.with(|shared| shared.own_streams), streams);
+    }
+}
+
+#[tokio::test]
+async fn pending_bulk_writes_block_no_number_of_small_ones() {
+    for (count, bytes) in [(1, LARGE_BYTES + 1), (SESSION_IN_FLIGHT_MAX, SMALL_BYTES + 1)] {
+        let cluster = Cluster::start(1);
+        let client = cluster.client().await;
+        client.put("first", "").await.unwrap();
+        cluster.act(1, vec![Act::Ignore; count]);
+        let _bulk = start_puts(&client, count, bytes);
+        cluster.until(|shared| shared.writes.len() > count).await;
+        let small =
+            start_puts(&client.with_timeout(LONG_TIMEOUT / 2), SESSION_IN_FLIGHT_MAX + 1, 1);
+        assert!(small.join_all().await.into_iter().all(|is_ok| is_ok));
+    }
 }

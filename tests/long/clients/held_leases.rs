@@ -10,7 +10,15 @@ use harness::slow_link::{Shape, SlowLink};
 use harness::values::seeded;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
 use quicraft::client::{Client, Lease, ScanRequest, key, prefix};
+use quicraft::proto::client::{Consistency, Query};
+use quicraft::proto::encode;
+use quicraft::proto::frame::FrameKind;
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{Select, Step, Txn};
+use quicraft::quic::PortKind;
 use tokio::task::JoinSet;
+
+use crate::network::malformed_frames::{exchange, frame};
 
 test_native_and_etcd! {
     unread_scans_at_a_small_node_block_no_other_request,
@@ -18,6 +26,9 @@ test_native_and_etcd! {
     bulk_puts_on_a_narrow_link_block_no_small_request,
     bulk_gets_on_a_narrow_link_block_no_small_request,
     bulk_queries_on_a_narrow_link_block_no_small_request,
+    a_flood_of_bulk_transactions_blocks_no_small_request,
+    large_results_block_no_bulk_request,
+    unread_results_on_a_dedicated_stream_do_not_close_the_connection,
     a_lease_outlasts_the_isolation_of_its_member,
 }
 
@@ -96,9 +107,9 @@ async fn unread_watches_at_a_small_node_block_no_other_request(mode: Bootstrap) 
     }
 }
 
-/// Starts a small node, and returns a client that reaches it over a link which is fast at first.
-async fn behind_a_link(mode: Bootstrap) -> (Cluster, SlowLink, Client) {
-    let cluster = Cluster::builder().mode(mode).settings(SMALL_NODE).start().await;
+/// Starts a node, and returns a client that reaches it over a link which is fast at first.
+async fn behind_a_link(mode: Bootstrap, settings: &str) -> (Cluster, SlowLink, Client) {
+    let cluster = Cluster::builder().mode(mode).settings(settings).start().await;
     let (front, node) = (free_port(), cluster.endpoint(0).parse::<SocketAddr>().unwrap().port());
     let link = SlowLink::start(&[(front, node)]);
     let builder = cluster.client_as("client").endpoints([format!("127.0.0.1:{front}")]);
@@ -119,7 +130,7 @@ async fn check_beside<T: 'static>(mut bulk: JoinSet<T>, client: &Client, lease: 
 }
 
 async fn bulk_puts_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
-    let (_cluster, link, client) = behind_a_link(mode).await;
+    let (_cluster, link, client) = behind_a_link(mode, SMALL_NODE).await;
     let lease = client.lease(TTL).await.unwrap();
     link.set(NARROW);
     let put =
@@ -129,7 +140,7 @@ async fn bulk_puts_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
 }
 
 async fn bulk_gets_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
-    let (_cluster, link, client) = behind_a_link(mode).await;
+    let (_cluster, link, client) = behind_a_link(mode, SMALL_NODE).await;
     client.put("medium", seeded(1, 50_000)).await.unwrap();
     client.put("large", seeded(1, 100_000)).await.unwrap();
     let lease = client.lease(TTL).await.unwrap();
@@ -140,7 +151,7 @@ async fn bulk_gets_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
 }
 
 async fn bulk_queries_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
-    let (_cluster, link, client) = behind_a_link(mode).await;
+    let (_cluster, link, client) = behind_a_link(mode, SMALL_NODE).await;
     let value = seeded(1, 50_000);
     client.put("medium", &value).await.unwrap();
     let query = |client: Client| async move {
@@ -153,6 +164,63 @@ async fn bulk_queries_on_a_narrow_link_block_no_small_request(mode: Bootstrap) {
     let lease = client.lease(TTL).await.unwrap();
     link.set(NARROW);
     check_beside((0..400).map(|_| query(client.clone())).collect(), &client, &lease).await;
+}
+
+async fn a_flood_of_bulk_transactions_blocks_no_small_request(mode: Bootstrap) {
+    let (_cluster, link, client) = behind_a_link(mode, SMALL_NODE).await;
+    client.put("medium", seeded(1, 50_000)).await.unwrap();
+    let transact = |client: Client, writes: bool| async move {
+        let bulk = key(seeded(2, 2000));
+        let txn = client.txn().then(key("medium").get());
+        let txn = if writes { txn.then(bulk.put("")) } else { txn.then(bulk.get()) };
+        txn.commit().await.map(drop)
+    };
+    let flood = |count| (0..count).map(|number| transact(client.clone(), number % 4 == 0));
+    assert!(JoinSet::from_iter(flood(500)).join_all().await.iter().all(Result::is_ok));
+
+    let lease = client.lease(TTL).await.unwrap();
+    link.set(NARROW);
+    check_beside(flood(10_000).collect(), &client, &lease).await;
+}
+
+async fn large_results_block_no_bulk_request(mode: Bootstrap) {
+    let (_cluster, link, client) = behind_a_link(mode, "memory_max = '16GiB'").await;
+    let names = Vec::from_iter((0..100).map(|number| format!("one of many rows/{number:02}")));
+    for name in &names {
+        client.put(name, seeded(1, 120_000)).await.unwrap();
+    }
+    link.set(NARROW);
+    let query =
+        names.iter().fold(quicraft::client::Txn::new(), |txn, name| txn.then(key(&**name).get()));
+    let puts = async {
+        for _ in 0..10 {
+            client.with_timeout(TIMEOUT).put("bulk", seeded(2, 2000)).await.unwrap();
+        }
+    };
+    tokio::select! {
+        biased;
+        found = client.transact(&query) => panic!("the query has ended: {:?}", found.map(drop)),
+        () = puts => {}
+    }
+}
+
+/// The results exceed what a node queues for one stream.
+async fn unread_results_on_a_dedicated_stream_do_not_close_the_connection(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("memory_max = '16GiB'").start().await;
+    let client = cluster.client().await;
+    for number in 0..4 {
+        client.put(format!("row/{number}"), seeded(number, 3_500_000)).await.unwrap();
+    }
+    let txn = Txn { steps: vec![Step::Select(Select::all(KeyRange::between(b"row/", None)))] };
+    let mut query = Vec::new();
+    encode(&Query { consistency: Consistency::Local, txn }, &mut query);
+
+    let connection = cluster.connect(0, PortKind::Client, "client").await;
+    let status = frame(FrameKind::Status, b"");
+    assert_eq!(exchange(&connection, &status).await.len(), 1);
+    let results = exchange(&connection, &frame(FrameKind::Query, &query).repeat(4)).await;
+    assert!(results[0].body.len() > 14_000_000);
+    assert_eq!(exchange(&connection, &status).await.len(), 1, "the connection was closed");
 }
 
 /// Each member is isolated in turn, from its peers but not from the clients. So each client loses

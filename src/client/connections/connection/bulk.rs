@@ -6,9 +6,21 @@
 
 use std::sync::Arc;
 
-use super::{Link, reader};
-use crate::quic::WriterDriver;
-use crate::task;
+use super::{Link, QUEUE_BYTES_MAX, reader};
+use crate::proto::frame::{FrameKind, encode_frame};
+use crate::proto::handshake::Hello;
+use crate::quic::{FrameWriter, WriterDriver};
+use crate::{proto, task};
+
+/// Creates the queue of the client's stream. It starts with a `Hello`, which tells the node that
+/// many requests share the stream. No request has its ID, so the reply is ignored.
+pub(super) fn writer() -> (FrameWriter, WriterDriver) {
+    let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
+    let body = |body: &mut Vec<u8>| proto::encode(&Hello::OWN, body);
+    let pushed = writer.push(|buffer| encode_frame(buffer, FrameKind::Hello, 0, body));
+    pushed.expect("a new queue is open and empty");
+    (writer, driver)
+}
 
 /// Serves both streams until the connection closes.
 pub(super) async fn run(link: Arc<Link>, driver: WriterDriver) {

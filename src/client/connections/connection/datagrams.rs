@@ -31,8 +31,7 @@ impl Link {
             return self.call(kind, encode, 0, purpose, &mut false).await;
         };
         let _permit = permit.map_err(|_| self.lost())?;
-        // Nodes before version 0.2 accept no datagrams.
-        if self.connection.max_datagram_size().is_none() {
+        if self.is_previous_release() {
             return self.exchange(&self.first_queue, kind, encode, purpose, &mut false).await;
         }
 

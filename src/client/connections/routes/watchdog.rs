@@ -2,7 +2,7 @@
 //!
 //! While a reply is overdue, the watchdog probes the node's port and polls all nodes:
 //!
-//! | Finding | Action |
+//! | Condition | Action |
 //! |---|---|
 //! | The port is closed (on most networks that yields an ICMP error) | The connection is closed |
 //! | Another node has become the leader | Requests that are safe to retry are sent there |
@@ -333,7 +333,7 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Redirects the requests if another node leads in a later term.
+    /// Redirects the requests if another node is the leader in a later term.
     fn follow_other_leader(&mut self, routes: &Routes) {
         let Some(other) = self.other_leader.take() else { return };
         let was_leader = *routes.leader.borrow() == Some(self.link.node_id());

@@ -67,6 +67,10 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) leases: BTreeMap<LeaseId, u32>,
     /// The leases that have been attached to a key.
     pub(in crate::client::tests) used_leases: BTreeSet<LeaseId>,
+    /// The keys of every lease, in order. Each request gets a page of one key.
+    pub(in crate::client::tests) lease_keys: Vec<Vec<u8>>,
+    /// The number of requests for a page of a lease's keys.
+    pub(in crate::client::tests) lease_pages: usize,
     /// The change history that watches read.
     pub(in crate::client::tests) history: History,
     /// The number of streams opened in addition to the first of each connection.
@@ -165,6 +169,12 @@ pub(super) fn lease_request(shared: &mut Shared, body: &[u8]) -> Reply<'static> 
                 left_ms: 2000,
                 keys,
             }));
+        }
+        LeaseRequest::Keys { after, .. } => {
+            shared.lease_pages += 1;
+            let mut rest = shared.lease_keys.iter().filter(|key| **key > after);
+            let keys = Vec::from_iter(rest.next().map(|key| key.clone().into()));
+            return Reply::Lease(LeaseReply::Keys { keys, more: rest.next().is_some() });
         }
         other => panic!("unexpected lease request {other:?}"),
     };
