@@ -208,8 +208,8 @@ async fn large_results_block_no_bulk_request(mode: Bootstrap) {
 async fn unread_results_on_a_dedicated_stream_do_not_close_the_connection(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).settings("memory_max = '16GiB'").start().await;
     let client = cluster.client().await;
-    for number in 0..4 {
-        client.put(format!("row/{number}"), seeded(number, 3_500_000)).await.unwrap();
+    for number in 0..10 {
+        client.put(format!("row/{number}"), seeded(number, 1_450_000)).await.unwrap();
     }
     let txn = Txn { steps: vec![Step::Select(Select::all(KeyRange::between(b"row/", None)))] };
     let mut query = Vec::new();
