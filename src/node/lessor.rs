@@ -309,6 +309,11 @@ impl Timer {
 }
 
 impl Node {
+    /// The time by which this node currently postpones lease expiries, for inspection.
+    pub fn lease_delay_ms(&self) -> u64 {
+        self.lessor.delay.ms()
+    }
+
     /// Handles a lease request, after leadership was confirmed following its arrival. `access`
     /// has the client's key ranges, if it is restricted to any.
     pub(super) fn handle_lease_request(

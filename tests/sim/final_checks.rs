@@ -75,6 +75,9 @@ impl World {
             return Ok(());
         }
         self.coverage.count("lease: outlived its client");
+        // Entries that waited during the faults still postpone the expiries.
+        let leader = self.leader().and_then(|leader| self.hosts[leader].process.as_ref());
+        self.slept_us += leader.map_or(0, |process| process.node.lease_delay_ms() * 1000);
         for (slept_us, ttl_s) in [(4_000_000, 3), (110_000_000, u64::MAX)] {
             // A new leader resets all lease TTLs, so allow for a few elections.
             let mut tries = 0..LEADERS_MAX;
