@@ -526,7 +526,7 @@ impl Stream {
     }
 
     /// Like [`Stream::push`], for a response that counts as load on the prefix of `key`. On the
-    /// shared stream, it must be the only reply to its request, which may be sent on another stream.
+    /// shared stream, it must be the only reply to its request, since it may use another stream.
     ///
     /// # Errors
     /// As [`Stream::push`].
