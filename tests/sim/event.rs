@@ -81,6 +81,8 @@ pub(crate) enum Event {
         number: usize,
     },
     Nemesis,
+    /// The node whose image was taken stops, so that the image may be restored.
+    RollBack,
     Start {
         node: usize,
     },

@@ -17,6 +17,7 @@ use quicraft::wal::{self, Item, RecordContent};
 
 use crate::clones::RunningClone;
 use crate::commit_recovery::CommitBounds;
+use crate::event::Event;
 use crate::host::{Host, bootstrap_config};
 use crate::oracle::Violation;
 use crate::world::World;
@@ -157,17 +158,25 @@ impl World {
         }
     }
 
-    /// Takes an image of a node, or else stops the node so that its image may be restored. A seed
-    /// always uses the same node.
+    /// Takes an image of a node. The rollback follows soon, because only the leader of the same
+    /// term can detect it. A seed always uses the same node.
+    pub(crate) fn take_older_image(&mut self) {
+        let node = self.options.restored_node;
+        let host = &self.hosts[node];
+        let Some(idle) = host.idle_node().filter(|_| self.oracle.is_bootstrapped()) else { return };
+        self.hosts[node].images.older = Some((host.image(), vote(idle)));
+        let wait = self.rng.between(10_000, 300_000);
+        self.schedule(wait, Event::RollBack);
+    }
+
+    /// Stops the node, so that its image may be restored, unless it has voted since.
     pub(crate) fn roll_back(&mut self) {
         let node = self.options.restored_node;
         let host = &self.hosts[node];
         let Some(now) = host.process.as_ref().map(|process| vote(&process.node)) else { return };
-        if host.images.older.as_ref().is_some_and(|(_, then)| *then == now) {
+        if !self.is_healed && host.images.older.as_ref().is_some_and(|(_, then)| *then == now) {
             self.crash(node, false);
             self.restart_later(node);
-        } else if host.idle_node().is_some() && self.oracle.is_bootstrapped() {
-            self.hosts[node].images.older = Some((host.image(), now));
         }
     }
 

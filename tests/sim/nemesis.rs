@@ -152,7 +152,7 @@ impl World {
             Fault::ChangeVersion => self.change_version(anyone),
             Fault::CloneNode => self.copy_node(),
             Fault::CloneDisk => self.clone_disk(anyone)?,
-            Fault::RollBack => self.roll_back(),
+            Fault::RollBack => self.take_older_image(),
             Fault::RotEarly => self.corrupt_early_entry(anyone)?,
             Fault::TruncateWal => self.truncate_wal(anyone),
         }

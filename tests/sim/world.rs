@@ -180,6 +180,7 @@ impl World {
                     self.schedule(wait, Event::Nemesis);
                 }
             }
+            Event::RollBack => self.roll_back(),
             Event::Start { node } => self.start(node)?,
             Event::Repair { node, epoch } => self.repair(node, epoch)?,
             Event::CloneTick { node } => self.tick_clone(node)?,
