@@ -18,14 +18,19 @@ fn windows_variants(text: &str) -> [Vec<u8>; 3] {
     [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
 }
 
-/// The text in UTF-16 without a byte order mark, in UTF-16 with unpaired surrogates, and in UTF-32.
-fn unsupported_variants(text: &str) -> [Vec<u8>; 4] {
+/// The text in UTF-16, with an unpaired surrogate in place of `ü`.
+fn broken_variant(text: &str) -> Vec<u8> {
     let marked = format!("\u{feff}{text}");
-    let broken = marked.encode_utf16().map(|unit| if unit == 0xfc { 0xd800 } else { unit });
+    let units = marked.encode_utf16().map(|unit| if unit == 0xfc { 0xd800 } else { unit });
+    units.flat_map(u16::to_le_bytes).collect()
+}
+
+/// The text in UTF-16 without a byte order mark, and in UTF-32.
+fn unsupported_variants(text: &str) -> [Vec<u8>; 3] {
+    let marked = format!("\u{feff}{text}");
     [
         text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        broken.flat_map(u16::to_le_bytes).collect(),
         marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
     ]
 }
@@ -65,6 +70,9 @@ async fn scripts_and_imports_are_decoded(mode: Bootstrap) {
             let (code, error) = run_with_input(&cluster, args, &input);
             assert_eq!((code, client.get("k").await.unwrap()), (Some(2), None), "{error}");
         }
+        assert_eq!(run_with_input(&cluster, args, &broken_variant(text)).0, Some(0), "{text}");
+        assert_eq!(client.get("k").await.unwrap().unwrap().bytes, "gr\u{fffd}ße");
+        client.delete("k").await.unwrap();
     }
 }
 
