@@ -14,11 +14,21 @@
 use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::call::Call;
 use super::errors::{self, Error, Result};
 use crate::server::{LeaderContact, WatchOutage};
+
+/// Lets a new stream that requires a leader wait for an election in progress. The clients of a
+/// stopped leader open their streams again during that election, and many end on `no leader`.
+pub(super) async fn wait_for_election(call: &Call) {
+    let service = call.service();
+    let mut contact = service.watches.leader_contact();
+    let has_ended =
+        |it: &LeaderContact| *it == LeaderContact::Lost || service.position().leader.is_some();
+    let _ = timeout(ELECTION_TIME, contact.wait_for(has_ended)).await;
+}
 
 /// Returns the error with which any stream must end. The future does not borrow the call.
 pub(super) fn of_any_stream(call: &Call) -> impl Future<Output = Error> + use<> {
@@ -43,7 +53,7 @@ pub(super) fn of_renewal(call: &Call, ttl: Duration) -> impl Future<Output = Err
     let contact = call.requires_leader.then(|| call.service().watches.leader_contact());
     async move {
         let Some(mut contact) = contact else { return pending().await };
-        sleep((ttl / 4).max(RENEWAL_WAIT_MIN)).await;
+        sleep((ttl / 4).max(ELECTION_TIME)).await;
         let _ = contact.wait_for(|it| *it != LeaderContact::Present).await;
         errors::TIMED_OUT
     }
@@ -68,4 +78,4 @@ pub(super) fn of_watches(call: &Call) -> Option<Error> {
 }
 
 /// With the default timeouts, an election ends within this time after the leader has failed.
-const RENEWAL_WAIT_MIN: Duration = Duration::from_millis(1250);
+const ELECTION_TIME: Duration = Duration::from_millis(1250);

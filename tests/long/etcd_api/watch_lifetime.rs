@@ -3,6 +3,7 @@
 //! Modes: `node.toml`. The system test and `tests/compat` cover etcd's flags.
 
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use harness::drop_in::DropIn;
 use harness::rpc::{Connection, ResponseStream, call_when_available, text};
@@ -81,6 +82,29 @@ async fn every_stream_that_requires_a_leader_ends_in_a_partition() {
         while timeout(WAIT_TIMEOUT, stream.next()).await.expect(method).unwrap().is_some() {}
         assert!(stream.error().contains("no leader"), "{method}: {}", stream.error());
     }
+}
+
+#[tokio::test]
+async fn a_new_watch_that_requires_a_leader_waits_for_an_election() {
+    let (cluster, addresses) = start_with_relay().await;
+    call_when_available(addresses[1], "KV/Put", r#"key: "k""#).await;
+    let mut client = Connection::open(addresses[1]).await;
+    client.requires_leader = true;
+
+    let mut accepted_at = Instant::now();
+    watch(&mut client, &["k"]).await;
+    cluster.relay.as_ref().unwrap().isolate(1, true);
+    until("a rejected watch", async || {
+        let start = Instant::now();
+        let response = client.send("Watch/Watch", "").await.unwrap();
+        let error = response.headers().get("grpc-message").cloned();
+        if error.is_none() {
+            accepted_at = start;
+        }
+        error
+    })
+    .await;
+    assert!(accepted_at.elapsed() > Duration::from_secs(1));
 }
 
 #[tokio::test]

@@ -79,11 +79,16 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
+    let needs_leader = method.is_stream() && requires_leader(request.headers());
+    let has_renewals = method.name == "LeaseKeepAlive";
+    if needs_leader && !has_renewals {
+        Box::pin(stream_outage::wait_for_election(call)).await;
+    }
     let mut admitted = Ok(());
     if call.service().outage().is_some() && method.service != HEALTH {
         admitted = Box::pin(admit_in_outage(call, method, request.headers())).await;
     }
-    if admitted.is_ok() && method.name == "LeaseKeepAlive" && requires_leader(request.headers()) {
+    if admitted.is_ok() && needs_leader && has_renewals {
         admitted = stream_outage::of_new_keep_alives(call);
     }
     if admitted.is_ok() {
