@@ -301,7 +301,8 @@ impl Drop for WriterDriver {
             if let Some(meter) = &self.shared.meter {
                 meter.remove(queue.queued_bytes);
             }
-            *queue = Queue { is_closed: true, ..Queue::default() };
+            let longest_wait = queue.longest_wait;
+            *queue = Queue { is_closed: true, longest_wait, ..Queue::default() };
         }
         self.shared.capacity_freed.notify_waiters();
     }
