@@ -33,8 +33,9 @@ use crate::text;
 const STOPPED: &str = "the command was stopped because the lock was about to expire";
 /// The command receives SIGTERM when 1/`GRACE_DIVISOR` of the lock's TTL remains.
 const GRACE_DIVISOR: u32 = 5;
-/// How many times per TTL the watchdog process is sent the lock's current deadline.
-const DEADLINE_UPDATES_PER_TTL: u32 = 8;
+/// How many times per TTL the lock is renewed, and the watchdog process is sent its deadline. A
+/// response may then take two thirds of the TTL, as with a lease that needs no grace period.
+const UPDATES_PER_TTL: u32 = 8;
 /// How long to wait for a lock before reporting its holder.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -248,9 +249,10 @@ async fn supervise(
     let mut job = pin!(job);
     loop {
         running.set_deadline(lock.safe_until());
-        if let Ok(ended) = timeout(ttl / DEADLINE_UPDATES_PER_TTL, &mut job).await {
+        if let Ok(ended) = timeout(ttl / UPDATES_PER_TTL, &mut job).await {
             return ended;
         }
+        lock.renew_early();
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -37,6 +37,9 @@ struct LeaseInner {
     ttl: Duration,
     state: Arc<watch::Sender<LeaseState>>,
     keep_alive_task: AbortHandle,
+    /// Notified to send the next keep-alive early.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only the CLI renews early"))]
+    early_renewal: Arc<Notify>,
     /// The runtime on which the lease is revoked after a drop.
     runtime: Handle,
 }
@@ -89,7 +92,9 @@ impl Client {
 
         let state =
             Arc::new(watch::Sender::new(LeaseState { until: sent + ttl, phase: Phase::Held }));
-        let keep_alive_task = task::spawn(keep_alive(bound, id, ttl, Arc::clone(&state)));
+        let early_renewal = Arc::<Notify>::default();
+        let keep_alive_task =
+            task::spawn(keep_alive(bound, id, ttl, Arc::clone(&state), Arc::clone(&early_renewal)));
         let inner = LeaseInner {
             // A restored cluster may still have the lease, which must then be revoked there.
             client: self.unbound(),
@@ -97,6 +102,7 @@ impl Client {
             ttl,
             state,
             keep_alive_task: keep_alive_task.abort_handle(),
+            early_renewal,
             runtime: Handle::current(),
         };
         Ok(Lease { inner: Arc::new(inner) })
@@ -122,6 +128,12 @@ impl Lease {
     /// The time until which the lease is valid if no further keep-alive succeeds.
     pub fn safe_until(&self) -> std::time::Instant {
         self.inner.state.borrow().until.into_std()
+    }
+
+    /// Sends the next keep-alive now.
+    #[cfg(feature = "server")]
+    pub(in crate::client) fn renew_early(&self) {
+        self.inner.early_renewal.notify_one();
     }
 
     /// Completes when the lease can no longer be relied on, because it was revoked or expired, or
@@ -242,6 +254,7 @@ async fn keep_alive(
     id: LeaseId,
     ttl: Duration,
     state: Arc<watch::Sender<LeaseState>>,
+    early_renewal: Arc<Notify>,
 ) {
     let client = client.with_timeout(ttl);
     let interval = ttl / RENEWALS;
@@ -256,6 +269,7 @@ async fn keep_alive(
                     due = due.min(Instant::now() + RETRY);
                 }
             }
+            () = early_renewal.notified() => due = Instant::now(),
             () = sleep_until(due) => {
                 let (client, sent) = (client.clone(), Instant::now());
                 pending.spawn(async move { (sent, client.leases().keep_alive(id).await) });

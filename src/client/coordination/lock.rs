@@ -203,6 +203,12 @@ impl Lock {
         self.entry.lease.safe_until()
     }
 
+    /// Sends the next keep-alive of the lock's lease now.
+    #[cfg(feature = "server")]
+    pub(crate) fn renew_early(&self) {
+        self.entry.lease.renew_early();
+    }
+
     /// Completes when the lock can no longer be relied on, because its lease expired or was
     /// revoked, its key was deleted, or the cluster was restored or replaced.
     pub async fn lost(&self) {

@@ -35,6 +35,19 @@ async fn a_lease_is_renewed_until_the_cluster_revokes_it() {
     assert!(!lease.is_alive());
 }
 
+#[cfg(feature = "server")]
+#[tokio::test]
+async fn an_early_renewal_does_not_wait_for_the_interval() {
+    let cluster = Cluster::start(1);
+    let lease = cluster.client().await.lease(10 * TIMEOUT).await.unwrap();
+    let granted_until = lease.safe_until();
+    for renewals in 1..=3 {
+        lease.renew_early();
+        wait(&cluster, &lease, renewals).await;
+    }
+    assert!(lease.safe_until() > granted_until);
+}
+
 #[tokio::test]
 async fn a_lease_is_lost_by_the_local_clock_if_no_node_responds() {
     let cluster = Cluster::start(1);
