@@ -248,11 +248,11 @@ async fn supervise(
     };
     let mut job = pin!(job);
     loop {
+        lock.renew_early();
         running.set_deadline(lock.safe_until());
         if let Ok(ended) = timeout(ttl / UPDATES_PER_TTL, &mut job).await {
             return ended;
         }
-        lock.renew_early();
     }
 }
 
