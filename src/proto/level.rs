@@ -64,6 +64,8 @@ pub const AUTHORS: Level = Level(9);
 pub const DICTIONARY_REMOVAL: Level = Level(12);
 /// The first level with keys above [`SHORT_KEY_BYTES_MAX`], and more than [`LEASES_MAX`] leases.
 pub const ETCD_LIMITS: Level = Level(13);
+/// The first level at which a certificate can have the `backup` role.
+pub const BACKUP_ROLE: Level = Level(14);
 
 /// The size of the longest key that a store at this level accepts.
 pub fn key_bytes_max(level: Level) -> usize {
@@ -89,7 +91,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { floor: FLOOR, highest: Level(13), needed };
+    pub const OWN: Levels = Levels { floor: FLOOR, highest: Level(14), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {

@@ -74,7 +74,7 @@ fn the_first_leader_raises_the_level_in_the_turn_of_its_election() {
     assert_eq!(cluster.level(0), Level::FIRST);
     let early = cluster.send_write(0, &put(1, "early"));
     cluster.turn(0);
-    assert_eq!(cluster.level(0), FLOOR);
+    assert_eq!(cluster.level(0), Levels::OWN.highest);
     assert_eq!(cluster.response(0, early), Some(BUSY));
 
     assert!(matches!(cluster.write(0, &put(1, "early")), Outcome::Written { .. }));
@@ -118,7 +118,7 @@ fn an_alarm_does_not_hold_back_the_level() {
         upgrade(&mut cluster, 0, Levels::OWN);
         cluster.elect();
         cluster.run(2);
-        assert_eq!(cluster.level(0), FLOOR);
+        assert_eq!(cluster.level(0), Levels::OWN.highest);
 
         let clear = MetadataOp::SetAlarm { alarm, is_on: false };
         assert_eq!(cluster.write(0, &once(3, Op::Users(clear))), Outcome::Done);
@@ -133,7 +133,7 @@ fn a_full_store_does_not_hold_back_the_level() {
     upgrade(&mut cluster, 0, Levels::OWN);
     cluster.elect();
     cluster.run(20);
-    assert_eq!(cluster.level(0), FLOOR);
+    assert_eq!(cluster.level(0), Levels::OWN.highest);
 
     let request = cluster.send_write(0, &put(3, "new"));
     assert!(matches!(cluster.wait(0, request), Response::Refused(_)), "the store is full");
