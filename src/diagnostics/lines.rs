@@ -198,12 +198,7 @@ fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt
 
 /// Whether standard error is connected to the systemd journal, according to `JOURNAL_STREAM`.
 pub fn is_journal() -> bool {
-    is_journal_stream(io::stderr())
-}
-
-/// Whether a standard stream is connected to the systemd journal, according to `JOURNAL_STREAM`.
-pub fn is_journal_stream(stream: impl std::os::fd::AsFd) -> bool {
-    let Ok(own) = rustix::fs::fstat(stream) else { return false };
+    let Ok(own) = rustix::fs::fstat(io::stderr()) else { return false };
     let own = format!("{}:{}", own.st_dev, own.st_ino);
     std::env::var("JOURNAL_STREAM").is_ok_and(|named| named == own)
 }

@@ -38,7 +38,7 @@ use self::stderr_writer::StderrWriter;
 use self::warnings::{WarningLayer, Warnings};
 
 pub use self::end_reasons::{fatal_line, log_exit, log_panic};
-pub use self::lines::{LogFormat, fields, is_journal, is_journal_stream};
+pub use self::lines::{LogFormat, fields, is_journal};
 pub use self::outputs::{LogOutput, Rotation};
 pub use self::report::BundleFile;
 pub use self::warnings::Warning;

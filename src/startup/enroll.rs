@@ -17,6 +17,7 @@ use super::first_start::{
 };
 use super::plan::Intent;
 use super::retry::RETRY_INTERVAL;
+use super::token_source::{TokenSource, check_token_kind};
 use super::{listeners, native_peers};
 use crate::client::directory::client_file;
 use crate::config::{Config, ConfigArgs};
@@ -35,7 +36,7 @@ pub struct TokenJoin<'a> {
     pub flags: &'a ConfigArgs,
     pub host: Option<&'a str>,
     pub via: &'a str,
-    pub token: &'a str,
+    pub token: TokenSource<'a>,
     pub rejoins: bool,
     /// Shows a warning to the operator. The node does not log yet.
     pub warn: fn(String),
@@ -55,16 +56,22 @@ struct Enrollment<'a> {
 /// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
 /// node already has one and the command only restarts it.
 pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
-    let TokenJoin { flags, host, via, token, rejoins, warn } = command;
+    let TokenJoin { flags, host, via, token: source, rejoins, warn } = command;
     let (file, exists) = flags.file();
     let given = if exists { flags.load()? } else { flags.load_without_file()? };
     let Settings { certs, name, .. } = &given.settings;
     let is_enrolled = exists && certs.join(format!("{name}.crt")).exists();
-    if is_enrolled && token.parse::<JoinToken>().is_err() {
-        // The operator may have blanked out the used token in a service definition.
-        return check_host(flags, host).map(|()| false);
-    }
-    let token = parse_token(token, JoinKind::Node)?;
+    let token = match source.read() {
+        // The operator may have blanked out the used token in a service, or deleted its file.
+        Err(error) if is_enrolled => {
+            if matches!(source, TokenSource::File(path) if path.exists()) {
+                warn(format!("warning: {name} keeps its certificate, and ignores {error}"));
+            }
+            return check_host(flags, host).map(|()| false);
+        }
+        token => token?,
+    };
+    check_token_kind(&token, JoinKind::Node)?;
     if !is_enrolled {
         check_working_directory(&given)?;
         if exists || given.is_given("data") {
@@ -294,23 +301,6 @@ fn local_address(via: &str) -> Result<String> {
     let to = via.to_socket_addrs().map_err(bad)?.next();
     let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
     Ok(listeners::source_ip(to).map_err(bad)?.to_string())
-}
-
-/// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right
-/// command.
-pub fn parse_token(text: &str, joins: JoinKind) -> Result<JoinToken> {
-    let token = text.parse::<JoinToken>().map_err(|error| Error::Invalid(error.to_string()))?;
-    match (token.kind, joins) {
-        (JoinKind::Node, JoinKind::Client) => Err(Error::Invalid(
-            "this is a node token: use it with `quicraft node --join HOST:PORT --token TOKEN`"
-                .to_owned(),
-        )),
-        (JoinKind::Client, JoinKind::Node) => Err(Error::Invalid(
-            "this is a client token: use it with `quicraft login HOST:PORT --token TOKEN`"
-                .to_owned(),
-        )),
-        _ => Ok(token),
-    }
 }
 
 /// Sends an enrollment request to a node, retrying transient failures until a timeout.

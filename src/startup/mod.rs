@@ -35,10 +35,11 @@ mod retry;
 mod run;
 mod successor;
 pub mod takeover;
+mod token_source;
 
 pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
-pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
+pub use self::enroll::{TokenJoin, enroll, request_certificate};
 pub use self::error::{Error, Result};
 pub use self::etcd::EtcdStart;
 pub use self::first_start::{
@@ -58,3 +59,4 @@ pub use self::restore::{
     restore_local_cluster,
 };
 pub use self::run::{Launch, Prepare, RunStandby, run};
+pub use self::token_source::{TokenSource, check_token_kind};

@@ -65,7 +65,8 @@ impl Node {
         clear_env(&mut command);
         command.args(flags.split(' ')).args(args).current_dir(cluster.path(""));
         cluster.spawn_command(0, command.stdout(open_log(&cluster.log_path(0))));
-        until("the join command", async || cluster.log(0).contains("--token").then_some(())).await;
+        let is_member = async || cluster.log(0).contains("`quicraft token node`").then_some(());
+        until("the advice on adding a node", is_member).await;
         fs::copy(cluster.path("node.toml"), cluster.path("n1.toml")).unwrap();
         self
     }

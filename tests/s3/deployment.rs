@@ -135,7 +135,7 @@ impl Deployment {
         let mut node = Node::spawn(&dir, &format!("exec {} {line} >&2", self.env));
         until("the restore", || {
             assert_eq!(node.process.try_exit(), None, "{line}");
-            node.process.log().contains("quicraft node --join")
+            node.process.log().contains("`quicraft token node`")
         });
         let contents = self.contents(SPARE);
         drop(node);

@@ -115,7 +115,7 @@ fn run_durable_node(setup: &[&str], transcript: &[&str]) {
     let log = dir.join("node.log");
     let mut command = shell(dir, &format!("exec {bootstrap} {ports} --http-listen off"));
     let mut node = Process::spawn(command.stdout(open_log(&log)), &log);
-    run_until(dir, "cat node.log", |log| log.contains("--join"));
+    run_until(dir, "cat node.log", |log| log.contains("`quicraft token node`"));
     node.signal(Signal::INT);
     assert_eq!(node.wait().code(), Some(0));
 

@@ -1,9 +1,10 @@
 # Two nodes with join tokens: backups to NFS, a CA rotation, and both kinds of restore.
 
 join_second_node() {
-  local flags
-  flags=$(eventually on 1 "$(manual 'sudo -u quicraft quicraft token node')" | grep -o -- '--join.*')
-  first_start 2 "$(token_defaults | sed "s|^NODE_FLAGS=.*|NODE_FLAGS=$flags|")"
+  local command
+  command=$(eventually on 1 "$(manual 'sudo -u quicraft quicraft token node')")
+  on 2 "$(manual '/dev/stdin /etc/quicraft/token')" <<<"$command"
+  first_start 2 "$(token_defaults | grep -v NODE_FLAGS; manual '--token-file /etc/quicraft/token')"
   eventually prints 1 admin get key --local --endpoints 10.0.0.2:7001
 }
 

@@ -15,7 +15,7 @@ use crate::cli::console::{Failure, Result, eprint_line, parent, print_line, runt
 use crate::client::directory::{client_file, client_name};
 use crate::enrollment::{self, EnrollResponse, Request};
 use crate::pki::{self, CA_CERT_FILE, JoinKind, JoinToken, NewKey};
-use crate::startup::{parse_token, request_certificate};
+use crate::startup::{TokenSource, check_token_kind, request_certificate};
 use crate::text::shell_quote;
 
 /// Arguments of `quicraft login`.
@@ -25,8 +25,13 @@ pub(crate) struct LoginArgs {
     #[arg(value_name = "HOST:PORT")]
     address: String,
     /// Join token, as printed by `quicraft token client`
-    #[arg(long)]
-    token: String,
+    #[arg(long, required_unless_present = "token_file")]
+    token: Option<String>,
+    /// Read the join token from this file, so that it does not appear in the process list
+    ///
+    /// The file has the token alone, or the output of `quicraft token client`.
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
     /// Save the login under this name in ~/.config/quicraft, instead of in the --certs directory
     #[arg(long, env = "QUICRAFT_CONTEXT", value_name = "NAME")]
     context: Option<String>,
@@ -63,7 +68,9 @@ fn source_of(matches: &ArgMatches, id: &str, variable: &str) -> Option<ValueSour
 
 /// Enrolls with the token, and saves the certificate and the cluster's endpoints.
 pub(crate) fn run(args: &LoginArgs, matches: &ArgMatches) -> Result {
-    let token = parse_token(&args.token, JoinKind::Client)?;
+    let source = TokenSource::of_flags(args.token.as_deref(), args.token_file.as_deref());
+    let token = source.expect("one of the two flags is required").read()?;
+    check_token_kind(&token, JoinKind::Client)?;
     let context = args.context(matches)?;
     let dir = match &context {
         Some(name) => directory_of_context(name)?,

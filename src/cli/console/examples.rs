@@ -100,7 +100,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft token list",
     "quicraft token revoke 5f1c0e05694d7ebf",
     "quicraft login 10.0.0.1:7001 --token qcc_1f0c",
-    "quicraft login 10.0.0.1:7001 --token qcc_1f0c --context staging",
+    "quicraft login 10.0.0.1:7001 --token-file token.txt --context staging",
     "quicraft context list",
     "quicraft context use staging",
     "quicraft context unset",

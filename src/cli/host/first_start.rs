@@ -1,6 +1,6 @@
 //! What a node prints on its first start.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub(super) fn print_bootstrapped(settings: &Settings) {
     ));
 }
 
-/// Waits until this node is a member, then prints the join command for the next machine.
+/// Waits until this node is a member, then prints the join command for the next machine, or names
+/// the command that creates one.
 pub(super) async fn print_join_command(overview: Arc<Overview>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -29,11 +30,11 @@ pub(super) async fn print_join_command(overview: Arc<Overview>) {
         if leader.is_none() || members.iter().all(|member| member.id != service.node_id()) {
             continue;
         }
-        if crate::diagnostics::is_journal_stream(io::stdout()) {
-            // Anyone who can read the journal could use a token to obtain the intermediate CA key.
+        if !io::stdout().is_terminal() {
+            // Anyone who can read a log could use a token in it to obtain the intermediate CA key.
             return tracing::info!(
                 "to add a node, run `quicraft token node` with an admin certificate; join tokens \
-                 are not written to the journal"
+                 are printed only on a terminal"
             );
         }
         let pass = match create_join_token(&service, None, None, None).await {

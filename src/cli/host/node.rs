@@ -29,7 +29,9 @@ use crate::disk::{BUS_ERROR, install_sigbus_handler};
 use crate::proto::address::parse_host;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Settings};
-use crate::startup::{self, Intent, Launch, Obstacle, Prepare, SystemdNotifier, TokenJoin};
+use crate::startup::{
+    self, Intent, Launch, Obstacle, Prepare, SystemdNotifier, TokenJoin, TokenSource,
+};
 use crate::task::{self, LocalBoxed};
 use crate::{diagnostics, pki};
 
@@ -63,11 +65,17 @@ pub(crate) struct NodeArgs {
     /// Join token from `quicraft token node`, exchanged for a certificate on the first start
     #[arg(long, value_name = "TOKEN", requires = "join")]
     token: Option<String>,
+    /// Read the join token from this file, so that it does not appear in the process list
+    ///
+    /// The file has the token alone, or the output of `quicraft token node`. It can be deleted once
+    /// the node has joined.
+    #[arg(long, value_name = "FILE", requires = "join", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
     /// Bootstrap a new cluster with this node, creating its certificates and node.toml
     ///
-    /// Prints the join command for the next node. Running the same command again restarts the node.
-    /// In a service unit, use plain `quicraft node`: if the disk is not mounted, --new would
-    /// bootstrap a second, empty cluster.
+    /// On a terminal, prints the join command for the next node. Running the same command again
+    /// restarts the node. In a service unit, use plain `quicraft node`: if the disk is not mounted,
+    /// --new would bootstrap a second, empty cluster.
     #[arg(long, conflicts_with_all = ["init", "join", "rejoin", "init_or_join"])]
     new: bool,
     #[command(flatten)]
@@ -128,7 +136,9 @@ fn arrange_help(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "init" | "new" | "host" | "join" | "token" | "rejoin" | "check" | "config" => arg,
         "name" | "data" | "certs" | "peer_listen" | "client_listen" => arg,
-        "init_or_join" | "members_from" | "print_config" => arg.hide_short_help(true),
+        "init_or_join" | "members_from" | "print_config" | "token_file" => {
+            arg.hide_short_help(true)
+        }
         _ if arg.get_help_heading().is_some() => arg.hide_short_help(true),
         _ => arg.hide_short_help(true).help_heading("Recovery"),
     }
@@ -235,7 +245,8 @@ fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
     Box::pin(async move {
         let flags = &args.keys.config_args();
         let host = args.host.as_deref();
-        match (args.restore.request()?, &args.join, &args.token) {
+        let token = TokenSource::of_flags(args.token.as_deref(), args.token_file.as_deref());
+        match (args.restore.request()?, &args.join, token) {
             (Some(request), ..) if args.new => {
                 // A socket that cannot be used is reported when the node starts.
                 let _notifier = SystemdNotifier::during_restore();
@@ -441,7 +452,7 @@ fn restart_flags(flags: &[String]) -> Vec<String> {
     let of_restore = restore
         .get_arguments()
         .filter_map(|arg| Some((arg.get_long()?, arg.get_action().takes_values())));
-    let with_value = ["join", "token", "host", "ca-from"].map(|name| (name, true));
+    let with_value = ["join", "token", "token-file", "host", "ca-from"].map(|name| (name, true));
     let switches = ["rejoin", "new", "force-new-cluster"].map(|name| (name, false));
     let takes_value: BTreeMap<_, _> = of_restore.chain(with_value).chain(switches).collect();
 
@@ -476,6 +487,7 @@ mod tests {
             ("--join=h:7001 --rejoin", ""),
             ("--new --host 10.0.0.1 --etcd-listen 0.0.0.0:2379", "--etcd-listen 0.0.0.0:2379"),
             ("--join h:7001 --token qcj_1 --host=h2", ""),
+            ("--join h:7001 --token-file token", ""),
             ("--new --restore s3://b/p --at=10m --ca-from safe --force-new-cluster", ""),
             ("--new --restore t --successor a --rehearsal=b --allow-missing-withdrawals", ""),
             ("--init-or-join", "--init-or-join"),

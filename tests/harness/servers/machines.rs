@@ -9,6 +9,7 @@ use std::sync::mpsc::sync_channel;
 use std::{fs, thread};
 
 use super::namespaces::Namespaces;
+use super::terminal;
 use crate::documents::shell;
 use crate::{Process, WAIT_TIMEOUT};
 
@@ -92,7 +93,7 @@ impl Machines {
         dir
     }
 
-    /// Starts a node and waits until it prints the join command for the next machine.
+    /// Starts a node on a terminal, and waits until it prints the next join command.
     pub fn start(&self, number: usize, line: &str) -> Node {
         let dir = self.machine(number);
         let mut line = line.replace("10.0.0", &self.net);
@@ -103,8 +104,11 @@ impl Machines {
         // Use small segments, because preallocating the default size is slow on some disks.
         let mut command =
             shell(&dir, &format!("exec {}{line} --segment 4MiB", self.exec_prefix(number)));
-        let mut process = Process::spawn(command.stdout(Stdio::piped()), &dir.join("log"));
-        let output = BufReader::new(process.take_stdout());
+        let (output, terminal) = terminal::open();
+        let process = Process::spawn(command.stdout(terminal), &dir.join("log"));
+        // Close this process's copy of the terminal, so that the read ends if the node exits.
+        drop(command);
+        let output = BufReader::new(output);
         let mut node = Node { process, dir, next: String::new() };
         let (sender, printed) = sync_channel(1);
         thread::spawn(move || sender.send(output.lines().next()));

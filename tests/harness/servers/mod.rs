@@ -27,6 +27,7 @@ pub mod short_lived;
 pub mod states;
 pub mod storage;
 pub mod supervisor;
+mod terminal;
 pub mod to_etcd;
 pub mod workload;
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use harness::documents::{blocks, run, run_until, until_durable};
-use harness::machines::{Machines, voters};
+use harness::machines::{Machines, Node, voters};
 
 const PAGE: &str = include_str!("../../../docs/machines.md");
 
@@ -56,6 +56,37 @@ fn three_commands_create_a_cluster_and_a_fourth_enrolls_a_client() {
     assert!(!written && output.contains("readonly"), "{output}");
     let endpoints = fs::read_to_string(laptop.join("certs/client.toml")).unwrap();
     assert_eq!(endpoints.matches(&machines.net).count(), 3, "{endpoints}");
+}
+
+#[test]
+fn tokens_from_files_reach_neither_a_log_nor_a_command_line() {
+    let machines = Machines::on_loopback();
+    let _first = machines.start(1, blocks(PAGE, "sh")[0][0]);
+    let [admin, second, laptop] = [1, 2, 9].map(|number| machines.machine(number));
+    let via = format!("{}.1:7001", machines.net);
+    let join = format!(
+        "exec quicraft node --join {via} --token-file token --host {}.2 --segment 4MiB >>log",
+        machines.net
+    );
+    let (ok, output) = run(&second, &join);
+    assert!(!ok && output.contains("--token-file token: No such file"), "{output}");
+
+    run_until(&admin, "quicraft token node > ../2/token", |_| true);
+    let mut node = Node::spawn(&second, &join);
+    let log = run_until(&second, "cat log", |log| log.contains("`quicraft token node`"));
+    assert!(!log.contains("qcj_"), "{log}");
+
+    // The same command restarts the node after the file was deleted.
+    node.stop();
+    fs::remove_file(second.join("token")).unwrap();
+    node.restart(&join);
+    run_until(&admin, &format!("quicraft health --endpoints {}.2:7001", machines.net), |_| true);
+
+    let line = run_until(&admin, "quicraft token client app 2>/dev/null", |_| true);
+    fs::write(laptop.join("token"), format!("\u{feff}{}\r\n", token(line.trim()))).unwrap();
+    let (ok, output) = run(&laptop, &format!("quicraft login {via} --token-file token"));
+    assert!(ok, "{output}");
+    run_until(&laptop, "quicraft put greeting hello --name app", |_| true);
 }
 
 #[test]

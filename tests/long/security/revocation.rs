@@ -3,7 +3,6 @@
 //! Modes: native only, because Quicraft's CA and join tokens do not exist with etcd's flags.
 
 use std::fs::{self};
-use std::os::unix::fs::MetadataExt;
 
 use harness::documents::run;
 use harness::values::incompressible;
@@ -153,15 +152,12 @@ async fn cert_revoke_reports_its_effect() {
 }
 
 #[tokio::test]
-async fn no_join_token_is_written_to_the_journal() {
+async fn no_join_token_is_written_to_a_log() {
     let mut cluster = Cluster::builder().mode(Bootstrap::Tokens).allocate();
     let path = cluster.log_path(0);
-    let journal = open_log(&path);
-    let metadata = journal.metadata().unwrap();
     let mut command = cluster.node_command(0);
     command.arg("--new").args(cluster.first_start_flags(0, "segment = \"4MiB\""));
-    command.env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino()));
-    cluster.spawn_command(0, command.stdout(journal));
+    cluster.spawn_command(0, command.stdout(open_log(&path)));
     let text = until("advice on adding a node", async || {
         fs::read_to_string(&path).ok().filter(|text| text.contains("`quicraft token node`"))
     })
