@@ -89,7 +89,7 @@ pub fn of_admin(request: &AdminRequest) -> Access<'static> {
         Du(_) | Relay { .. } => Verb::Status,
         Metrics | Facts | Migration | Top(_) | Backup(BackupRequest::Identity) => Verb::Monitor,
         DialBack { .. } => Verb::Join,
-        Audit(_) | Certificates(ListClients) => Verb::Manage,
+        Audit(_) | Certificates(ListClients) => Verb::Snapshot,
         LogLevel { .. } | Report | Backup(_) => Verb::Operate,
         CreateJoinToken { .. } | CreateConfinedToken { .. } | Certificates(_) => Verb::Operate,
     })

@@ -3,7 +3,7 @@
 //!
 //! A frontend converts a request to a list of [`Access`]es. [`authorize`] checks them against the
 //! role of the [`Privileges`], against the [`Permissions`] to which its certificate is confined,
-//! and against the permissions of the etcd user that it has logged in as.
+//! and against the permissions of its etcd user. `docs/security.md` has the rule as a table.
 //!
 //! Anything that is not explicitly allowed is denied. A role grants a type of access to all keys;
 //! only etcd users have permissions for key ranges.
@@ -28,7 +28,8 @@ pub enum Verb {
     Monitor,
     /// Start a query whose results are limited to the keys that the client may read.
     List,
-    /// Read or hash the whole store, including its users.
+    /// Take a backup, or read what a backup has besides the keys: the users, the roles, the known
+    /// clients and the audit log.
     Snapshot,
     /// Read keys.
     Read,
@@ -121,13 +122,17 @@ impl Privileges {
     /// The role that may read and write all keys.
     pub const READ_WRITE: Privileges = {
         use Verb::*;
-        let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact];
-        Privileges::of_role("readwrite", verbs)
+        Privileges::of_role("readwrite", &[Write, Read, Session, Status, Monitor, List, Compact])
     };
     /// The role that may read all keys.
     pub const READ_ONLY: Privileges = {
         use Verb::*;
-        Privileges::of_role("readonly", &[Read, Status, Monitor, List, Snapshot])
+        Privileges::of_role("readonly", &[Read, Status, Monitor, List])
+    };
+    /// The role that may read everything that a backup contains, and change nothing.
+    pub const BACKUP: Privileges = {
+        use Verb::*;
+        Privileges::of_role("backup", &[Read, Status, Monitor, List, Snapshot])
     };
     /// The role of a node certificate on the native port: it may join and read the cluster status.
     /// Forwarded writes use the peer port instead.
@@ -152,15 +157,16 @@ mod tests {
     #[test]
     fn each_role_allows_exactly_its_verbs() {
         use Verb::*;
-        let verbs = [Status, Read, Write, Session, Compact, Join, Manage];
+        let verbs = [Status, Read, Write, Session, Compact, Join, Manage, Snapshot];
         let allowed =
             |who: &Privileges| verbs.map(|verb| authorize(who, &[Access::key(verb, b"k")]).is_ok());
         let yes = true;
         let no = false;
-        assert_eq!(allowed(&Privileges::ADMIN), [yes; 7]);
-        assert_eq!(allowed(&Privileges::READ_WRITE), [yes, yes, yes, yes, yes, no, no]);
-        assert_eq!(allowed(&Privileges::READ_ONLY), [yes, yes, no, no, no, no, no]);
-        assert_eq!(allowed(&Privileges::NODE), [yes, no, no, no, no, yes, no]);
+        assert_eq!(allowed(&Privileges::ADMIN), [yes; 8]);
+        assert_eq!(allowed(&Privileges::READ_WRITE), [yes, yes, yes, yes, yes, no, no, no]);
+        assert_eq!(allowed(&Privileges::READ_ONLY), [yes, yes, no, no, no, no, no, no]);
+        assert_eq!(allowed(&Privileges::BACKUP), [yes, yes, no, no, no, no, no, yes]);
+        assert_eq!(allowed(&Privileges::NODE), [yes, no, no, no, no, yes, no, no]);
         let both = [Access::key(Read, b"k"), Access::key(Write, b"k")];
         assert_eq!(authorize(&Privileges::READ_ONLY, &both), Err(Denial::Role("readonly")));
         assert_eq!(authorize(&Privileges::of_role("none", &[]), &[]), Ok(()));

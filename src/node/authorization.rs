@@ -71,7 +71,7 @@ impl ClientIdentity {
         })
     }
 
-    /// Which confinements apply to the client's requests.
+    /// What limits the client's certificate.
     pub fn scope(&self) -> Scope {
         match self.login {
             _ if self.owner.is_node => Scope::Exempt,
@@ -135,10 +135,6 @@ impl Restriction {
             MetadataOp::ChangeClient(change) => {
                 Some(Restriction::Confinement(change.names().cloned().collect()))
             }
-            // A user's first range confines the certificate with its name.
-            MetadataOp::GrantRole { user, .. } => {
-                Some(Restriction::Confinement(vec![user.clone()]))
-            }
             // A join token may have ranges.
             MetadataOp::Admit { joiner, .. } => {
                 Some(Restriction::Confinement(vec![joiner.name.clone()]))
@@ -146,6 +142,7 @@ impl Restriction {
             MetadataOp::Disable
             | MetadataOp::AddUser { .. }
             | MetadataOp::AddRole { .. }
+            | MetadataOp::GrantRole { .. }
             | MetadataOp::RecordCertificates { .. }
             | MetadataOp::SetAlarm { .. }
             | MetadataOp::AddToken { .. }
@@ -169,7 +166,9 @@ impl Restriction {
             Restriction::Certificates { owner, before_ms } => {
                 *owner == client.owner && client.is_revoked_by(*before_ms)
             }
-            Restriction::Authentication => client.login != Login::Exempt || has_user(),
+            Restriction::Authentication => {
+                client.login != Login::Exempt || client.scope() == Scope::Any
+            }
             Restriction::Permissions => {
                 matches!(client.login, Login::User { .. })
                     || (metadata.has_auth && has_user())
@@ -204,8 +203,8 @@ pub(super) struct Restrictions {
 struct PermissionCache {
     version: u64,
     by_user: BTreeMap<String, Arc<Permissions>>,
-    /// The confinement of the previous request's client. A client's requests arrive in batches.
-    previous: Option<(Principal, Scope, Option<Arc<Permissions>>)>,
+    /// The limits of the previous request's certificate. A client's requests arrive in batches.
+    previous: Option<(Principal, Scope, Option<auth::Privileges>)>,
 }
 
 impl PermissionCache {
@@ -225,12 +224,12 @@ impl PermissionCache {
         permissions
     }
 
-    /// The permissions to which the client's certificate is confined.
-    fn confinement(
+    /// The prefixes or the user that limit the client's certificate, whose role has been checked.
+    fn of_certificate(
         &mut self,
         metadata: &ClusterMetadata,
         client: &ClientIdentity,
-    ) -> Option<Arc<Permissions>> {
+    ) -> Option<auth::Privileges> {
         if !metadata.has_restrictions() {
             return None;
         }
@@ -241,8 +240,10 @@ impl PermissionCache {
         {
             return known.clone();
         }
-        let user = metadata.confining_user(&client.owner.name, scope);
-        let found = user.map(|user| self.of_user(metadata, user));
+        let name = &client.owner.name;
+        let confinement = metadata.confining_user(name, scope).map(|it| self.of_user(metadata, it));
+        let user = metadata.is_limited_by_user(name, scope).then(|| self.of_user(metadata, name));
+        let found = limits(user, confinement);
         self.previous = Some((client.principal, scope, found.clone()));
         found
     }
@@ -338,8 +339,7 @@ impl Node {
         if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client, metadata)) {
             return Err(Refusal::BUSY);
         }
-        if let confinement @ Some(_) = self.restrictions.cache.confinement(metadata, client) {
-            let privileges = auth::Privileges { confinement, ..auth::Privileges::ADMIN };
+        if let Some(privileges) = self.restrictions.cache.of_certificate(metadata, client) {
             auth::authorize(&privileges, &accesses())?;
         }
         if metadata.has_auth { authorize_login(metadata, &client.login, accesses) } else { Ok(()) }
@@ -363,16 +363,23 @@ impl Node {
             return None;
         }
         let cache = &mut self.restrictions.cache;
-        let confinement = cache.confinement(metadata, client);
+        let certificate = cache.of_certificate(metadata, client).unwrap_or(auth::Privileges::ADMIN);
         let user = match &client.login {
             Login::User { name, .. } if metadata.has_auth => Some(cache.of_user(metadata, name)),
-            Login::User { .. } | Login::Anonymous | Login::Exempt => None,
+            Login::User { .. } | Login::Anonymous | Login::Exempt => certificate.user,
         };
-        let user = user.filter(|permissions| !permissions.is_root());
-        let is_restricted = user.is_some() || confinement.is_some();
-        let ranges = auth::Privileges { user, confinement, ..auth::Privileges::ADMIN };
-        is_restricted.then_some(LeaseAccess { client: client.principal, ranges })
+        let ranges = limits(user.filter(|it| !it.is_root()), certificate.confinement)?;
+        Some(LeaseAccess { client: client.principal, ranges })
     }
+}
+
+/// The privileges of a role that allows everything within these limits; `None` if there are none.
+fn limits(
+    user: Option<Arc<Permissions>>,
+    confinement: Option<Arc<Permissions>>,
+) -> Option<auth::Privileges> {
+    let is_limited = user.is_some() || confinement.is_some();
+    is_limited.then_some(auth::Privileges { user, confinement, ..auth::Privileges::ADMIN })
 }
 
 /// Authorizes an etcd user again if the users or roles have changed since the request arrived.

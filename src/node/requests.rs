@@ -592,10 +592,24 @@ impl Node {
             Op::RevokeUnused { .. } => Ok(RequiredCapacity::of_removing(0)),
             Op::RevokeLease { id } => Ok(RequiredCapacity::of_removing(self.keys_of(id))),
             Op::Migrate { ref op, .. } => Ok(RequiredCapacity::of_migration(op)),
-            Op::Compact { .. } | Op::Users(_) | Op::AddDictionary { .. } => {
-                Ok(RequiredCapacity::default())
-            }
+            Op::Users(ref op) => self.check_account_size(op).map(|()| RequiredCapacity::default()),
+            Op::Compact { .. } | Op::AddDictionary { .. } => Ok(RequiredCapacity::default()),
         }
+    }
+
+    /// Limits the users and roles to a share of the store. They do not compete with the keys for
+    /// that share, so that an operator can still grant access to a full store.
+    fn check_account_size(&self, op: &MetadataOp) -> Result<(), Refusal> {
+        let metadata = self.store.metadata();
+        let bytes_max = (self.settings.store_bytes_max / ACCOUNT_SHARE).max(ACCOUNT_BYTES_MIN);
+        let growth = metadata.account_growth(op);
+        if growth > 0 && metadata.account_bytes() + growth > bytes_max {
+            return Err(invalid(
+                "the users, roles and permissions have reached their limit of 1/8 of store_max: \
+                 delete some, use shorter keys in permissions, or raise store_max",
+            ));
+        }
+        Ok(())
     }
 
     fn need_of_txn(&self, txn: &Txn<'_>) -> Result<RequiredCapacity, Refusal> {
@@ -693,6 +707,11 @@ impl Node {
         Refusal::NotLeader { leader: self.raft.leader().map(|NodeId(id)| id) }
     }
 }
+
+/// The users and roles may need `store_max` divided by this number.
+const ACCOUNT_SHARE: u64 = 8;
+/// The memory that the users and roles may need even in a very small store.
+const ACCOUNT_BYTES_MIN: u64 = 1 << 20;
 
 fn check_key(key: &[u8]) -> Result<(), Refusal> {
     match key {

@@ -57,6 +57,15 @@ pub enum Role {
     ReadOnly,
     /// Read and write all keys, and administer the cluster.
     Admin,
+    /// Read all keys, and take backups, which also contain the users and the audit log.
+    Backup,
+}
+
+impl Role {
+    /// Whether the role allows writing keys.
+    pub fn can_write(self) -> bool {
+        matches!(self, Role::ReadWrite | Role::Admin)
+    }
 }
 
 impl Identity {
@@ -178,6 +187,7 @@ impl FromStr for Role {
             "readwrite" => Ok(Role::ReadWrite),
             "readonly" => Ok(Role::ReadOnly),
             "admin" => Ok(Role::Admin),
+            "backup" => Ok(Role::Backup),
             _ => Err(Problem::Role(excerpt(role))),
         }
     }
@@ -189,6 +199,7 @@ impl fmt::Display for Role {
             Role::ReadWrite => "readwrite",
             Role::ReadOnly => "readonly",
             Role::Admin => "admin",
+            Role::Backup => "backup",
         })
     }
 }
@@ -259,9 +270,12 @@ mod tests {
         let node = Identity::node("demo-00c0ffee", "n1");
         assert_eq!(node.to_string(), "quicraft://demo-00c0ffee/node/n1");
         assert_eq!(node.to_string().parse(), Ok(node));
-        for (role, text) in
-            [(Role::ReadWrite, "readwrite"), (Role::ReadOnly, "readonly"), (Role::Admin, "admin")]
-        {
+        for (role, text) in [
+            (Role::ReadWrite, "readwrite"),
+            (Role::ReadOnly, "readonly"),
+            (Role::Admin, "admin"),
+            (Role::Backup, "backup"),
+        ] {
             let client = Identity::client("demo-00c0ffee", "alice", role);
             let uri = format!("quicraft://demo-00c0ffee/client/alice?role={text}");
             assert_eq!(client.to_string(), uri);

@@ -497,13 +497,14 @@ impl Store {
     }
 
     /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases, the
-    /// audit log, the dictionaries, and the stamps of the revisions.
+    /// users and roles, the audit log, the dictionaries, and the stamps of the revisions.
     pub fn metadata_bytes(&self) -> u64 {
         let staged = self.metadata.migration.as_ref().map_or(0, Migration::staged_bytes);
         self.sessions.bytes()
             + self.once.bytes()
             + self.leases.bytes()
             + staged
+            + self.metadata.account_bytes()
             + self.metadata.confinements.bytes()
             + self.metadata.audit.bytes()
             + self.space.dictionaries().bytes()

@@ -165,7 +165,13 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     assert_eq!(cluster.put_as(leader, user(None)), BUSY);
     cluster.run(5);
     assert_eq!(cluster.put_as(leader, user(None)), denied(Denial::Role("user")));
-    assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
+    assert_eq!(
+        cluster.put_as(leader, ann(0)),
+        denied(Denial::User),
+        "a certificate without a user"
+    );
+    let admin = ClientIdentity { role: Some(Role::Admin), ..ann(0) };
+    assert!(is_applied(&cluster.put_as(leader, admin)));
 }
 
 fn confine_ann(change: fn(Vec<Permission>) -> AccessChange, prefix: &[u8]) -> MetadataOp {

@@ -186,6 +186,15 @@ pub(super) fn audit(attempt: &mut Attempt, error: Option<&Status>) {
     attempt.finish(result, error.message().trim_start_matches("etcdserver: "));
 }
 
+/// Like [`of_read`], but explains a denial by the certificate's role, which etcd does not have.
+pub(super) fn of_snapshot(refusal: Refusal) -> Status {
+    let Some(Denial::Role(role)) = refusal.denial() else { return of_read(refusal) };
+    Status::permission_denied(format!(
+        "etcdserver: permission denied: the {role} role cannot take backups. Issue a certificate \
+         with `quicraft cert client NAME --role backup`"
+    ))
+}
+
 /// Converts the rejection of a read to an etcd error.
 pub(super) fn of_read(refusal: Refusal) -> Status {
     match refusal {

@@ -52,7 +52,7 @@ async fn respond(
     let mut rest = attached.iter().peekable();
     while stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let keys = next_page(&mut rest);
-        if caller.is_confined() || caller.user().is_some() {
+        if caller.has_ranges() {
             keys.iter().try_for_each(|key| caller.authorize(&[Access::key(Verb::Read, key)]))?;
         }
         let more = rest.peek().is_some();

@@ -13,6 +13,7 @@ pub(super) use crate::cli::console::permissions::describe;
 use crate::cli::console::permissions::permissions_json;
 use crate::cli::console::{Exit, Failure, Output, Result, eprint_line, terminal_text};
 use crate::client::{Client, Error, ScanMode, ScanRequest};
+use crate::pki::Role;
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
@@ -118,10 +119,10 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
             "warning: no client named {name} has connected or has a join token. The change \
              applies only to certificates with exactly this name; see `quicraft client list`"
         ));
-    } else if matches!(command, ClientCommand::Reset { .. }) {
+    } else if matches!(command, ClientCommand::Reset { .. }) && ranges.is_some() {
         eprint_line(format_args!(
-            "While etcd authentication is enabled, {name} can use the etcd port only with the \
-             permissions of an etcd user: check them with `etcdctl user get {name}`."
+            "etcd authentication is enabled, so {name} has only the permissions of its etcd user, \
+             except with an admin certificate on the native port."
         ));
     }
     output.line(
@@ -237,13 +238,15 @@ async fn roles_of(client: &Client, name: &str) -> Result<Option<Vec<String>>> {
 
 /// Limits the ranges to what a client with these roles can do.
 fn effective(ranges: Vec<Permission>, name: &str, roles: &[String]) -> Vec<Permission> {
-    let is_read_only = !roles.is_empty() && roles.iter().all(|role| role == "readonly");
+    let cannot_write = |role: &String| role.parse().is_ok_and(|role: Role| !role.can_write());
+    let is_read_only = !roles.is_empty() && roles.iter().all(cannot_write);
     if !is_read_only || !ranges.iter().any(|it| it.writes) {
         return ranges;
     }
     eprint_line(format_args!(
-        "warning: {name} has the readonly role, so its write access applies only to a certificate \
-         with another role"
+        "warning: {name} has the {} role, so its write access applies only to a certificate \
+         with another role",
+        roles[0]
     ));
     Permission::read_only(ranges)
 }
@@ -285,11 +288,6 @@ pub(crate) fn print_withdrawal(withdrawal: &Withdrawal, successors: &[String]) {
             };
             format!("the etcd user {name:?} has the password that it has in {source}")
         }
-        Withdrawal::AddedUser(name, ranges) => format!(
-            "any client certificate named {name:?} is limited to {}, because an etcd user with \
-             that name was added later",
-            describe(Some(ranges))
-        ),
         Withdrawal::Ranges(name, ranges) => {
             format!("{} is limited to {}", terminal_text(name.as_bytes()), describe(Some(ranges)))
         }

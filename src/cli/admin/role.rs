@@ -17,7 +17,7 @@ impl RoleFlag {
 
 /// Parses `--role`, and lists each role's permissions in the help.
 pub(super) fn role_parser() -> impl TypedValueParser<Value = RoleFlag> {
-    let values = [Role::ReadOnly, Role::ReadWrite, Role::Admin]
+    let values = [Role::ReadOnly, Role::Backup, Role::ReadWrite, Role::Admin]
         .map(|role| PossibleValue::new(role.to_string()).help(permissions(role)));
     ExplicitParser(PossibleValuesParser::new(values).try_map(|text| text.parse::<Role>()))
 }
@@ -25,7 +25,8 @@ pub(super) fn role_parser() -> impl TypedValueParser<Value = RoleFlag> {
 /// Describes the permissions of a role. The nodes enforce them.
 pub(super) fn permissions(role: Role) -> &'static str {
     match role {
-        Role::ReadOnly => "can read all keys and save snapshots",
+        Role::ReadOnly => "can read all keys",
+        Role::Backup => "can take backups, with all keys, users and the audit log",
         Role::ReadWrite => "can read and write all keys",
         Role::Admin => "can read and write all keys, manage members and transfer leadership",
     }

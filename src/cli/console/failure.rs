@@ -259,13 +259,13 @@ impl Failure {
         }
     }
 
-    /// Whether the cluster denied a request because the client is confined to other keys.
-    pub(crate) fn is_confined(&self) -> bool {
+    /// Whether the cluster denied a request because of the client's prefixes or its etcd user.
+    pub(crate) fn is_outside_ranges(&self) -> bool {
         match self {
             Failure::Client(error) | Failure::Rows { error, .. } => {
-                error.denial() == Some(Denial::Confined)
+                matches!(error.denial(), Some(Denial::Confined | Denial::User))
             }
-            Failure::At { cause, .. } => cause.is_confined(),
+            Failure::At { cause, .. } => cause.is_outside_ranges(),
             _ => false,
         }
     }
@@ -443,7 +443,11 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
                  client grant NAME --prefix PREFIX`"
             ),
             Denial::Role(_) => format!("{error}: {}", role_advice(role)),
-            Denial::User => format!("{error}: select another user with --user"),
+            Denial::User => format!(
+                "{error}: ask an administrator to run `quicraft client grant NAME --prefix PREFIX` \
+                 or `etcdctl user grant-role NAME ROLE`. NAME is the name in your certificate, \
+                 unless you select another user with --user"
+            ),
             Denial::Anonymous | Denial::Unauthenticated => error.to_string(),
         },
         Error::OtherCluster { address, .. } if address.contains("://") => format!(
@@ -530,9 +534,11 @@ fn rows_text(rows: u64, error: &Error, mode: Mode) -> String {
 
 /// How to get more permissions than a certificate with this role has.
 fn role_advice(role: &str) -> String {
+    const FOR_BACKUPS: &str = "; for a backup, use --role backup instead";
     let (more, note) = match role {
         "node" => ("readwrite", "; managing the cluster requires --role admin instead"),
-        "readonly" => ("readwrite", ""),
+        "readonly" => ("readwrite", FOR_BACKUPS),
+        "readwrite" => ("admin", FOR_BACKUPS),
         _ => ("admin", ""),
     };
     format!(

@@ -11,7 +11,7 @@ use crate::proto::users::Permission;
 
 /// Adds the client's own ranges to a denial for being outside them.
 pub(crate) async fn explain_denial(failure: Failure, client: &Client) -> Failure {
-    if !failure.is_confined() {
+    if !failure.is_outside_ranges() {
         return failure;
     }
     match client.query_leader::<Option<Vec<Permission>>>(CertificateRequest::OwnRanges).await {

@@ -34,15 +34,15 @@ pub enum AccessChange {
     Reset,
 }
 
-/// Which confinements apply to a request.
+/// What limits a certificate, besides its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// None: the request comes from a node.
+    /// Nothing: the request comes from a node.
     Exempt,
-    /// Only those that an [`AccessChange`] has created. This is the scope of an administrator, and
-    /// of the etcd port, where a login selects the user.
+    /// Only the prefixes of an [`AccessChange`]. This is the scope of an administrator, and of the
+    /// etcd port, where a login selects the user.
     Granted,
-    /// Also the ranges of the user with the certificate's name, while authentication is enabled.
+    /// Also the user with the certificate's name, while authentication is enabled.
     Any,
 }
 
@@ -62,7 +62,7 @@ impl Permission {
         }
     }
 
-    /// What these permissions allow a certificate with the `readonly` role.
+    /// What these permissions allow a certificate whose role cannot write.
     #[cfg(feature = "storage")]
     pub(crate) fn read_only(all: Vec<Permission>) -> Vec<Permission> {
         all.into_iter().filter(|it| it.reads).map(|it| Permission { writes: false, ..it }).collect()

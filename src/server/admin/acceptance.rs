@@ -108,12 +108,15 @@ impl<'a> Acceptance<'a> {
     /// The ranges to which the holder of a certificate is confined.
     pub(super) fn ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
         let (metadata, role) = (self.metadata, role_of(record));
-        let scope = if role == Some(Role::Admin) { Scope::Granted } else { Scope::Any };
+        // An external certificate is accepted only on the etcd port.
+        let is_external = record.common_name.is_some();
+        let scope =
+            if role == Some(Role::Admin) || is_external { Scope::Granted } else { Scope::Any };
         let confined_at = Certificate::second_field_of(&record.serial)
             .filter(|_| record.issuer == CertificateIssuer::Cluster);
         let of_user = |user| metadata.permissions_of(user).cloned().collect();
         let ranges = match RangeSource::of(metadata, &record.name, scope, confined_at) {
-            RangeSource::User(user) => of_user(user),
+            RangeSource::Confined(user) | RangeSource::User(user) => of_user(user),
             RangeSource::Unknown => Vec::new(),
             RangeSource::Unconfined => {
                 // With authentication, an external certificate's common name selects an etcd user.
@@ -121,7 +124,7 @@ impl<'a> Acceptance<'a> {
                 of_user(user.filter(|user| metadata.has_auth && !metadata.is_root(user))?)
             }
         };
-        Some(if role == Some(Role::ReadOnly) { Permission::read_only(ranges) } else { ranges })
+        Some(if role.is_none_or(Role::can_write) { ranges } else { Permission::read_only(ranges) })
     }
 }
 
@@ -141,7 +144,8 @@ pub(super) fn role_rank(record: &CertificateRecord) -> u8 {
     match role_of(record) {
         Some(Role::Admin) => 0,
         Some(Role::ReadWrite) => 1,
-        Some(Role::ReadOnly) | None => 2,
+        Some(Role::Backup) => 2,
+        Some(Role::ReadOnly) | None => 3,
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::acceptance::{Acceptance, role_of, role_rank};
 use super::join_tokens::list_tokens;
+use crate::auth::{Access, Verb};
 use crate::pki::Role;
 use crate::proto::certificate_use::{
     CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
@@ -33,6 +34,8 @@ pub(crate) async fn list_clients(
     service.confirm_access(caller).await?;
     service.replicate_certificates().await;
     service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    // This node may only now have applied a withdrawal.
+    caller.check(&[Access::all(Verb::Snapshot)])?;
     let metadata = service.metadata().ok_or(Refusal::BUSY)?;
     let now_ms = wall_clock_ms();
     let acceptance = Acceptance::new(service, &metadata);
@@ -62,7 +65,7 @@ pub(crate) async fn default_role(
     let tokens = tokens.iter().filter(|it| known.is_empty() && it.name.as_deref() == Some(name));
     let pending = tokens.filter_map(|it| it.role.as_ref()?.parse().ok());
     let mut roles = relevant.iter().filter_map(|(_, it)| role_of(it)).chain(pending);
-    if metadata.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
+    if metadata.read_only.contains(name) || roles.any(|role| !role.can_write()) {
         Ok(Role::ReadOnly.to_string())
     } else if known.is_empty() && metadata.read_only.is_full() {
         Err(invalid("the cluster cannot record any more readonly clients: specify --role"))

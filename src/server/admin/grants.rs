@@ -123,6 +123,13 @@ fn check_denial(
             describe_ranges(std::slice::from_ref(unmatched))
         ));
     }
+    let has_role = metadata.users.get(name).is_some_and(|user| user.roles.contains(name));
+    if !has_role && metadata.roles.get(name).is_some_and(|ranges| !ranges.is_empty()) {
+        return Err(format!(
+            "the change would give {name} the other permissions of the etcd role {name}: delete \
+             that role with `etcdctl role delete {name}`"
+        ));
+    }
     let is_denied = |it: &Permission| ranges.iter().any(|denied| it.overlaps(denied));
     let mut roles = metadata.users.get(name).into_iter().flat_map(|user| &user.roles);
     let grants_denied = |role: &&String| {

@@ -15,6 +15,7 @@ use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
+use crate::proto::level::BACKUP_ROLE;
 use crate::proto::limits::JOIN_TOKEN_TTL_MS;
 use crate::proto::users::access::{AccessChange, ClientChange};
 use crate::proto::users::{JoinTokenRecord, Joiner, MetadataOp, Permission, UsersRefusal};
@@ -71,6 +72,10 @@ async fn create_token(
     let own = own.ok_or_else(|| invalid(format!("{} is not a member yet", service.name())))?;
     let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
     let role = role.map(str::parse::<Role>).transpose().map_err(invalid)?;
+    let level = service.status().level;
+    if role == Some(Role::Backup) && level < BACKUP_ROLE {
+        return Err(Refusal::LevelTooLow { needed: BACKUP_ROLE, level });
+    }
     let name = name.or_else(|| role.map(|_| "client".to_owned()));
     if let Some(name) = &name {
         check_leaf_name(name).map_err(invalid)?;

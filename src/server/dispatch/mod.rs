@@ -226,7 +226,9 @@ async fn manage_certificates(
         }
         CertificateRequest::OwnRanges => {
             let metadata = service.metadata().ok_or(Refusal::BUSY)?;
-            json("access.json", &metadata.ranges_of_client(caller.identity.name(), false))
+            let name =
+                if caller.is_confined() { caller.identity.name() } else { caller.display_name() };
+            json("access.json", &metadata.ranges_of_client(name, false))
         }
         CertificateRequest::ListClients => {
             json("clients.json", &list_clients(service, caller).await?)

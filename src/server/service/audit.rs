@@ -93,7 +93,8 @@ impl Service {
         self.confirm_access(caller).await?;
         self.report_recovery(caller).await;
         self.flush_audit().await;
-        let view = self.read(caller, &[], Consistency::Linearizable).await?;
+        let accesses = [Access::all(Verb::Snapshot)];
+        let view = self.read(caller, &accesses, Consistency::Linearizable).await?;
         Ok(view.metadata.audit.page(query))
     }
 

@@ -86,6 +86,7 @@ impl Caller {
             IdentityKind::Client { role: Role::Admin, .. } => auth::Privileges::ADMIN,
             IdentityKind::Client { role: Role::ReadWrite, .. } => auth::Privileges::READ_WRITE,
             IdentityKind::Client { role: Role::ReadOnly, .. } => auth::Privileges::READ_ONLY,
+            IdentityKind::Client { role: Role::Backup, .. } => auth::Privileges::BACKUP,
         };
         let role = match identity.who {
             IdentityKind::Node { .. } => None,
@@ -193,9 +194,15 @@ impl Caller {
         }
         match self.confinement.ranges() {
             Ranges::All => authorize(&self.privileges, accesses).map_err(Refusal::from),
-            Ranges::Only(ranges) => {
+            Ranges::Confined(ranges) => {
                 let within =
                     auth::Privileges { confinement: Some(ranges), ..self.privileges.clone() };
+                authorize(&within, accesses).map_err(Refusal::from)
+            }
+            Ranges::User(own) => {
+                // A request whose login has failed keeps its empty permissions.
+                let user = self.privileges.user.clone().or(Some(own));
+                let within = auth::Privileges { user, ..self.privileges.clone() };
                 authorize(&within, accesses).map_err(Refusal::from)
             }
             // Not even leases are left to the leader, which after a restore has no record either.
@@ -209,13 +216,20 @@ impl Caller {
 
     /// Whether the caller's certificate is confined to key ranges.
     pub fn is_confined(&self) -> bool {
-        !matches!(self.confinement.ranges(), Ranges::All)
+        matches!(self.confinement.ranges(), Ranges::Confined(_) | Ranges::Unknown)
     }
 
-    /// Whether the caller may learn how well values compress. Otherwise, it could guess parts of
-    /// the dictionary, which is made of values that it may not read.
+    /// Whether prefixes or an etcd user apply to the caller, in addition to its role.
+    pub fn has_ranges(&self) -> bool {
+        self.user().is_some() || !matches!(self.confinement.ranges(), Ranges::All)
+    }
+
+    /// Whether the caller may learn how many keys there are, and how well their values compress.
+    /// The latter reveals parts of the dictionary, which is made of the values of all clients.
     pub fn may_know_stored_sizes(&self) -> bool {
-        !self.is_confined() && (self.user().is_none() || self.allows(&[Access::all(Verb::Read)]))
+        // Root is checked separately, because an unconfirmed login allows no reads.
+        let is_unlimited = !self.has_ranges() || self.user().is_some_and(Permissions::is_root);
+        !self.is_confined() && (is_unlimited || self.allows(&[Access::all(Verb::Read)]))
     }
 
     /// The key ranges that the caller may read; `None` if it may read all keys.
@@ -223,7 +237,7 @@ impl Caller {
         let confinement = match self.confinement.ranges() {
             _ if self.allows(&[Access::all(Verb::Read)]) => return None,
             Ranges::All => None,
-            Ranges::Only(ranges) => Some(ranges),
+            Ranges::Confined(ranges) | Ranges::User(ranges) => Some(ranges),
             Ranges::Unknown => return Some(Vec::new()),
         };
         let limits = confinement.as_deref().into_iter().chain(self.user());
@@ -239,7 +253,9 @@ impl Caller {
     /// have changed since the request arrived.
     pub fn is_restricted_at(&self, view: &ReadView) -> bool {
         self.confinement.rules.update(&view.metadata);
-        self.is_confined() || self.login.is_some() || self.client.is_revoked(&view.metadata)
+        !matches!(self.confinement.ranges(), Ranges::All)
+            || self.login.is_some()
+            || self.client.is_revoked(&view.metadata)
     }
 
     /// Authorizes accesses again, before they are served from `view`.

@@ -1,7 +1,7 @@
-//! The key ranges to which a connection's certificate is confined, as far as this node knows.
+//! The key ranges to which a connection's certificate is limited, as far as this node knows.
 //!
 //! A connection outlives changes to its client's ranges, so each request compares the version of
-//! the users with the one for which the ranges were computed. For a client that is not confined,
+//! the users with the one for which the ranges were computed. For a client that is not limited,
 //! that takes two atomic loads and no lock.
 //!
 //! A certificate that was issued to a confined client says so. A node that has not applied the
@@ -59,7 +59,10 @@ impl AccessRules {
 #[derive(Clone)]
 pub(super) enum Ranges {
     All,
-    Only(Arc<Permissions>),
+    /// The prefixes of a confined client.
+    Confined(Arc<Permissions>),
+    /// The permissions of the etcd user with the certificate's name.
+    User(Arc<Permissions>),
     /// The certificate says that it is confined, but this node has no record of that.
     Unknown,
 }
@@ -67,7 +70,9 @@ pub(super) enum Ranges {
 /// Where the [`Ranges`] of a certificate come from.
 pub(crate) enum RangeSource<'a> {
     Unconfined,
-    /// The permissions of this etcd user.
+    /// See [`Ranges::Confined`]. The prefixes are the permissions of this etcd user.
+    Confined(&'a str),
+    /// See [`Ranges::User`].
     User(&'a str),
     /// See [`Ranges::Unknown`].
     Unknown,
@@ -83,11 +88,12 @@ impl<'a> RangeSource<'a> {
     ) -> RangeSource<'a> {
         let is_lifted = |revision| metadata.confinements.was_reset_since(client, revision);
         match metadata.confining_user(client, scope) {
-            Some(user) => RangeSource::User(user),
+            Some(user) => RangeSource::Confined(user),
             // The client's user has the root role.
             None if metadata.confinements.contains(client) => RangeSource::Unconfined,
-            None if confined_at.is_none_or(is_lifted) => RangeSource::Unconfined,
-            None => RangeSource::Unknown,
+            None if !confined_at.is_none_or(is_lifted) => RangeSource::Unknown,
+            None if metadata.is_limited_by_user(client, scope) => RangeSource::User(client),
+            None => RangeSource::Unconfined,
         }
     }
 }
@@ -145,9 +151,11 @@ impl Confinement {
             return ranges.clone();
         }
         let metadata = Arc::clone(&self.rules.metadata.lock());
+        let of_user = |user| Arc::new(permissions_of(&metadata, user));
         let ranges = match RangeSource::of(&metadata, &self.client, self.scope, self.confined_at) {
             RangeSource::Unconfined => Ranges::All,
-            RangeSource::User(user) => Ranges::Only(Arc::new(permissions_of(&metadata, user))),
+            RangeSource::Confined(user) => Ranges::Confined(of_user(user)),
+            RangeSource::User(user) => Ranges::User(of_user(user)),
             RangeSource::Unknown => Ranges::Unknown,
         };
         if matches!(ranges, Ranges::All) {

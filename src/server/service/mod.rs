@@ -364,19 +364,11 @@ impl Service {
         Status { doors: self.listener_stats(), certificates, watches, ..status }
     }
 
-    /// The status without the numbers that count other clients' keys, if the caller is confined.
+    /// The status, without the numbers that count keys which the caller may not read.
     pub fn status_for(&self, caller: &Caller) -> Status {
         let status = self.status();
-        if !caller.is_confined() {
-            let saved_bytes = self.stats().saved_bytes;
-            if saved_bytes == 0 || caller.may_know_stored_sizes() {
-                return status;
-            }
-            return Status {
-                store_bytes: status.store_bytes + saved_bytes,
-                log_bytes: 0,
-                ..status
-            };
+        if caller.may_know_stored_sizes() {
+            return status;
         }
         Status {
             keys: 0,

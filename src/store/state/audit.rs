@@ -89,9 +89,13 @@ impl AuditLog {
 
     /// The targets of the retained records in which this action has succeeded.
     pub(super) fn targets_of<'a>(&'a self, action: &'a str) -> impl Iterator<Item = &'a str> {
-        let records = self.rings.values().flatten().map(|(_, record)| record);
-        let done = records.filter(move |it| it.action == action && it.result == AuditResult::Ok);
-        done.map(|record| record.target.as_str())
+        self.successes_of(action).map(|record| record.target.as_str())
+    }
+
+    /// The retained records in which this action has succeeded.
+    pub fn successes_of<'a>(&'a self, action: &'a str) -> impl Iterator<Item = &'a AuditRecord> {
+        let records = self.rings.values().flatten().map(|(_, record)| &**record);
+        records.filter(move |it| it.action == action && it.result == AuditResult::Ok)
     }
 
     /// The number of salvages of this cluster and its predecessors.

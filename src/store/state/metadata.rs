@@ -9,6 +9,7 @@
 //!   that an earlier authorization is stale.
 //! - While authentication is enabled, the root user exists and has the root role.
 
+mod account_size;
 mod confinement;
 mod withdrawals;
 
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::account_size::AccountSize;
 use self::confinement::Confinements;
 pub use self::withdrawals::Withdrawal;
 use super::audit::AuditLog;
@@ -55,6 +57,8 @@ pub struct ClusterMetadata {
     /// and shares the rest with readers of the previous state.
     tokens: BTreeMap<u8, Arc<Tokens>>,
     next_token: u64,
+    #[serde(skip)]
+    account_size: AccountSize,
     /// The migration from etcd, if there has been one. Snapshots store it in a separate section.
     #[serde(skip)]
     pub migration: Option<Migration>,
@@ -128,6 +132,7 @@ impl Default for ClusterMetadata {
             urls: BTreeMap::new(),
             tokens: BTreeMap::new(),
             next_token: 0,
+            account_size: AccountSize::default(),
             migration: None,
             certificates: Arc::default(),
             read_only: Arc::default(),
@@ -166,10 +171,17 @@ impl ClusterMetadata {
             matches!(op, MetadataOp::RecordCertificates { .. } | MetadataOp::RecordChains { .. });
         if is_record && level >= level::DEFAULT_ROLES {
             // The operation may drop records from before this feature level.
-            Arc::make_mut(&mut self.read_only).update(&self.certificates);
+            Arc::make_mut(&mut self.read_only).update(&self.certificates, level);
             let outcome = self.apply(op);
-            Arc::make_mut(&mut self.read_only).update(&self.certificates);
+            Arc::make_mut(&mut self.read_only).update(&self.certificates, level);
             return outcome;
+        }
+        if let MetadataOp::ChangePassword { name, password } = op
+            && level >= level::CLIENT_PASSWORDS
+            && self.awaits_password(name)
+            && let Some(user) = self.users.get_mut(name)
+        {
+            user.password = Some(password.clone());
         }
         let outcome =
             if level >= level::CONFINEMENT { self.apply_and_record(op) } else { self.apply(op) };

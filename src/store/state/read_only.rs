@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::certificates::CertificateTable;
-use crate::proto::certificate_use::CertificateIssuer;
+use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
+use crate::proto::command::Level;
+use crate::proto::level::BACKUP_ROLE;
 
 /// The clients whose newest certificate is read-only, each with that certificate's issue time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,12 +36,15 @@ impl ReadOnlyClients {
     }
 
     /// Adds the read-only clients in the table, and removes the clients that have been promoted.
-    pub(super) fn update(&mut self, table: &CertificateTable) {
+    pub(super) fn update(&mut self, table: &CertificateTable, level: Level) {
+        let cannot_write = |record: &CertificateRecord| match record.role.as_deref() {
+            Some("readonly") => true,
+            Some("backup") => level >= BACKUP_ROLE,
+            _ => false,
+        };
         for all in table.by_client().filter(|all| all[0].issuer != CertificateIssuer::External) {
             let newest_ms = |is_read_only: bool| {
-                let matching = all
-                    .iter()
-                    .filter(|it| (it.role.as_deref() == Some("readonly")) == is_read_only);
+                let matching = all.iter().filter(|it| cannot_write(it) == is_read_only);
                 matching.map(|it| it.issued_ms).max()
             };
             let name = &all[0].name;

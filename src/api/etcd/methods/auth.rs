@@ -4,12 +4,14 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::api::etcd::messages::authpb;
 use crate::api::etcd::messages::authpb::permission;
 use crate::api::etcd::tokens::Signer;
 use crate::auth::Verb;
+use crate::proto::level::CLIENT_PASSWORDS;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::{Keys, Login, MetadataOp, Permission, ROOT, Secret};
 
@@ -114,7 +116,7 @@ pub(crate) async fn user_get(
     call.confirm_auth().await?;
     let is_own = matches!(&call.user, Ok(Some(user)) if user.name == request.name);
     if !is_own {
-        call.authorize(Verb::Manage)?;
+        call.authorize(Verb::Snapshot)?;
     }
     let metadata = call.metadata().await?;
     let user = metadata.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
@@ -128,7 +130,7 @@ pub(crate) async fn user_list(
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse> {
     call.confirm_auth().await?;
-    call.authorize(Verb::Manage)?;
+    call.authorize(Verb::Snapshot)?;
     let users = call.metadata().await?.users.keys().cloned().collect();
     Ok(pb::AuthUserListResponse { header: Some(call.shared.current_header()), users })
 }
@@ -147,6 +149,14 @@ pub(crate) async fn change_password(
 ) -> Result<pb::AuthUserChangePasswordResponse> {
     call.authorize(Verb::Manage)?;
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
+    if call.service().status().level < CLIENT_PASSWORDS
+        && call.metadata().await?.awaits_password(&name)
+    {
+        return Err(Status::failed_precondition(
+            "etcdserver: the user of a confined client can be given a password only once all \
+             members are upgraded",
+        ));
+    }
     let password = hash_password(&mut call, password, &hashed_password).await?;
     call.change_users(MetadataOp::ChangePassword { name, password }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.current_header()) })
@@ -201,7 +211,7 @@ pub(crate) async fn role_get(
     let own = call.user.as_ref().ok().and_then(Option::as_ref);
     let own = own.and_then(|user| metadata.users.get(&user.name));
     if !own.is_some_and(|user| user.roles.contains(&request.role)) {
-        call.authorize(Verb::Manage)?;
+        call.authorize(Verb::Snapshot)?;
     }
     let permissions = metadata.roles.get(&request.role).ok_or(errors::ROLE_UNKNOWN)?;
     let perm = match &*request.role {
@@ -218,7 +228,7 @@ pub(crate) async fn role_list(
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse> {
     call.confirm_auth().await?;
-    call.authorize(Verb::Manage)?;
+    call.authorize(Verb::Snapshot)?;
     let roles = call.metadata().await?.roles.keys().cloned().collect();
     Ok(pb::AuthRoleListResponse { header: Some(call.shared.current_header()), roles })
 }

@@ -226,7 +226,7 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
 
 async fn read_view(call: &Call) -> Result<ReadView> {
     call.try_catch_up().await;
-    call.read_now(&[Access::all(Verb::Snapshot)])
+    call.read_now(&[Access::all(Verb::Monitor), Access::all(Verb::Read)])
 }
 
 /// Computes the hash by a full scan of the store on a blocking thread.
@@ -266,7 +266,8 @@ async fn send_snapshot(
     responses: Responses<pb::SnapshotResponse>,
     attempt: &mut Attempt,
 ) -> Result<()> {
-    call.authorize(Verb::Snapshot)?;
+    let authorized = call.caller.authorize(&[Access::all(Verb::Snapshot)]);
+    authorized.map_err(errors::of_snapshot)?;
     let pool = &call.service().limits.slow_work;
     let permit = pool.try_acquire(WorkClass::Transfer).ok_or(errors::TOO_MANY_REQUESTS)?;
     // The export sorts the keys of the oldest revision, which may have been deleted since.

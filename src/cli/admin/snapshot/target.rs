@@ -131,9 +131,6 @@ fn print_descendant(Descendant { name, withdrawals, gap }: &Descendant) {
             Withdrawal::User(name) => format!("lacks the user {name:?}"),
             Withdrawal::Password(name) => format!("has another password for {name:?}"),
             Withdrawal::Ranges(name, _) => format!("gives {name:?} fewer permissions"),
-            Withdrawal::AddedUser(name, _) => {
-                format!("has added the user {name:?}, which confines a certificate with that name")
-            }
         };
         eprint_line(format_args!("  - {text}"));
     }

@@ -1,4 +1,4 @@
-//! Which client certificates are confined to the key ranges of an etcd user.
+//! Which etcd user's permissions limit a client certificate.
 //!
 //! The ranges themselves are the permissions of ordinary users and roles. `quicraft client grant`
 //! maintains a user and a role with the client's name, and records here that the client is
@@ -8,6 +8,7 @@
 //!
 //! - Only [`AccessChange::Reset`] removes a record. A client that loses its last range, its role or
 //!   its user therefore has access to no key, rather than to all keys.
+//! - While authentication is enabled, only an administrator has access without a user.
 //! - The records are empty below feature level [`CONFINEMENT`](crate::proto::level::CONFINEMENT),
 //!   unless a restore has carried them forward.
 
@@ -27,7 +28,8 @@ use crate::proto::users::{MetadataOp, Permission, ROOT, UsersRefusal};
 pub struct Confinements {
     /// The clients that are always confined, each with its user.
     pub(super) confined: BTreeMap<String, String>,
-    /// The users that have lost their last range while authentication was enabled.
+    /// The users that have lost their last range while authentication was enabled. Only 0.1.4 reads
+    /// this field, and would otherwise give their certificates access to all keys.
     pub(super) emptied: BTreeSet<String>,
     /// The auth revision at which each formerly confined client was last reset.
     pub(super) resets: BTreeMap<String, u64>,
@@ -73,23 +75,42 @@ impl ClusterMetadata {
     }
 
     /// The user to whose ranges the certificates of `client` are confined. The user need not exist.
-    pub fn confining_user<'a>(&'a self, client: &'a str, scope: Scope) -> Option<&'a str> {
-        let Confinements { confined, emptied, .. } = &*self.confinements;
-        let is_bound = || self.has_auth && (self.has_ranges(client) || emptied.contains(client));
-        let user = match scope {
-            Scope::Exempt => None,
-            Scope::Granted => confined.get(client).map(String::as_str),
-            Scope::Any => {
-                confined.get(client).map(String::as_str).or_else(|| is_bound().then_some(client))
-            }
-        };
-        user.filter(|user| !self.is_root(user))
+    pub fn confining_user(&self, client: &str, scope: Scope) -> Option<&str> {
+        let user = self.confinements.confined.get(client)?;
+        (scope != Scope::Exempt && !self.is_root(user)).then_some(user)
     }
 
-    /// The ranges to which a client is confined, or `None` if its role applies to all keys.
+    /// Whether authentication limits the certificates of a client that is not confined to the
+    /// permissions of the user with its name. The user need not exist.
+    pub fn is_limited_by_user(&self, client: &str, scope: Scope) -> bool {
+        let is_authenticated = self.has_auth && scope == Scope::Any;
+        is_authenticated && !self.confinements.contains(client) && !self.is_root(client)
+    }
+
+    /// The ranges to which a client is limited, or `None` if its role applies to all keys.
     pub fn ranges_of_client(&self, client: &str, is_admin: bool) -> Option<Vec<Permission>> {
         let scope = if is_admin { Scope::Granted } else { Scope::Any };
-        Some(self.permissions_of(self.confining_user(client, scope)?).cloned().collect())
+        let own_user = self.is_limited_by_user(client, scope).then_some(client);
+        Some(
+            self.permissions_of(self.confining_user(client, scope).or(own_user)?)
+                .cloned()
+                .collect(),
+        )
+    }
+
+    /// Whether 0.1.4 gives a client access to all keys on the native port, although its etcd user
+    /// has no permissions.
+    pub fn was_open_to(&self, client: &str) -> bool {
+        self.is_limited_by_user(client, Scope::Any)
+            && !self.has_ranges(client)
+            && !self.confinements.emptied.contains(client)
+    }
+
+    /// Whether this is the user of a confined client, which is created without a password, and has
+    /// none yet.
+    pub fn awaits_password(&self, user: &str) -> bool {
+        self.confinements.contains(user)
+            && self.users.get(user).is_some_and(|it| it.password.is_none())
     }
 
     /// The users other than `name` that have the role `name`.
@@ -244,6 +265,8 @@ const RECORD_BYTES: usize = 192;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::level::{CLIENT_PASSWORDS, FLOOR};
+    use crate::proto::users::Secret;
 
     fn change(change: AccessChange) -> MetadataOp {
         let external = Some("app--0123456789ab".to_owned());
@@ -315,13 +338,28 @@ mod tests {
             apply_all(&mut metadata, [MetadataOp::Enable]);
             assert!(metadata.version() > disabled);
             assert_eq!(metadata.ranges_of_client("app", false), Some(vec![prefix()]));
-            for (name, is_admin) in [("app", true), ("idle", false), ("other", false)] {
+            for (name, is_admin) in [("app", true), (ROOT, false)] {
                 assert_eq!(metadata.ranges_of_client(name, is_admin), None, "{name}");
+            }
+            for name in ["idle", "other"] {
+                assert_eq!(metadata.ranges_of_client(name, false), Some(Vec::new()), "{name}");
             }
             apply_all(&mut metadata, [removal.clone()]);
             assert_eq!(metadata.ranges_of_client("app", false), Some(Vec::new()), "{removal:?}");
             apply_all(&mut metadata, [MetadataOp::Disable]);
             assert_eq!(metadata.ranges_of_client("app", false), None);
+        }
+    }
+
+    #[test]
+    fn the_user_of_a_confined_client_can_be_given_a_password_since_its_level() {
+        let password = Secret("hash".to_owned());
+        let set = MetadataOp::ChangePassword { name: "app".to_owned(), password: password.clone() };
+        for (level, expected) in [(FLOOR, None), (CLIENT_PASSWORDS, Some(password))] {
+            let mut metadata = ClusterMetadata::default();
+            apply_all(&mut metadata, [change(AccessChange::Grant(vec![prefix()]))]);
+            assert_eq!(metadata.apply_at(level, &set), Outcome::Done);
+            assert_eq!(metadata.users["app"].password, expected);
         }
     }
 

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - No client or etcd user is left with access that it lacks in the later state.
-//! - What was granted later is not added, except to a client that had access to all keys.
+//! - What was granted later is not added, except to a client that had no ranges yet.
 //! - The result depends only on the two states, so nodes that restore separately agree on it.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use super::ClusterMetadata;
 use super::confinement::normalize;
+use crate::proto::level::Levels;
+use crate::proto::users::access::Scope;
 use crate::proto::users::{CertificateOwner, Permission, ROOT, revocation_of};
 
 /// Access that was withdrawn after the restored state.
@@ -28,15 +30,12 @@ pub enum Withdrawal {
     Password(String),
     /// This client or etcd user is left with these ranges.
     Ranges(String, Vec<Permission>),
-    /// This etcd user was added later, which confines a certificate with its name to these ranges.
-    AddedUser(String, Vec<Permission>),
 }
 
 impl Withdrawal {
     /// Whether it is a change of the users or their roles.
     pub(crate) fn is_of_user(&self) -> bool {
-        use Withdrawal::{AddedUser, Password, Ranges, User};
-        matches!(self, User(_) | Password(_) | Ranges(..) | AddedUser(..))
+        matches!(self, Withdrawal::User(_) | Withdrawal::Password(_) | Withdrawal::Ranges(..))
     }
 
     /// Whether it is the removal of a CA.
@@ -65,7 +64,7 @@ impl ClusterMetadata {
         Arc::make_mut(&mut self.authorities).dropped.extend(discarded.dropped_authorities());
         let read_only = Arc::make_mut(&mut self.read_only);
         read_only.extend(&discarded.read_only);
-        read_only.update(&self.certificates);
+        read_only.update(&self.certificates, Levels::OWN.highest);
     }
 
     fn adopt_revocations(
@@ -150,8 +149,9 @@ impl ClusterMetadata {
     /// Confines each client that is confined in either state.
     fn adopt_confinements(&mut self, before: &ClusterMetadata, later: &ClusterMetadata) {
         for (client, name) in &later.confinements.confined {
-            let is_free = |state: &ClusterMetadata| state.ranges_of_client(name, false).is_none();
-            if is_free(before) && !is_free(later) {
+            let had_ranges =
+                before.confinements.contains(name) || (before.has_auth && before.has_ranges(name));
+            if (!had_ranges || before.is_root(name)) && !later.is_root(name) {
                 self.roles.insert(name.clone(), later.roles.get(name).cloned().unwrap_or_default());
                 if later.users.get(name).is_some_and(|user| user.roles.contains(name)) {
                     self.users.entry(name.clone()).or_default().roles.insert(name.clone());
@@ -161,19 +161,11 @@ impl ClusterMetadata {
             records.resets.remove(client);
             records.confined.insert(client.clone(), name.clone());
         }
-        for state in [before, later] {
-            for name in state.names().filter(|it| state.ranges_of_client(it, false).is_some()) {
-                if !self.has_ranges(name) && !self.confinements.contains(name) {
-                    Arc::make_mut(&mut self.confinements).emptied.insert(name.clone());
-                }
-            }
-        }
     }
 
     /// The names of the users and of the confined clients, with repetitions.
     fn names(&self) -> impl Iterator<Item = &String> {
-        let records = &self.confinements;
-        self.users.keys().chain(records.confined.values()).chain(&records.emptied)
+        self.users.keys().chain(self.confinements.confined.values())
     }
 
     /// Lists the access that `before` has and this state lacks.
@@ -198,18 +190,12 @@ impl ClusterMetadata {
         for name in self.names().collect::<BTreeSet<_>>() {
             let [old, new] =
                 [before, self].map(|it| it.permissions_of(name).cloned().collect::<Vec<_>>());
-            let [was_free, is_free] =
-                [before, self].map(|it| it.ranges_of_client(name, false).is_none());
+            let [was_confined, is_confined] =
+                [before, self].map(|it| it.confining_user(name, Scope::Granted).is_some());
             let has_less = before.is_root(name) || !Permission::subtract(&old, &new).is_empty();
-            let was_user = before.users.contains_key(name);
-            let is_deleted = was_user && !self.users.contains_key(name);
-            if is_deleted || self.is_root(name) || !(has_less || (was_free && !is_free)) {
-                continue;
-            }
-            if was_user || self.confinements.contains(name) {
+            let is_deleted = before.users.contains_key(name) && !self.users.contains_key(name);
+            if !is_deleted && !self.is_root(name) && (has_less || (is_confined && !was_confined)) {
                 all.push(Withdrawal::Ranges(name.clone(), new));
-            } else {
-                all.push(Withdrawal::AddedUser(name.clone(), new));
             }
         }
         all
@@ -221,7 +207,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::proto::level::Levels;
     use crate::proto::users::access::{AccessChange, ClientChange};
     use crate::proto::users::{ALL_NODES, MetadataOp, Revocation};
     use crate::test_size::test_size;
@@ -299,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_user_is_listed_once_and_an_added_user_as_such() {
+    fn a_deleted_user_is_listed_once_and_an_added_user_is_no_withdrawal() {
         let with_user = |user| {
             let mut state = ClusterMetadata::default();
             state.users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
@@ -308,8 +293,7 @@ mod tests {
             }
             state
         };
-        let [deleted, added] = NAMES.map(str::to_owned);
-        let expected = [Withdrawal::User(deleted), Withdrawal::AddedUser(added, Vec::new())];
+        let expected = [Withdrawal::User(NAMES[0].to_owned())];
         assert_eq!(with_user(0).withdrawals_in(&with_user(1)), expected);
     }
 

@@ -44,11 +44,10 @@ async fn ordinary_commands_work_within_the_prefix() {
         "lock out/lock -- true",
         "lease revoke 1",
         "compact 2",
-        "snapshot save stolen.snap",
     ] {
         fails(&cluster, "app", line, "confined to other keys");
     }
-    for line in ["client reset app", "client list", "audit", "top"] {
+    for line in ["client reset app", "client list", "audit", "top", "snapshot save stolen.snap"] {
         fails(&cluster, "app", line, DENIED);
     }
     succeeds(&cluster, "app", "cert renew");
@@ -178,7 +177,7 @@ async fn denied_monitoring_requests_are_audited_but_a_successful_status_is_not()
 
 #[tokio::test]
 async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
-    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    let Fixture { cluster, .. } = Fixture::start(Mode::TokenAsRoot).await;
     let notes = |line: &str| {
         let output = run_as(&cluster, "client", line);
         assert!(output.status.success(), "{line}: {output:?}");
@@ -189,7 +188,7 @@ async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
         let printed = notes(&format!("client grant {name} --prefix a/"));
         assert_eq!(printed.contains("no client named"), !is_known, "{name}: {printed}");
     }
-    assert!(notes("client reset app").contains("etcdctl user get app"));
+    assert!(notes("client reset app").contains("only the permissions of its etcd user"));
 }
 
 #[tokio::test]

@@ -52,7 +52,7 @@ async fn run(mode: Mode) {
     let kinds: Vec<FrameKind> = (0..).map_while(variant).collect();
     assert!(kinds.len() > 40);
     for kind in kinds {
-        check_frame(&native, kind).await;
+        check_frame(&native, kind, mode).await;
     }
     check_etcd(&fixture, mode).await;
     check_page(&fixture);
@@ -129,7 +129,7 @@ fn steps() -> Vec<(Step<'static>, bool)> {
     all
 }
 
-async fn check_frame(native: &Native, kind: FrameKind) {
+async fn check_frame(native: &Native, kind: FrameKind, mode: Mode) {
     match kind {
         FrameKind::Hello => assert!(!native.send(kind, &Hello::OWN).await.is_refused()),
         FrameKind::Status => {
@@ -150,7 +150,7 @@ async fn check_frame(native: &Native, kind: FrameKind) {
             check_transactions(native, kind).await;
             check_commands(native, kind).await;
         }
-        FrameKind::Lease => check_leases(native).await,
+        FrameKind::Lease => check_leases(native, mode).await,
         FrameKind::Manage => {
             for request in every::<Manage>() {
                 let reply = native.send(kind, &request).await;
@@ -268,11 +268,13 @@ async fn check_commands(native: &Native, kind: FrameKind) {
     assert!(native.write(kind, Op::RevokeLease { id: LeaseId(1) }).await.is_denied());
 }
 
-async fn check_leases(native: &Native) {
+async fn check_leases(native: &Native, mode: Mode) {
     let own = LeaseId(OWN_LEASE);
     for request in every::<LeaseRequest>() {
         let reply = native.send(FrameKind::Lease, &request).await;
-        let is_allowed = is_one_of(&request, &["List", "RevisionAt", "Ago"]);
+        // As in etcd, a user may read the TTL of any lease.
+        let is_allowed = is_one_of(&request, &["List", "RevisionAt", "Ago"])
+            || (mode == Mode::EtcdUser && is_one_of(&request, &["Show"]));
         assert_eq!(reply.is_denied(), !is_allowed, "{request:?}");
         if let Reply::Lease(LeaseReply::Leases { leases, .. }) = reply.decoded() {
             assert!(leases.iter().all(|lease| lease.id.0 > FOREIGN_LEASES), "{leases:?}");

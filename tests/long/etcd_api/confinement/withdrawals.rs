@@ -65,6 +65,45 @@ async fn enrolling_again_neither_promotes_a_client_nor_hides_its_role() {
 }
 
 #[tokio::test]
+async fn a_backup_client_is_not_promoted_by_enrolling_again() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    enroll(&cluster, "job", "--role backup").await;
+    succeeds(&cluster, "job", "snapshot save job.snap");
+    enroll_again(&cluster, "job", "").await;
+    fails(&cluster, "job", "put a 1", DENIED);
+    fails(&cluster, "job", "snapshot save again.snap", "--role backup");
+}
+
+#[tokio::test]
+async fn the_user_of_a_confined_client_can_be_given_a_password() {
+    let mut fixture = Fixture::start(Mode::TokenAsRoot).await;
+    fixture.admin("Auth/UserChangePassword", "name: 'app' password: 'chosen'").await;
+    let login = fixture.admin("Auth/Authenticate", "name: 'app' password: 'chosen'").await;
+    assert!(login.contains("token"), "{login}");
+}
+
+#[tokio::test]
+async fn permissions_count_toward_the_memory_of_the_store() {
+    let mut fixture = Fixture::start(Mode::Token).await;
+    fixture.cluster.kill9(0);
+    fixture.cluster.spawn_with_settings(0, "store_max = '16MiB'");
+    fixture.cluster.leader().await;
+    fixture.admin = fixture.grpc("client").await;
+    let long = "k".repeat(100_000);
+    let grant = |n: usize, kind| format!("name: 'app' perm: {{permType: {kind} key: '{n}{long}'}}");
+    let mut granted = 0;
+    while !call(&mut fixture.admin, "Auth/RoleGrantPermission", &grant(granted, "READWRITE"))
+        .await
+        .contains("1/8 of store_max")
+    {
+        granted += 1;
+        assert!(granted * long.len() < 2 << 20);
+    }
+    fixture.admin("Auth/RoleGrantPermission", &grant(0, "READ")).await;
+    succeeds(&fixture.cluster, "client", "client deny app --prefix shared/");
+}
+
+#[tokio::test]
 async fn a_second_token_does_not_silently_give_all_keys() {
     let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
     succeeds(&cluster, "client", "token client ann --prefix a/");
@@ -155,9 +194,11 @@ async fn a_confined_undelete_saves_the_values_that_it_skips() {
 async fn the_list_shows_who_etcd_authentication_and_a_new_ca_exclude() {
     let Fixture { cluster, .. } = Fixture::start(Mode::EtcdUser).await;
     enroll(&cluster, "ann", "").await;
+    assert_eq!(listed(&cluster, "ann")["permissions"], serde_json::json!([]));
     assert_eq!(listed(&cluster, "ann")["etcd_permissions"], serde_json::json!([]));
     assert!(listed(&cluster, "client")["etcd_permissions"].is_null());
-    assert!(succeeds(&cluster, "client", "client list").contains("etcd port: no keys"));
+    enroll(&cluster, "ops", "--role admin").await;
+    assert!(succeeds(&cluster, "client", "client list").contains("all keys (etcd port: no keys)"));
     succeeds(&cluster, "client", "ca add");
     succeeds(&cluster, "app", "cert renew");
     assert_eq!(listed(&cluster, "ann")["state"], "valid");
