@@ -8,6 +8,7 @@ mod commands;
 #[path = "../../../src/proto/tests/every.rs"]
 mod every;
 mod matrix;
+mod model;
 mod peer_limits;
 mod withdrawals;
 
@@ -124,28 +125,9 @@ impl Fixture {
         Connection::from_stream(tls(&self.cluster, self.etcd, name, "h2").await).await
     }
 
-    /// Sends an HTTP/1 request to the etcd port as `app`. `line` has the method and the path.
-    /// Returns the response up to the end of its first JSON message.
+    /// Sends an HTTP/1 request to the etcd port as `app`.
     async fn http(&self, line: &str, headers: &str, body: &str) -> String {
-        let request = format!(
-            "{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\
-             content-length: {}\r\n\r\n{body}",
-            self.etcd,
-            body.len()
-        );
-        until(line, async || {
-            let mut stream = tls(&self.cluster, self.etcd, "app", "http/1.1").await;
-            stream.write_all(request.as_bytes()).await.unwrap();
-            let mut response = Vec::new();
-            while !String::from_utf8_lossy(&response).contains("}\n") {
-                let read = timeout(WAIT_TIMEOUT, stream.read_buf(&mut response)).await.unwrap();
-                if !matches!(read, Ok(1..)) {
-                    break;
-                }
-            }
-            Some(String::from_utf8(response).unwrap()).filter(|it| !it.starts_with("HTTP/1.1 503"))
-        })
-        .await
+        http(&self.cluster, self.etcd, "app", line, headers, body).await
     }
 
     /// Opens a connection to the native port as `app`.
@@ -166,9 +148,8 @@ impl Fixture {
 /// Runs the command-line tool as `name`, with the space-separated arguments in `line`.
 fn run_as(cluster: &Cluster, name: &str, line: &str) -> Output {
     let (command, flags) = line.split_once(" -- ").unwrap_or((line, ""));
-    let certs = if name == "client" { "certs" } else { name };
     let mut args: Vec<&str> = command.split_whitespace().collect();
-    args.extend(["--certs", certs, "--name", name]);
+    args.extend(["--certs", certs_of(cluster, name), "--name", name]);
     if !command.contains("--timeout") {
         args.extend(["--timeout", "30s"]);
     }
@@ -204,8 +185,13 @@ async fn enroll(cluster: &Cluster, name: &str, flags: &str) {
     .await;
 }
 
+/// The certificate directory of a client: its own if it has enrolled, and otherwise the CA's.
+fn certs_of<'a>(cluster: &Cluster, name: &'a str) -> &'a str {
+    if cluster.path(name).exists() { name } else { "certs" }
+}
+
 fn credentials(cluster: &Cluster, name: &str) -> Credentials {
-    Credentials::load(&cluster.path(if name == "client" { "certs" } else { name }), name).unwrap()
+    Credentials::load(&cluster.path(certs_of(cluster, name)), name).unwrap()
 }
 
 async fn tls(cluster: &Cluster, to: SocketAddr, name: &str, alpn: &str) -> TlsStream<TcpStream> {
@@ -216,6 +202,37 @@ async fn tls(cluster: &Cluster, to: SocketAddr, name: &str, alpn: &str) -> TlsSt
         let stream = TcpStream::connect(to).await.ok()?;
         stream.set_nodelay(true).unwrap();
         TlsConnector::from(Arc::clone(&settings)).connect(to.ip().into(), stream).await.ok()
+    })
+    .await
+}
+
+/// Sends an HTTP/1 request to an etcd port. `line` has the method and the path. Returns the
+/// response up to the end of its first JSON message.
+async fn http(
+    cluster: &Cluster,
+    etcd: SocketAddr,
+    name: &str,
+    line: &str,
+    headers: &str,
+    body: &str,
+) -> String {
+    let request = format!(
+        "{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\
+         content-length: {}\r\n\r\n{body}",
+        etcd,
+        body.len()
+    );
+    until(line, async || {
+        let mut stream = tls(cluster, etcd, name, "http/1.1").await;
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        while !String::from_utf8_lossy(&response).contains("}\n") {
+            let read = timeout(WAIT_TIMEOUT, stream.read_buf(&mut response)).await.unwrap();
+            if !matches!(read, Ok(1..)) {
+                break;
+            }
+        }
+        Some(String::from_utf8(response).unwrap()).filter(|it| !it.starts_with("HTTP/1.1 503"))
     })
     .await
 }
