@@ -61,7 +61,7 @@ impl History {
             parent => !own.is_scheduled && parent == own.parent && is_later(it),
         };
 
-        if own.lineage(all).any(|it| it.timeline == self.timeline) {
+        if own.descends_from(self, all) {
             Descent::Ancestor
         } else if self.lineage(all).any(is_child) {
             Descent::Descendant
@@ -76,6 +76,11 @@ impl History {
         } else {
             Descent::Separate
         }
+    }
+
+    /// Whether the chain of parents leads from this cluster to `other`.
+    pub(super) fn descends_from(&self, other: &History, all: &[History]) -> bool {
+        self.lineage(all).any(|it| it.timeline == other.timeline)
     }
 
     /// This timeline and its ancestors in the target. The limit ends a cycle of forged manifests.

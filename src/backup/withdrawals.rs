@@ -3,6 +3,9 @@
 //! A restore adopts the withdrawals of its own cluster and of the declared successors. It is
 //! refused if an undeclared descendant allows less, because only the operator knows whether that
 //! cluster was in production. `internals/access.md` lists the exceptions.
+//!
+//! A client's revocation belongs to the CA, so it is adopted from every cluster with that CA that
+//! is not a declared rehearsal, whatever its descent.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -34,13 +37,26 @@ pub struct CarryOptions {
     pub members: Option<Vec<String>>,
     /// Whether the new cluster gets a new CA, so that it trusts no dropped one.
     pub creates_ca: bool,
+    /// The cluster name in the new cluster's CA, which may differ from the backup's.
+    pub ca_cluster: Option<String>,
 }
 
 impl CarryOptions {
+    /// Whether `other` has the CA of the restored timeline `own`, or the CA of the new cluster.
+    fn shares_ca(&self, other: &History, own: &History) -> bool {
+        other.shares_name(own) || self.ca_cluster.as_ref() == Some(&other.timeline.cluster)
+    }
+
     /// The command-line flags of these decisions, each after a space, for the record of a restore.
     pub fn flags(&self) -> String {
-        let CarryOptions { allows_missing, successors, rehearsals, members: _, creates_ca: _ } =
-            self;
+        let CarryOptions {
+            allows_missing,
+            successors,
+            rehearsals,
+            members: _,
+            creates_ca: _,
+            ca_cluster: _,
+        } = self;
         let mut flags = BTreeSet::new();
         flags.extend(allows_missing.then(|| " --allow-missing-withdrawals".to_owned()));
         flags.extend(successors.iter().map(|name| format!(" --successor {name}")));
@@ -137,6 +153,7 @@ impl Target {
         let successors: Vec<u64> = declared.map(|it| it.timeline.id).collect();
 
         let mut undeclared = Vec::new();
+        let mut unrelated = Vec::new();
         for other in others {
             let (name, is_declared) = (&other.timeline, is_named(other, &options.successors));
             let reject = |reason| Err(Error::UnrelatedTimeline(name.to_string(), reason));
@@ -146,12 +163,17 @@ impl Target {
                 Descent::Descendant => {}
                 Descent::Separate => {
                     carry.warnings.push(format!(
-                        "ignoring {name}, which is not known to descend from this cluster. If it \
-                         has replaced this cluster, restore with --successor {name}"
+                        "ignoring the users and permissions of {name}, which is not known to \
+                         descend from this cluster. If it has replaced this cluster, restore with \
+                         --successor {name}"
                     ));
+                    unrelated.push(other);
                     continue;
                 }
-                Descent::Ancestor | Descent::None => continue,
+                Descent::Ancestor | Descent::None => {
+                    unrelated.push(other);
+                    continue;
+                }
             }
             match self.last_state(other)? {
                 // Only a salvage lowers the auth revision, so this is another empty cluster.
@@ -164,6 +186,7 @@ impl Target {
                     if is_declared {
                         return reject(EMPTY);
                     }
+                    unrelated.push(other);
                 }
                 Some(mut last) if is_declared || other.is_schedule_of(own) => {
                     salvages.iter().for_each(|it| it.repeat_withdrawals(&mut last.metadata));
@@ -174,7 +197,32 @@ impl Target {
             }
         }
 
-        self.check_undeclared(own, undeclared, options, carry)
+        let mut carry = self.check_undeclared(own, undeclared, options, carry)?;
+        unrelated.retain(|other| !options.creates_ca && options.shares_ca(other, own));
+        for other in unrelated {
+            self.adopt_from_unrelated(other, own.descends_from(other, all), &mut carry);
+        }
+        Ok(carry)
+    }
+
+    /// Adopts the client revocations of a cluster that has the same CA, but is not a descendant.
+    fn adopt_from_unrelated(&self, other: &History, is_ancestor: bool, carry: &mut Carry) {
+        let name = &other.timeline;
+        let gap = match self.last_state(other) {
+            Ok(Some(last)) => {
+                carry.adopt_client_revocations(name, &last);
+                last.gap
+            }
+            Ok(None) => Some(UNREADABLE.to_owned()),
+            Err(error) => Some(format!("cannot be read ({error})")),
+        };
+        let Some(gap) = gap else { return };
+        if is_ancestor {
+            // The restore from that cluster has already required a decision about its archive.
+            carry.warnings.push(format!("{name} {gap}: {REPEAT}"));
+        } else {
+            carry.missing.push(format!("{name}, which has the same CA, {gap}"));
+        }
     }
 
     fn check_names(&self, own: &Timeline, options: &CarryOptions) -> Result<(), Error> {
@@ -208,7 +256,7 @@ impl Target {
         mut carry: Carry,
     ) -> Result<Carry, Error> {
         // An adopted revocation must not hide one under another CA.
-        undeclared.sort_by_key(|(other, _)| other.shares_name(own));
+        undeclared.sort_by_key(|(other, _)| options.shares_ca(other, own));
         let declared = carry.metadata.clone();
         let mut descendants = Vec::new();
         for (other, last) in undeclared {
@@ -216,7 +264,7 @@ impl Target {
             let mut adopted = Vec::new();
             if let Some(last) = last {
                 // A revocation has only a name and a time, so it is specific to one CA.
-                if other.shares_name(own) {
+                if options.shares_ca(other, own) {
                     carry.adopt_revocations(&other.timeline, &last);
                     adopted = declared.withdrawals_in(&last.metadata);
                     adopted.retain(|it| matches!(it, Withdrawal::Certificates(_)));
@@ -267,9 +315,7 @@ impl Carry {
         self.note_migration(timeline, last);
     }
 
-    /// Adopts the revocations of an undeclared descendant, except those of the new members, which
-    /// every rehearsal on other machines revokes.
-    fn adopt_revocations(&mut self, timeline: &Timeline, last: &MetadataReplay) {
+    fn adopt_client_revocations(&mut self, timeline: &Timeline, last: &MetadataReplay) {
         let before = Arc::clone(&self.metadata.enrollment.revocations);
         self.metadata.carry_revocations(&last.metadata);
         self.of_own_cluster.carry_revocations(&last.metadata);
@@ -279,6 +325,12 @@ impl Carry {
                  with --rehearsal {timeline}"
             ));
         }
+    }
+
+    /// Adopts the revocations of an undeclared descendant, except those of the new members, which
+    /// every rehearsal on other machines revokes.
+    fn adopt_revocations(&mut self, timeline: &Timeline, last: &MetadataReplay) {
+        self.adopt_client_revocations(timeline, last);
         if self.former_nodes.members.is_empty() {
             return;
         }

@@ -146,6 +146,11 @@ impl Enrolled {
     }
 }
 
+/// The name of the cluster whose CA is in a certificate directory, if it has a readable one.
+pub fn cluster_in(dir: &Path) -> Option<String> {
+    read_certificates(&dir.join(CA_CERT_FILE), "").ok()?.iter().find_map(|der| cluster_of(der))
+}
+
 /// Whether a certificate directory has a `ca.crt` without a CA of this cluster.
 pub fn is_foreign(dir: &Path, cluster: &str) -> bool {
     let authorities = dir.join(CA_CERT_FILE);

@@ -71,7 +71,7 @@ pub(crate) use self::{
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
     authority::{has_signer, signer_certificate},
-    enrolled::{Enrolled, NewKey, is_foreign, verify_signature},
+    enrolled::{Enrolled, NewKey, cluster_in, is_foreign, verify_signature},
     join_token::{InvalidToken, JoinKind, JoinToken},
 };
 #[cfg(feature = "server")]
@@ -106,7 +106,7 @@ pub enum Problem {
     )]
     Name(String),
     /// An unknown role.
-    #[error("invalid role {0:?}: use readwrite, readonly or admin")]
+    #[error("invalid role {0:?}: use readwrite, readonly, backup or admin")]
     Role(String),
     /// The URI is not a valid identity.
     #[error("{0:?} is not a valid Quicraft identity")]

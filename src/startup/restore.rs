@@ -149,9 +149,9 @@ impl NodeRestore {
         Ok(Some(NodeRestore { settings, limits, new_config, command, old_ca }))
     }
 
-    /// Whether the restore creates a CA, because it has no old one.
-    pub fn creates_ca(&self) -> bool {
-        self.old_ca.is_none()
+    /// The directory that has the old CA; `None` if the restore creates a CA.
+    pub fn old_ca_dir(&self) -> Option<&Path> {
+        Some(self.old_ca.as_ref()?.from.as_ref().unwrap_or(&self.settings.certs))
     }
 
     /// Fails if an existing node would be restored next to its running cluster.
@@ -168,8 +168,7 @@ impl NodeRestore {
         let _lock = datadir::lock(&settings.data)?;
         // Another process may have used the directory while the backup was being read.
         decide(&settings.data, &Intent::InitFromBackup)?;
-        if let Some(old_ca) = old_ca {
-            let dir = old_ca.from.as_ref().unwrap_or(&settings.certs);
+        if let Some(dir) = self.old_ca_dir() {
             server::check_ca_not_dropped(dir, &backup.about.metadata)?;
             if !certificates::can_issue(dir) {
                 same_ca::check_not_revoked(settings, &backup.about)?;

@@ -3,7 +3,8 @@
 //!
 //! A restore never grants access that a descendant has withdrawn, unless the operator has passed
 //! the flag that says so. Every refusal has a way out that keeps the restored cluster's own users.
-//! No ancestor is accepted as a successor.
+//! No ancestor is accepted as a successor. A certificate that any cluster with the same CA has
+//! revoked stays revoked.
 //!
 //! `BACKUP_SEEDS=N` tries more trees.
 
@@ -250,13 +251,14 @@ impl Model {
         for other in self.present() {
             let name = self.all[other].name();
             let counts = other == at || self.ancestors(other).any(|ancestor| ancestor == at);
-            let returned = &(&self.all[other].withdrawn & &granted) - &accepted;
-            if !counts || returned.is_empty() || options.rehearsals.contains(&name) {
+            let is_renamed =
+                self.all[other].cluster.timeline.cluster != self.all[at].cluster.timeline.cluster;
+            let mut returned = &(&self.all[other].withdrawn & &granted) - &accepted;
+            returned.retain(|it| counts || (!is_renamed && matches!(it, Access::Certificate(_))));
+            if returned.is_empty() || options.rehearsals.contains(&name) {
                 continue;
             }
             // Nothing connects a renamed cluster with its ancestor once a link is deleted.
-            let is_renamed =
-                self.all[other].cluster.timeline.cluster != self.all[at].cluster.timeline.cluster;
             assert!(
                 is_renamed && self.is_orphan(other) && recovered.warnings.concat().contains(&name),
                 "{point} of {} with {options:?} grants {returned:?}, which {name} has withdrawn",

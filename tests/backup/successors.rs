@@ -120,6 +120,34 @@ fn revocations_alone_need_a_flag_only_under_another_ca() {
 }
 
 #[test]
+fn a_revocation_applies_under_its_ca_whatever_the_descent() {
+    let backups = Backups::new();
+    let original = backups.bootstrap(FIRST, Some(0));
+    let mut rebuilt = backups.bootstrap(SECOND, Some(0));
+    backups.apply(&mut rebuilt, revoke_client());
+    let mut foreign = Cluster::new(THIRD);
+    (foreign.timeline.cluster, foreign.parent) = ("foreign".to_owned(), Some(0));
+    let mut foreign = backups.start(foreign);
+    backups.apply(&mut foreign, revoke_client());
+
+    let is_revoked = |options: CarryOptions| {
+        let mut recovered = backups.recover(&original);
+        backups.target.carry_withdrawals(&mut recovered, &options).map(|all| !all.is_empty())
+    };
+    let rehearsed =
+        CarryOptions { rehearsals: vec![rebuilt.timeline.to_string()], ..CarryOptions::default() };
+    assert!(is_revoked(CarryOptions::default()).unwrap());
+    assert!(!is_revoked(rehearsed.clone()).unwrap());
+    let ca_cluster = Some("foreign".to_owned());
+    assert!(is_revoked(CarryOptions { ca_cluster, ..rehearsed }).unwrap());
+
+    let is_rebuilt = |key: &&String| key.contains(&rebuilt.timeline.to_string());
+    backups.storage.delete(backups.storage.find(".snap").iter().find(is_rebuilt).unwrap());
+    assert_contains(is_revoked(CarryOptions::default()).unwrap_err(), "which has the same CA");
+    assert!(!is_revoked(CarryOptions { creates_ca: true, ..CarryOptions::default() }).unwrap());
+}
+
+#[test]
 fn a_refusal_lists_the_revocations_of_each_descendant() {
     for name in [None, Some("renamed")] {
         let backups = Backups::new();

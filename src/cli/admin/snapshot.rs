@@ -360,7 +360,7 @@ pub(crate) fn restore_member(
     let owner = DirOwner::of(data);
     let reservation = reserve();
     let configured = (!args.members_from_backup).then_some(&*settings.members);
-    let new = NewCluster { members: configured, creates_ca: false };
+    let new = NewCluster { members: configured, ca: Some(&settings.certs) };
     let opened = open(&args.file, &args.point, new, settings, &reservation);
     let restored = opened.and_then(|backup| {
         let backup = Backup { flags: args.recorded(), ..backup };
@@ -444,7 +444,8 @@ fn restore_failure(error: startup::Error, args: &RestoreArgs, settings: &Setting
 pub(crate) struct NewCluster<'a> {
     /// The member list that replaces the backup's voters, if any.
     pub(crate) members: Option<&'a [Member]>,
-    pub(crate) creates_ca: bool,
+    /// The directory with the new cluster's CA, unless the restore creates one.
+    pub(crate) ca: Option<&'a Path>,
 }
 
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.

@@ -59,11 +59,11 @@ impl Request<'_> {
     pub(super) fn open(
         &self,
         limits: &Settings,
-        creates_ca: bool,
+        ca: Option<&Path>,
         reservation: &Reservation,
     ) -> Result<Backup> {
         // The new cluster inherits none of the old members.
-        let new = NewCluster { members: Some(&[]), creates_ca };
+        let new = NewCluster { members: Some(&[]), ca };
         let backup = snapshot::open(self.source, self.point, new, limits, reservation)?;
         let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
@@ -141,7 +141,7 @@ pub(super) async fn restore_node(
     };
 
     let reservation = Reservation::of_node(&restore.settings.data);
-    let backup = request.open(&restore.limits, restore.creates_ca(), &reservation)?;
+    let backup = request.open(&restore.limits, restore.old_ca_dir(), &reservation)?;
     restore.check_stopped(&backup).await.inspect_err(|error| reservation.on_error(error))?;
     if has_config {
         let members = std::slice::from_ref(own_member(&restore.settings)?);

@@ -88,6 +88,7 @@ impl PointFlags {
             rehearsals: self.rehearsal.clone(),
             members: None,
             creates_ca: false,
+            ca_cluster: None,
         }
     }
 

@@ -12,6 +12,7 @@ use crate::cli::console::{
     Failure, HistoryPoint, Result, eprint_line, human_bytes, retry_warnings, with_progress,
 };
 use crate::lock::Mutex;
+use crate::pki;
 use crate::proto::command::Revision;
 use crate::server::Settings;
 use crate::startup::{Backup, Reservation};
@@ -69,7 +70,8 @@ pub(super) fn recover(
     let options =
         RecoveryOptions { store, scratch, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
     let members = new.members.map(|all| all.iter().map(|member| member.name.clone()).collect());
-    let carry = CarryOptions { members, creates_ca: new.creates_ca, ..flags.carry_options() };
+    let (creates_ca, ca_cluster) = (new.ca.is_none(), new.ca.and_then(pki::cluster_in));
+    let carry = CarryOptions { members, creates_ca, ca_cluster, ..flags.carry_options() };
     let recover = || {
         if wanted == RecoveryTarget::Latest {
             target.check_descendants(&carry)?;

@@ -69,8 +69,8 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         Some(request) if !request.is_complete(&args.data) => {
             let limits = Config::load(None, |_| None, &[], None)?.settings;
             let reservation = Reservation::of_local_cluster(&args.data, &members);
-            let creates_ca = !args.certs.join(CA_CERT_FILE).exists();
-            Some(request.open(&limits, creates_ca, &reservation)?)
+            let ca = args.certs.join(CA_CERT_FILE).exists().then_some(&*args.certs);
+            Some(request.open(&limits, ca, &reservation)?)
         }
         Some(_) | None => None,
     };
