@@ -25,12 +25,12 @@ pub(super) struct DatedMembership {
 
 /// The metadata of a cluster at one log index.
 #[derive(Clone)]
-pub(super) struct MetadataReplay {
-    pub(super) metadata: ClusterMetadata,
+pub(crate) struct MetadataReplay {
+    pub(crate) metadata: ClusterMetadata,
     /// Empty if the members are those of the recovery point.
     pub(super) members: DatedMembership,
-    pub(super) level: Level,
-    pub(super) index: Index,
+    pub(crate) level: Level,
+    pub(crate) index: Index,
     /// The time of the last replayed write or, if there was none, of the initial state.
     written_ms: u64,
     /// Whether a migration continued, which can replace the users and is not replayed.
@@ -157,7 +157,7 @@ impl Target {
 }
 
 impl MetadataReplay {
-    pub(super) fn new(
+    pub(crate) fn new(
         metadata: &ClusterMetadata,
         level: Level,
         index: Index,
@@ -176,7 +176,8 @@ impl MetadataReplay {
         }
     }
 
-    fn apply(&mut self, body: &[u8]) {
+    /// Applies the body of a command entry.
+    pub(crate) fn apply(&mut self, body: &[u8]) {
         let Ok((owner, command, stamp)) = decode_stamped_entry(body) else { return };
         self.written_ms = stamp.and_then(|stamp| stamp.time_ms).unwrap_or(self.written_ms);
         let (id, op) = match command {

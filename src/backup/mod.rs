@@ -44,6 +44,8 @@ pub use self::coverage::Scrub;
 pub use self::error::{Descendant, Error};
 pub use self::location::Location;
 pub use self::manifest::Backup;
+#[cfg(feature = "server")]
+pub(crate) use self::metadata_replay::MetadataReplay;
 pub use self::names::{Timeline, format_time};
 pub use self::options::{Options, Phase, Progress};
 pub use self::recovery::Recovered;

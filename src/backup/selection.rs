@@ -22,6 +22,19 @@ impl History {
 }
 
 impl Target {
+    /// The URL of a timeline with backups of the cluster that has this name, if there is one.
+    ///
+    /// # Errors
+    /// If the target cannot be read.
+    pub fn find_cluster(&self, cluster: &str) -> Result<Option<String>, Error> {
+        for timeline in self.all_timelines()?.iter().filter(|it| it.cluster == cluster) {
+            if !self.backup_names(timeline)?.is_empty() {
+                return Ok(Some(self.url(&timeline.to_string())));
+            }
+        }
+        Ok(None)
+    }
+
     /// All timelines that are not empty, in the order of their oldest backups.
     pub(super) fn histories(&self) -> Result<Vec<History>, Error> {
         let mut histories = Vec::new();

@@ -1,13 +1,17 @@
 //! Creates the initial members of a new cluster, unless that would split an existing one.
 
+pub(super) mod backups;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::info;
+use tracing::{info, warn};
 
+use self::backups::Evidence;
 use super::directory::{decide, preview};
 use super::error::{Error, Result};
 use super::join::join_natively;
@@ -21,12 +25,13 @@ use crate::raft::{Bootstrap, NodeId};
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::{node, wal};
 
-/// Performs [`Intent::Init`].
-pub async fn init(settings: &Settings) -> Result {
+/// Performs [`Intent::Init`]. `warn` reports why it waits.
+pub async fn init(settings: &Settings, warn: impl Fn(&dyn Display)) -> Result {
     let _lock = datadir::lock(&settings.data)?;
     decide(&settings.data, &Intent::Init)?;
     check_solo_bootstrap(settings)?;
     check_no_cluster(settings).await?;
+    backups::check(settings.backup_target.as_deref(), &settings.certs, warn).await?;
     create_member(settings)
 }
 
@@ -50,13 +55,30 @@ pub(super) fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {
 /// Performs [`Action::BootstrapOrJoin`]. If the other nodes have meanwhile bootstrapped without
 /// this one, they reject it, and [`join_late`] makes it a member.
 pub(super) async fn bootstrap_or_join(settings: &Settings) -> Result {
-    if has_leader(settings).await {
-        return join_natively(settings, &Intent::BootstrapOrJoin, Action::Join, None).await;
-    }
-    check_solo_bootstrap(settings)?;
-    if settings.members.len() == 1 {
-        // A single member needs no votes, so it would serve beside a cluster that has no leader.
-        check_no_cluster(settings).await?;
+    let mut reported = None;
+    loop {
+        if has_leader(settings).await {
+            return join_natively(settings, &Intent::BootstrapOrJoin, Action::Join, None).await;
+        }
+        check_solo_bootstrap(settings)?;
+        let is_solo = settings.members.len() == 1;
+        if is_solo {
+            // A single member needs no votes, so it would serve beside a cluster without a leader.
+            check_no_cluster(settings).await?;
+        }
+
+        let found = backups::inspect(settings.backup_target.as_deref(), &settings.certs).await?;
+        let Some(evidence) = found else { break };
+        if is_solo && matches!(evidence, Evidence::Backups(_)) {
+            return Err(Error::Refused(evidence.to_string()));
+        }
+        // The other members may still have the cluster's data, and elect a leader later.
+        let kind = Some(std::mem::discriminant(&evidence));
+        if reported != kind {
+            warn!("{evidence}");
+            reported = kind;
+        }
+        tokio::time::sleep(backups::POLL_INTERVAL).await;
     }
     create_member(settings)?;
     let name = &settings.name;

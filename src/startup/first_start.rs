@@ -4,11 +4,12 @@
 //! `node.toml` is written last. Once it exists, the same command simply starts the node; until
 //! then, the command resumes an interrupted first start.
 
+use std::fmt::Display;
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use super::bootstrap::bootstrap;
+use super::bootstrap::{backups, bootstrap};
 use super::directory::{check_working_directory, preview};
 use super::error::{Error, Result};
 use super::listeners::{self, listen_ip};
@@ -25,13 +26,22 @@ use crate::server::{Member, Settings};
 
 /// Bootstraps a single-node cluster and returns its settings, or returns `None` if the
 /// configuration file already exists. Fails if the directories belong to another node.
-pub fn create_first_node(flags: &ConfigArgs, host: Option<&str>) -> Result<Option<Settings>> {
+/// `warn` reports why it waits.
+pub async fn create_first_node(
+    flags: &ConfigArgs,
+    host: Option<&str>,
+    warn: impl Fn(&dyn Display),
+) -> Result<Option<Settings>> {
     let (file, exists) = flags.file();
     if exists {
         return check_host(flags, host).map(|()| None);
     }
     let (text, settings) = new_config(flags, host)?;
     check_new(&settings)?;
+    if preview(&settings.data, &Intent::Bootstrap)? == Action::Bootstrap {
+        let target = flags.load_without_file()?.settings.backup_target;
+        backups::check(target.as_deref(), &settings.certs, warn).await?;
+    }
     create_certificates(&settings, host.unwrap_or_default())?;
     remember_signer(&settings.certs);
     bootstrap(&settings)?;

@@ -36,6 +36,7 @@ mod run;
 mod successor;
 pub mod takeover;
 mod token_source;
+mod upgrade_check;
 
 pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
@@ -60,3 +61,4 @@ pub use self::restore::{
 };
 pub use self::run::{Launch, Prepare, RunStandby, run};
 pub use self::token_source::{TokenSource, check_token_kind};
+pub use self::upgrade_check::upgrade_warnings;

@@ -171,9 +171,22 @@ pub fn read<E: From<Error>>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     covered: Option<(Index, Term)>,
-    mut visit: impl FnMut(&Report, EntryMeta, &[u8]) -> Result<(), E>,
+    visit: impl FnMut(&Report, EntryMeta, &[u8]) -> Result<(), E>,
 ) -> Result<Report, E> {
     let _lock = disk.lock(&dir.join("LOCK")).map_err(Error::from)?;
+    read_without_lock(disk, dir, covered, visit)
+}
+
+/// Like [`read`], for a WAL that may be in use. The newest entries may then appear to be lost.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_without_lock<E: From<Error>>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    covered: Option<(Index, Term)>,
+    mut visit: impl FnMut(&Report, EntryMeta, &[u8]) -> Result<(), E>,
+) -> Result<Report, E> {
     let (report, scan) = examine(disk, dir, covered)?;
     let lost = report.gaps.first().map_or(report.last.next(), |gap| gap.first);
     let mut body = Vec::new();

@@ -72,7 +72,9 @@ pub use batch::{
     BODY_BYTES_MAX, Batch, BatchBuilder, ENTRY_HEADER_BYTES, Entry, EntryMeta, Malformed,
 };
 pub use free_space::FreeBytes;
-pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
+pub use inspect::{
+    Item, RecordContent, Report, dump, identity, read, read_without_lock, segment_headers, verify,
+};
 pub use log::{Log, MEMORY_BYTES};
 pub use membership::{membership_path, read_membership};
 pub use recovery::{OpenOutcome, open, open_above};

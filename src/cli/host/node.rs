@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
@@ -198,7 +199,7 @@ fn serve(args: NodeArgs) -> Result {
     startup::check_working_directory(&config)?;
     startup::check_unconfigured_restore(&config)?;
     if args.check || args.init {
-        config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+        config.warnings.iter().for_each(|warning| print_warning(warning));
     }
     if args.check {
         return check(&config, &args.intent());
@@ -220,7 +221,7 @@ fn serve(args: NodeArgs) -> Result {
 /// Implements `--init`.
 fn init(runtime: &Runtime, settings: &Settings) -> Result {
     let data = settings.data.display();
-    match runtime.block_on(startup::init(settings)) {
+    match runtime.block_on(startup::init(settings, print_warning)) {
         // The usual advice, `quicraft node`, would start this member without a quorum.
         Err(startup::Error::Plan { obstacle: Obstacle::HasData, .. })
             if cluster::owns_data(settings) =>
@@ -238,6 +239,10 @@ fn init(runtime: &Runtime, settings: &Settings) -> Result {
         settings.name
     ));
     Ok(())
+}
+
+fn print_warning(text: &dyn Display) {
+    eprint_line(format_args!("warning: {text}"));
 }
 
 /// Creates the files of a node that starts for the first time, and returns whether it did.
@@ -261,7 +266,7 @@ fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
                 Ok(startup::enroll(TokenJoin { flags, host, via, token, rejoins, warn }).await?)
             }
             (None, ..) if args.new => {
-                let created = startup::create_first_node(flags, host)?;
+                let created = startup::create_first_node(flags, host, print_warning).await?;
                 Ok(created.inspect(first_start::print_bootstrapped).is_some())
             }
             (None, ..) => Ok(false),
@@ -353,6 +358,7 @@ fn prepare_data<'a>(
 
 /// Implements `--check`: prints the result of each startup check.
 fn check(config: &Config, intent: &Intent) -> Result {
+    startup::upgrade_warnings(&config.settings.data).iter().for_each(|it| print_warning(it));
     let mut is_ok = !config.is_isolated();
     if !is_ok {
         let listen = config.settings.peer_listen;
