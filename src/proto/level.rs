@@ -66,6 +66,8 @@ pub const DICTIONARY_REMOVAL: Level = Level(12);
 pub const ETCD_LIMITS: Level = Level(13);
 /// The first level at which a certificate can have the `backup` role.
 pub const BACKUP_ROLE: Level = Level(14);
+/// The first level at which the user of a confined client can be given a password.
+pub const CLIENT_PASSWORDS: Level = Level(14);
 
 /// The size of the longest key that a store at this level accepts.
 pub fn key_bytes_max(level: Level) -> usize {
