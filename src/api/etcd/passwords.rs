@@ -39,20 +39,21 @@ impl Passwords {
 
     /// Hashes a new password.
     pub(super) async fn hash(&self, password: String) -> Result<Secret> {
-        let cost = self.cost;
-        let hash = move || bcrypt::non_truncating_hash(password, cost);
-        let hashed = self.pool.run(WorkClass::Password, hash).await.ok_or(errors::STOPPED)?;
-        hashed.map(Secret).map_err(|_| {
+        if password.len() > PASSWORD_BYTES_MAX {
             let text = format!("etcdserver: password exceeds {PASSWORD_BYTES_MAX} bytes");
-            Status::new(Code::InvalidArgument, text)
-        })
+            return Err(Status::new(Code::InvalidArgument, text));
+        }
+        let cost = self.cost;
+        let hash = move || bcrypt::hash(password, cost);
+        let hashed = self.pool.run(WorkClass::Password, hash).await.ok_or(errors::STOPPED)?;
+        hashed.map(Secret).map_err(|_| Status::internal("cannot hash the password"))
     }
 
     /// Verifies a password against its hash. `hash` is `None` if the user does not exist.
+    ///
+    /// As in etcd, only the first 72 bytes are compared, because older versions of etcd accepted
+    /// longer passwords and hashed only those bytes.
     pub(super) async fn verify(&self, password: String, hash: Option<Secret>) -> Result<bool> {
-        if password.len() > PASSWORD_BYTES_MAX {
-            return Ok(false);
-        }
         let is_known = hash.is_some();
         let hash = hash.map_or_else(|| self.dummy_hash(), |Secret(hash)| hash);
         let verified = self.verified();
@@ -60,8 +61,8 @@ impl Passwords {
             let digest = digest(&password, &hash);
             let is_remembered = verified.lock().contains(&digest);
             // `is_known` comes last, so that an unknown user takes as long as a wrong password.
-            let is_correct = is_remembered
-                || bcrypt::non_truncating_verify(password, &hash).unwrap_or(false) && is_known;
+            let is_correct =
+                is_remembered || bcrypt::verify(password, &hash).unwrap_or(false) && is_known;
             verified.lock().extend(is_correct.then_some(digest));
             is_correct
         };
@@ -85,8 +86,8 @@ fn digest(password: &str, hash: &str) -> [u8; 32] {
     blake3::keyed_hash(blake3::hash(hash.as_bytes()).as_bytes(), password.as_bytes()).into()
 }
 
-/// The maximum password length. bcrypt would ignore further bytes.
-const PASSWORD_BYTES_MAX: usize = 71;
+/// The maximum length of a new password. bcrypt would ignore further bytes.
+const PASSWORD_BYTES_MAX: usize = 72;
 
 #[cfg(test)]
 mod tests {
@@ -109,6 +110,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_long_password_from_etcd_is_verified_by_its_first_72_bytes() {
+        let passwords = passwords();
+        let long = "0123456789ab".repeat(8);
+        let hash = Secret(bcrypt::hash(&long, 4).unwrap());
+        for (bytes, is_correct) in [(96, true), (73, true), (72, true), (71, false)] {
+            let verified = passwords.verify(long[..bytes].to_owned(), Some(hash.clone())).await;
+            assert_eq!(verified.unwrap(), is_correct, "{bytes} bytes");
+        }
+    }
+
+    #[tokio::test]
     async fn only_the_correct_password_is_accepted() {
         let passwords = passwords();
         let other_login = passwords.verified();
@@ -121,7 +133,7 @@ mod tests {
         assert!(!verify("secret", None).await);
         assert!(!verify("secret", Some(&Secret("no hash".to_owned()))).await);
         assert_eq!(*other_login.lock(), [digest("secret", &hash.0)].into());
-        assert!(bcrypt::non_truncating_verify("", &passwords.dummy_hash()).is_ok(), "a valid hash");
+        assert!(bcrypt::verify("", &passwords.dummy_hash()).is_ok(), "a valid hash");
         let long = passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.is_ok());
