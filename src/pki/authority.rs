@@ -18,8 +18,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{
@@ -27,11 +26,9 @@ use super::certificate::{
     SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
-use super::files::{
-    certificates_in, check_private, parse_certificates, read, read_certificates, replace_file,
-    replace_file_like,
-};
+use super::files::{check_private, read, read_certificates, replace_file, replace_file_like};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
+use super::pem;
 use super::{
     CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, key_date,
 };
@@ -212,9 +209,8 @@ impl Authority {
         (certificate_path, certificates): (PathBuf, &[u8]),
         (key_path, key): (PathBuf, &[u8]),
     ) -> Result<Authority, Error> {
-        let certificates = parse_certificates(&certificate_path, certificates)?;
-        let key = parse_key(key)
-            .ok_or_else(|| Error::Pem { path: key_path.clone(), what: "private key" })?;
+        let certificates = pem::certificates(&certificate_path, certificates)?;
+        let key = parse_key(&key_path, key)?;
 
         let at = |problem| Error::Certificate { path: certificate_path.clone(), problem };
         let Some(der) = certificates.iter().find(|der| holds_key(der, &key)) else {
@@ -315,8 +311,8 @@ impl Authority {
                 })
             })
         };
-        let authorities = read(&self.dir.join(CA_CERT_FILE), HINT)?;
-        if certificates_in(&authorities).iter().flatten().any(is_root) {
+        let authorities = read_certificates(&self.dir.join(CA_CERT_FILE), HINT)?;
+        if authorities.iter().any(is_root) {
             return Ok(());
         }
         let path = self.path.display();
@@ -487,8 +483,9 @@ pub(super) fn new_key() -> Result<KeyPair, Error> {
 }
 
 /// Parses a PEM private key as written by Quicraft, OpenSSL or cert-manager.
-pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
-    KeyPair::try_from(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()
+pub(super) fn parse_key(path: &Path, content: &[u8]) -> Result<KeyPair, Error> {
+    let unusable = |_| Error::Pem { path: path.to_owned(), what: "usable private key" };
+    KeyPair::try_from(&pem::private_key(path, content)?).map_err(unusable)
 }
 
 /// Validates hosts before they go into a certificate, which every peer will see.

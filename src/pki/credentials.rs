@@ -11,18 +11,15 @@ use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, RootCertStore};
+use rustls::{CertificateError, InconsistentKeys, Side};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-use super::files::{
-    REVOCATION_LISTS, certificates_in, check_key_mode, parse_certificates, parse_lists, read,
-    replace_file_or_link,
-};
-use super::{CA_CERT_FILE, Certificate, Error, Identity, Problem, Subject, Trust};
+use super::chain::{ChainError, issuer_defect};
+use super::files::{REVOCATION_LISTS, check_key_mode, read, replace_file_or_link};
+use super::{CA_CERT_FILE, Certificate, Error, Identity, Problem, Subject, Trust, pem};
 use crate::text;
 
 #[cfg(feature = "server")]
@@ -72,7 +69,10 @@ impl Credentials {
         check_key_mode(files.key, &hint)?;
         let lists = match files.lists.try_exists() {
             Ok(false) => Vec::new(),
-            Ok(true) | Err(_) => parse_lists(files.lists)?,
+            Ok(true) | Err(_) => {
+                let content = read(files.lists, "the file was deleted while in use")?;
+                pem::revocation_lists(files.lists, &content)?
+            }
         };
         files.parse(&authorities, &certificate, &read(files.key, &hint)?, lists)
     }
@@ -101,7 +101,7 @@ impl Credentials {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Credentials, Error> {
-        Files::in_memory().check(authorities.into_iter().map(Some), chain, key, Vec::new())
+        Files::in_memory().check(authorities, chain, key, Vec::new())
     }
 
     /// Assembles credentials without the validation that [`Credentials::load`] performs.
@@ -114,15 +114,10 @@ impl Credentials {
         let der = chain.first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let certificate = Certificate::parse(der).map_err(|_| bad())?;
         let Subject::Leaf(identity) = certificate.subject.clone() else { return Err(bad()) };
-        let mut store = RootCertStore::empty();
-        let mut authorities = Vec::new();
-        for root in roots {
-            store.add(root.clone())?;
-            authorities.extend(Certificate::parse(root));
-        }
+        let authorities = roots.iter().flat_map(|root| Certificate::parse(root)).collect();
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
-        let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
-        let trust = Trust::new(store, Vec::new())?;
+        let key = Arc::new(certified_key(chain, key)?);
+        let trust = Trust::new(roots.to_vec());
         let left_out = Vec::new();
         let roots = roots.to_vec();
         Ok(Credentials { identity, certificate, authorities, roots, left_out, trust, key, secret })
@@ -233,16 +228,15 @@ impl Files<'_> {
         key: &[u8],
         lists: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Credentials, Error> {
-        let chain = parse_certificates(self.certificate, chain)?;
-        let bad = |_| Error::Pem { path: self.key.to_owned(), what: "private key" };
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(bad)?;
-        self.check(certificates_in(authorities).into_iter(), chain, key, lists)
+        let chain = pem::certificates(self.certificate, chain)?;
+        let key = pem::private_key(self.key, key)?;
+        self.check(pem::certificates(self.authorities, authorities)?, chain, key, lists)
     }
 
-    /// Validates and assembles credentials. A `None` in `authorities` is an unparsable CA.
+    /// Validates and assembles credentials.
     fn check(
         &self,
-        authorities: impl Iterator<Item = Option<CertificateDer<'static>>>,
+        authorities: Vec<CertificateDer<'static>>,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         lists: Vec<CertificateRevocationListDer<'static>>,
@@ -262,15 +256,13 @@ impl Files<'_> {
                 },
                 _ => Error::Pem { path: self.key.to_owned(), what: "usable private key" },
             })?;
-        if !lists.is_empty() {
-            let mut store = RootCertStore::empty();
-            let is_rotating = roots.len() > 1;
-            store.add_parsable_certificates(roots);
-            let bad = |_| Error::Pem { path: self.lists.to_owned(), what: "revocation list" };
-            credentials.trust = Trust::new(store, lists).map_err(bad)?;
-            // During a rotation, a list may belong to the other CA.
-            let foreign = credentials.trust.lists.foreign_to(&credentials.key.cert);
-            left_out.extend(foreign.filter(|_| !is_rotating).map(|position| {
+        let has_lists = !lists.is_empty();
+        let bad = |_| Error::Pem { path: self.lists.to_owned(), what: "revocation list" };
+        credentials.trust.set_lists(lists).map_err(bad)?;
+        // During a rotation, a list may belong to the other CA.
+        if has_lists && roots.len() == 1 {
+            let foreign = credentials.trust.foreign_lists(&credentials.key.cert);
+            left_out.extend(foreign.into_iter().map(|position| {
                 let path = self.lists.display();
                 format!(
                     "revocation list {position} in {path} is not signed by the CA: it is ignored"
@@ -280,6 +272,9 @@ impl Files<'_> {
         credentials.verify_chain(&credentials.key.cert).map_err(|error| match error {
             rustls::Error::InvalidCertificate(CertificateError::Revoked) => {
                 Error::Revoked { path: self.certificate.to_owned() }
+            }
+            rustls::Error::InvalidCertificate(error) if let Some(why) = ChainError::of(&error) => {
+                Error::Format { path: self.certificate.to_owned(), reason: format!("it {why}") }
             }
             _ => Error::Foreign {
                 path: self.certificate.to_owned(),
@@ -293,31 +288,28 @@ impl Files<'_> {
     /// Returns the currently valid CAs (at least one), and a warning for each ignored certificate.
     fn trusted(
         &self,
-        found: impl Iterator<Item = Option<CertificateDer<'static>>>,
+        found: Vec<CertificateDer<'static>>,
     ) -> Result<(Vec<CertificateDer<'static>>, Vec<String>), Error> {
         let path = self.authorities;
         let mut good = Vec::new();
         let mut left_out = Vec::new();
         let mut first = None;
         for (position, der) in (1..).zip(found) {
-            let damaged =
-                || Error::Certificate { path: path.to_owned(), problem: Problem::Encoding };
-            let checked =
-                der.as_ref().ok_or_else(damaged).and_then(|der| check_authority(der, path));
-            let Err(error) = checked else {
-                good.extend(der);
+            let entry = describe_entry(path, position, &der);
+            let Err(error) = check_authority(&der, path) else {
+                // The verifier reports this defect for each chain that depends on the CA.
+                let defect = issuer_defect(&der, Side::Client, UnixTime::now());
+                left_out.extend(defect.map(|why| format!("{entry} {why}: it is not trusted")));
+                good.push(der);
                 continue;
             };
-            let whose = der.and_then(|der| title(&der)).unwrap_or_default();
             let why = match &error {
                 Error::Expired { not_after, .. } => format!("expired on {not_after}"),
                 Error::NotYetValid { not_before, .. } => format!("is not valid until {not_before}"),
                 Error::Certificate { problem, .. } => problem.to_string(),
                 other => other.to_string(),
             };
-            let path = path.display();
-            left_out
-                .push(format!("certificate {position} in {path}{whose} {why}: it is not trusted"));
+            left_out.push(format!("{entry} {why}: it is not trusted"));
             first.get_or_insert(error);
         }
         let none = || Error::Pem { path: path.to_owned(), what: "certificate" };
@@ -325,10 +317,29 @@ impl Files<'_> {
     }
 }
 
-/// Formats a certificate's subject for a message, as ` (SUBJECT)`.
-fn title(der: &[u8]) -> Option<String> {
-    let (_, x509) = X509Certificate::from_der(der).ok()?;
-    Some(format!(" ({})", text::sanitize_fragment(&x509.subject().to_string())))
+/// Identifies a certificate of a CA file in a message, by its position (from 1) and its subject.
+pub(crate) fn describe_entry(path: &Path, position: usize, der: &[u8]) -> String {
+    let subject = X509Certificate::from_der(der).map(|(_, x509)| x509.subject().to_string());
+    let subject = subject.map(|it| format!(" ({})", text::sanitize_fragment(&it)));
+    format!("certificate {position} in {}{}", path.display(), subject.unwrap_or_default())
+}
+
+/// Pairs a chain with its private key. rustls would compare the keys only for the certificates that
+/// webpki accepts.
+///
+/// # Errors
+/// [`rustls::Error::InconsistentKeys`] if they do not match, or another error for an unusable key.
+pub(crate) fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let signer = default_provider().key_provider.load_private_key(key)?;
+    let leaf = chain.first().and_then(|der| X509Certificate::from_der(der).ok());
+    let (_, leaf) = leaf.ok_or(CertificateError::BadEncoding)?;
+    if signer.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, signer))
 }
 
 pub(super) fn check_authority(der: &[u8], path: &Path) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
-use rcgen::{KeyPair, PublicKeyData, SigningKey};
+use rcgen::{PublicKeyData, SigningKey};
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
@@ -51,8 +51,7 @@ impl NewKey {
         let key = match path.symlink_metadata() {
             Ok(_) => {
                 check_private(&path, hint)?;
-                let bad = || Error::Pem { path: path.clone(), what: "private key" };
-                parse_key(&read(&path, hint)?).ok_or_else(bad)?
+                parse_key(&path, &read(&path, hint)?)?
             }
             Err(_) => {
                 let key = new_key()?;
@@ -79,7 +78,7 @@ impl NewKey {
     /// # Errors
     /// [`Error`] if signing fails.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        KeyPair::from_pem(&self.pem).and_then(|key| key.sign(message)).map_err(issue_error)
+        parse_key(&self.path, self.pem.as_bytes())?.sign(message).map_err(issue_error)
     }
 
     /// Deletes the temporary key file once enrollment is complete.

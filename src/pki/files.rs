@@ -2,37 +2,23 @@
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::{PemObject, SectionKind};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 
-use super::{CA_CERT_FILE, Error, conversion_advice};
-use crate::text_input;
+use super::{CA_CERT_FILE, Error, pem};
 
 /// The optional file that contains the CAs' certificate revocation lists (CRLs).
 pub(super) const REVOCATION_LISTS: &str = "crl.pem";
 
-/// Reads the revocation lists in a file. Fails if there are none.
-pub(super) fn parse_lists(
-    path: &Path,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    let pem = read(path, "the file was deleted while in use")?;
-    let bad = || Error::Pem { path: path.to_owned(), what: "revocation list" };
-    let found = CertificateRevocationListDer::pem_slice_iter(&pem);
-    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|_| bad())?;
-    if found.is_empty() { Err(bad()) } else { Ok(found) }
-}
-
 /// Reads all certificates in a file. Fails if there are none.
-#[cfg(feature = "server")]
-pub(super) fn read_certificates(
+pub(crate) fn read_certificates(
     path: &Path,
     hint: &str,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
-    parse_certificates(path, &read(path, hint)?)
+    pem::certificates(path, &read(path, hint)?)
 }
 
 /// Checks that a private key is accessible only to its owner and its group. Group access is allowed
@@ -50,24 +36,6 @@ pub(super) fn check_key_mode(path: &Path, hint: &str) -> Result<(), Error> {
         tracing::warn!("the key {} is readable by its group (mode {mode:04o})", path.display());
     }
     Ok(())
-}
-
-pub(super) fn parse_certificates(
-    path: &Path,
-    pem: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Option<Vec<_>> = certificates_in(pem).into_iter().collect();
-    let bad = || Error::Pem { path: path.to_owned(), what: "certificate" };
-    found.filter(|found| !found.is_empty()).ok_or_else(bad)
-}
-
-/// Parses each certificate in a PEM text. A corrupt one yields `None` and does not hide later ones.
-pub(super) fn certificates_in(pem: &[u8]) -> Vec<Option<CertificateDer<'static>>> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    let text = String::from_utf8_lossy(pem);
-    let each = text.split(BEGIN).skip(1);
-    each.map(|rest| CertificateDer::from_pem_slice(format!("{BEGIN}{rest}").as_bytes()).ok())
-        .collect()
 }
 
 /// Checks that only the owner has access to `path`. The group access that Kubernetes' `fsGroup`
@@ -158,24 +126,18 @@ fn mode(path: &Path, hint: &str) -> Result<(u32, u32), Error> {
     Ok((metadata.mode() & 0o7777, metadata.uid()))
 }
 
-/// Reads a text file of at most 16 MiB. Only a revocation list can come close to that size.
+/// Reads a PEM file, and converts it to UTF-8.
 pub(crate) fn read(path: &Path, hint: &str) -> Result<Vec<u8>, Error> {
     const FILE_BYTES_MAX: u64 = 16 << 20;
-    let text = fs::File::open(path).and_then(|file| text_input::read_all(file, FILE_BYTES_MAX));
-    let text = text.map_err(|source| open_error(path, hint, source))?;
-    let text =
-        text.ok_or_else(|| Error::Pem { path: path.to_owned(), what: "certificate or key" })?;
-    match conversion_advice(path, &text) {
-        Some(advice) if !has_pem_section(&text) => {
-            Err(open_error(path, hint, io::Error::new(io::ErrorKind::InvalidData, advice)))
-        }
-        _ => Ok(text),
+    let mut content = Vec::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+        .map_err(|source| open_error(path, hint, source))?;
+    if content.len() as u64 > FILE_BYTES_MAX {
+        let reason = "it is larger than 16 MiB".to_owned();
+        return Err(Error::Format { path: path.to_owned(), reason });
     }
-}
-
-fn has_pem_section(text: &[u8]) -> bool {
-    <(SectionKind, Vec<u8>)>::from_pem_slice(text).is_ok()
-        || certificates_in(text).iter().any(Option::is_some)
+    pem::decode(path, &content)
 }
 
 fn open_error(path: &Path, hint: &str, source: io::Error) -> Error {

@@ -32,6 +32,7 @@
 #[cfg(feature = "server")]
 mod authority;
 mod certificate;
+pub(crate) mod chain;
 mod conversion;
 mod credentials;
 #[cfg(feature = "server")]
@@ -42,6 +43,7 @@ mod identity;
 mod join_token;
 #[cfg(feature = "server")]
 mod key_date;
+pub(crate) mod pem;
 mod revocation_lists;
 #[cfg(feature = "server")]
 mod rotation;
@@ -63,8 +65,8 @@ pub(crate) use self::{
     certificate::CLOCK_SKEW_MAX,
     files::read,
     rotation::{
-        Trusted, chains_to, distrust, has_next, id_of, issuing_authorities, newest_signer,
-        next_authority, promote_next, remove_node_files, serial_bytes, trust, trusted, use_signer,
+        Trusted, distrust, has_next, id_of, issuing_authorities, newest_signer, next_authority,
+        promote_next, remove_node_files, serial_bytes, trust, trusted, use_signer,
     },
 };
 #[cfg(feature = "server")]
@@ -77,12 +79,13 @@ pub use self::{
 #[cfg(feature = "server")]
 pub use authority::{AUTHORITY_DAYS, Authority, Issue, LEAF_DAYS_DEFAULT};
 pub use certificate::{Certificate, Subject};
-pub(crate) use conversion::conversion_advice;
 pub use credentials::Credentials;
-pub(crate) use credentials::replace;
+#[cfg(feature = "server")]
+pub(crate) use credentials::describe_entry;
+pub(crate) use credentials::{certified_key, replace};
 #[cfg_attr(not(interior), doc(hidden))]
 pub use files::Stamp;
-pub(crate) use files::replace_file;
+pub(crate) use files::{read_certificates, replace_file};
 #[cfg_attr(not(interior), doc(hidden))]
 pub use identity::cluster_id;
 pub use identity::{Identity, IdentityKind, Role, check_name, node_dns_name};
@@ -185,6 +188,14 @@ pub enum Error {
         /// The kind of item that was expected.
         what: &'static str,
     },
+    /// A file has a malformed section, another format than PEM, or an invalid chain.
+    #[error("cannot use {path}: {reason}")]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with the file.
+        reason: String,
+    },
     /// The token in a file is too short.
     #[error(
         "{path} must contain a token of at least 16 printable ASCII characters on one line: write \
@@ -279,7 +290,7 @@ fn expiry_advice(path: &Path) -> String {
 /// The certificate in this file, if it was issued to a client for a join token and its directory
 /// has no CA key with which to renew it.
 fn enrolled_client(path: &Path) -> Option<Certificate> {
-    let chain = files::parse_certificates(path, &files::read(path, "").ok()?).ok()?;
+    let chain = read_certificates(path, "").ok()?;
     let certificate = Certificate::parse(chain.first()?).ok()?;
     let is_client = certificate.owner().is_some_and(|owner| !owner.is_node);
     let has_key = path.with_file_name("signer.ca.key").exists();

@@ -1,97 +1,86 @@
 //! The certificate revocation lists (CRLs) in `crl.pem`.
 //!
 //! A certificate is revoked if any list that its issuer has signed contains it, regardless of the
-//! order of the lists. webpki alone consults only the first list with the issuer's name, and
-//! rejects the certificate if another CA of that name has signed the list. Each list therefore has
-//! its own verifier, which runs only for the serial numbers in that list.
+//! order of the lists. A list whose signature cannot be checked applies too, because a list can
+//! only withdraw access.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertRevocationListError, CertificateError, Error};
+use rustls::CertRevocationListError;
+use rustls::pki_types::CertificateRevocationListDer;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
+use super::chain::signature::is_signed_by;
+
 /// The revocation lists of a trust store.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RevocationLists(Vec<List>);
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct List {
     der: CertificateRevocationListDer<'static>,
+    issuer: Vec<u8>,
     serials: BTreeSet<Vec<u8>>,
-    /// Verifies a chain against the trusted CAs and this list.
-    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl List {
+    fn names(&self, issuer: &X509Certificate<'_>) -> bool {
+        self.issuer == issuer.subject().as_raw()
+    }
+
+    fn belongs_to(&self, issuer: &X509Certificate<'_>) -> bool {
+        self.names(issuer) && is_signed_by(&self.der, issuer) != Ok(false)
+    }
 }
 
 impl RevocationLists {
-    /// Parses the lists. `verifier_for` builds the verifier for one of them.
+    /// Parses the lists.
     ///
     /// # Errors
     /// If a list is corrupt.
     pub(super) fn new(
         lists: Vec<CertificateRevocationListDer<'static>>,
-        verifier_for: impl Fn(
-            CertificateRevocationListDer<'static>,
-        ) -> Result<Arc<dyn ClientCertVerifier>, Error>,
-    ) -> Result<RevocationLists, Error> {
+    ) -> Result<RevocationLists, CertRevocationListError> {
         let each = lists.into_iter().map(|der| {
             let (_, parsed) = CertificateRevocationList::from_der(&der)
                 .map_err(|_| CertRevocationListError::ParseError)?;
             let serials = parsed.iter_revoked_certificates().map(|it| it.raw_serial().to_vec());
-            let serials = serials.collect();
-            Ok(List { serials, verifier: verifier_for(der.clone())?, der })
+            let (serials, issuer) = (serials.collect(), parsed.issuer().as_raw().to_vec());
+            Ok(List { der, issuer, serials })
         });
-        each.collect::<Result<_, Error>>().map(RevocationLists)
+        each.collect::<Result<_, _>>().map(RevocationLists)
     }
 
-    /// Whether a certificate of an otherwise valid chain is revoked.
-    pub(super) fn revoke(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> bool {
-        self.0.iter().any(|list| {
-            let is_listed = |der: &CertificateDer<'_>| match X509Certificate::from_der(der) {
-                Ok((_, certificate)) => list.serials.contains(certificate.raw_serial()),
-                // Leave the decision to webpki, whose parser may accept the certificate.
-                Err(_) => true,
-            };
-            (is_listed(end_entity) || intermediates.iter().any(is_listed))
-                && list.verifier.verify_client_cert(end_entity, intermediates, now).err()
-                    == Some(CertificateError::Revoked.into())
+    /// Whether a certificate of a verified path is revoked.
+    pub(super) fn revoke(&self, path: &[&[u8]]) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+        parse(path).array_windows().any(|[subject, issuer]| {
+            let mut listing = self.0.iter().filter(|it| it.serials.contains(subject.raw_serial()));
+            listing.any(|list| list.belongs_to(issuer))
         })
     }
 
-    /// Whether a list has this serial number. Except during a rotation, a list that is foreign to
-    /// the chain `own` is ignored.
+    /// The positions (from 1) of the lists that have this serial number.
     #[cfg(feature = "server")]
-    pub(super) fn contain(
-        &self,
-        serial: &[u8],
-        own: &[CertificateDer<'_>],
-        is_rotating: bool,
-    ) -> bool {
-        let mut listing = (1..).zip(&self.0).filter(|(_, list)| list.serials.contains(serial));
-        listing.any(|(position, _)| is_rotating || self.foreign_to(own).all(|it| it != position))
+    pub(super) fn listing(&self, serial: &[u8]) -> Vec<usize> {
+        let listing = (1..).zip(&self.0).filter(|(_, list)| list.serials.contains(serial));
+        listing.map(|(position, _)| position).collect()
     }
 
-    /// The positions (from 1) of the lists that have the name of an issuer in this chain, but not
-    /// its signature.
-    pub(super) fn foreign_to(&self, chain: &[CertificateDer<'_>]) -> impl Iterator<Item = usize> {
-        let is_foreign = move |list: &List| {
-            let [leaf, rest @ ..] = chain else { return false };
-            let verified = list.verifier.verify_client_cert(leaf, rest, UnixTime::now());
-            matches!(verified, Err(Error::InvalidCertRevocationList(_)))
+    /// The positions (from 1) of the lists that have the name of an issuer in a verified path, but
+    /// not its signature.
+    pub(super) fn foreign_to(&self, path: &[&[u8]]) -> Vec<usize> {
+        let issuers = parse(path.get(1..).unwrap_or_default());
+        let is_foreign = |list: &List| {
+            issuers.iter().any(|it| list.names(it)) && !issuers.iter().any(|it| list.belongs_to(it))
         };
-        (1..).zip(&self.0).filter(move |(_, list)| is_foreign(list)).map(|(position, _)| position)
+        let foreign = (1..).zip(&self.0).filter(|(_, list)| is_foreign(list));
+        foreign.map(|(position, _)| position).collect()
     }
 }
 
-impl PartialEq for RevocationLists {
-    fn eq(&self, other: &RevocationLists) -> bool {
-        self.0.iter().map(|list| &list.der).eq(other.0.iter().map(|list| &list.der))
-    }
+fn parse<'a>(path: &[&'a [u8]]) -> Vec<X509Certificate<'a>> {
+    path.iter().map(|der| X509Certificate::from_der(der).expect("the path is verified").1).collect()
 }

@@ -16,16 +16,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authority::{IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, sync_dir};
 use super::certificate::BACKDATE;
 use super::credentials::check_authority;
-use super::files::{certificates_in, parse_certificates, read, read_certificates, replace_file};
+use super::files::{read, read_certificates, replace_file};
 use super::{
     Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Identity, Subject,
-    Trust, token_digest,
+    Trust, pem, token_digest,
 };
 use crate::unix_time::unix_ms;
 
@@ -70,7 +69,11 @@ impl Credentials {
 
     /// Whether a revocation list has this serial number, which is given in hex.
     pub(crate) fn lists_serial(&self, serial: &str) -> bool {
-        self.trust.lists.contain(&serial_bytes(serial), &self.key.cert, self.roots.len() > 1)
+        let listing = self.trust.lists.listing(&serial_bytes(serial));
+        // During a rotation, a list that is foreign to this certificate may be the other CA's.
+        let is_rotating = self.roots.len() > 1;
+        let is_foreign = |list| self.trust.foreign_lists(&self.key.cert).contains(list);
+        listing.iter().any(|list| is_rotating || !is_foreign(list))
     }
 }
 
@@ -91,12 +94,9 @@ pub(crate) fn issuing_authorities(dir: &Path) -> Result<Vec<String>, Error> {
     Ok(read_certificates(&dir.join(CA_CERT_FILE), HINT)?.iter().map(|der| id_of(der)).collect())
 }
 
-pub(crate) fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
-    let mut alone = RootCertStore::empty();
+fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
     let [leaf, rest @ ..] = chain else { return false };
-    alone.add(authority.clone().into_owned()).is_ok()
-        && Trust::new(alone, Vec::new())
-            .is_ok_and(|trust| trust.verify_chain(leaf, rest, UnixTime::now()).is_ok())
+    Trust::new([authority.clone().into_owned()]).verify_chain(leaf, rest, UnixTime::now()).is_ok()
 }
 
 pub(crate) fn id_of(der: &[u8]) -> String {
@@ -110,13 +110,13 @@ pub(crate) fn id_of(der: &[u8]) -> String {
 pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
     let path = dir.join(CA_CERT_FILE);
     let given = Path::new("<authority>");
-    let new = parse_certificates(given, authority.as_bytes())?;
+    let new = pem::certificates(given, authority.as_bytes())?;
     let [new] = &new[..] else {
         return Err(Error::Pem { path: given.into(), what: "CA certificate" });
     };
     check_authority(new, given)?;
     let old = read(&path, HINT)?;
-    let known = parse_certificates(&path, &old)?;
+    let known = pem::certificates(&path, &old)?;
     if known.contains(new) {
         return Ok(());
     }
@@ -148,7 +148,7 @@ pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
     let old = read(&path, HINT)?;
     let old = String::from_utf8_lossy(&old);
     let is_other = |part: &&str| {
-        !certificates_in(part.as_bytes()).iter().flatten().any(|der| id_of(der) == id)
+        !pem::certificates(&path, part.as_bytes()).iter().flatten().any(|der| id_of(der) == id)
     };
     let rest: String = old.split_inclusive(END).filter(is_other).collect();
     let own = |end: &str| read(&dir.join(format!("{name}.{end}")), HINT);

@@ -94,7 +94,7 @@ fn as_openssl(key: &rcgen::KeyPair) -> String {
 fn an_openssl_key_can_issue_certificates() {
     let pem = as_openssl(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let key = super::authority::parse_key(pem.as_bytes()).unwrap();
+    let key = super::authority::parse_key(Path::new("ca.key"), pem.as_bytes()).unwrap();
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
     let uri = "quicraft://c-0123abcd/ca".try_into().unwrap();
     params.subject_alt_names.push(rcgen::SanType::URI(uri));
@@ -219,16 +219,12 @@ fn an_invalid_ca_in_the_bundle_is_ignored_and_reported() {
     let (dir, _) = cluster();
     let path = dir.path().join("ca.crt");
     let good = fs::read_to_string(&path).unwrap();
-    let damaged = "-----BEGIN CERTIFICATE-----\n!!!!\n-----END CERTIFICATE-----\n";
-    let empty = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let leaf = fs::read_to_string(dir.path().join("alice.crt")).unwrap();
     let expired = another_authority(dir.path(), "the \x1b[31mold one", 2020, 2021);
     let future = another_authority(dir.path(), "the next one", 2090, 2091);
     for (other, why) in [
         (&*expired, "2021"),
         (&future, "not valid until Jan  1"),
-        (damaged, "cannot be parsed"),
-        (empty, "cannot be parsed"),
         (&leaf, "is a node or client certificate"),
     ] {
         for (position, bundle) in [(1, format!("{other}{good}")), (2, format!("{good}{other}"))] {
@@ -251,8 +247,37 @@ fn an_invalid_ca_in_the_bundle_is_ignored_and_reported() {
     let authority = Authority::load(dir.path()).unwrap();
     authority.issue_node("n2", &[], Issue::default()).unwrap();
     Credentials::load(dir.path(), "n2").unwrap();
-    fs::write(&path, format!("{expired}{damaged}")).unwrap();
+    fs::write(&path, format!("{expired}{leaf}")).unwrap();
     assert!(matches!(Credentials::load(dir.path(), "n1"), Err(Error::Expired { .. })));
+}
+
+#[test]
+fn a_malformed_section_in_the_bundle_is_an_error() {
+    let (dir, _) = cluster();
+    let path = dir.path().join("ca.crt");
+    let good = fs::read_to_string(&path).unwrap();
+    for (body, why) in [("!!!!", "is not valid base64"), ("AAAA", "cannot be parsed")] {
+        let bad = format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+        fs::write(&path, bad + &good).unwrap();
+        let error = message(dir.path(), "n1");
+        assert!(error.contains(&format!("ca.crt: the certificate at line 1 {why}")), "{error}");
+    }
+}
+
+#[test]
+fn a_ca_issues_nothing_once_it_has_expired_or_beyond_its_path_length() {
+    use harness::chains::{BASIC_CONSTRAINTS, Template, basic_constraints};
+    use rustls::pki_types::UnixTime;
+
+    let root = Template { days: [-9, 2], ..Template::ca("root") };
+    let root = root.with(BASIC_CONSTRAINTS, true, basic_constraints(true, Some(0)));
+    let (trust, ca) = (Trust::new([root.self_signed().into()]), Template::ca("ca"));
+    let direct = Template::leaf("app").signed_by(&root).into();
+    assert_eq!(trust.verify_chain(&direct, &[], UnixTime::now()), Ok(()));
+    let later = std::time::Duration::from_secs(UnixTime::now().as_secs() + 3 * 86_400);
+    assert!(trust.verify_chain(&direct, &[], UnixTime::since_unix_epoch(later)).is_err());
+    let indirect = Template::leaf("app").signed_by(&ca).into();
+    assert!(trust.verify_chain(&indirect, &[ca.signed_by(&root).into()], UnixTime::now()).is_err());
 }
 
 #[test]
@@ -368,6 +393,32 @@ fn a_certificate_on_any_revocation_list_is_rejected() {
     }
     fs::write(dir.join("crl.pem"), "no list").unwrap();
     assert!(message(dir, "n1").contains("crl.pem"));
+}
+
+#[test]
+fn a_revocation_list_applies_however_it_was_joined_to_another() {
+    let (dir, _) = cluster();
+    let dir = dir.path();
+    let alice = Credentials::load(dir, "alice").unwrap();
+    let (older, newer) = (revocation_list(dir, &[]), revocation_list(dir, &[&alice]));
+    let path = dir.join("crl.pem");
+    let files = crate::tls::ExternalFiles { crl: Some(path.clone()), ..Default::default() };
+    let on_etcd_port =
+        || crate::tls::External::load(&files).map(|it| it.check_allowed(&alice.key.cert[0]));
+    for lists in [format!("{}{newer}", older.trim_end()), format!("{older}\u{feff}{newer}")] {
+        fs::write(&path, lists).unwrap();
+        assert_eq!(Credentials::load(dir, "n1").unwrap().verify_chain(&alice.key.cert), REVOKED);
+        assert_eq!(on_etcd_port(), Ok(REVOKED));
+    }
+
+    let der = |text: &str| pem::revocation_lists(&path, text.as_bytes()).unwrap()[0].to_vec();
+    fs::write(&path, [der(&older), der(&newer)].concat()).unwrap();
+    assert_eq!(on_etcd_port(), Ok(REVOKED));
+    let truncated = newer[..newer.len() / 2].into();
+    for second in [der(&newer), truncated] {
+        fs::write(&path, [older.as_bytes(), &second].concat()).unwrap();
+        assert!(message(dir, "n1").contains("crl.pem") && on_etcd_port().is_err());
+    }
 }
 
 #[test]

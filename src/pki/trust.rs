@@ -5,45 +5,39 @@
 
 use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::Side;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
 
 use super::Certificate;
+use super::chain::Roots;
 use super::revocation_lists::RevocationLists;
 use crate::proto::users::{Revocations, revocation_of};
 
 /// The trusted CAs with their revocation lists, and the cluster's own revocations.
 #[derive(Clone, Debug)]
 pub(crate) struct Trust {
-    pub(crate) authorities: Arc<dyn ClientCertVerifier>,
+    pub(crate) authorities: Arc<Roots>,
     pub(super) lists: Arc<RevocationLists>,
     pub(super) revocations: Arc<Revocations>,
 }
 
 impl Trust {
-    /// Creates a trust store from CAs and their revocation lists.
+    /// Creates a trust store without revocations.
+    pub(crate) fn new(authorities: impl IntoIterator<Item = CertificateDer<'static>>) -> Trust {
+        let authorities = Arc::new(Roots::new(authorities));
+        Trust { authorities, lists: Arc::default(), revocations: Arc::default() }
+    }
+
+    /// Replaces the revocation lists.
     ///
     /// # Errors
-    /// If there is no CA, or if a revocation list is corrupt.
-    pub(crate) fn new(
-        authorities: RootCertStore,
+    /// If a list is corrupt.
+    pub(super) fn set_lists(
+        &mut self,
         lists: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Trust, rustls::Error> {
-        let authorities = Arc::new(authorities);
-        let provider = Arc::new(default_provider());
-        let verifier = |list: Option<CertificateRevocationListDer<'static>>| {
-            WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone())
-                .with_crls(list)
-                // A CA need not have a revocation list.
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(|error| rustls::Error::General(error.to_string()))
-        };
-        let lists = Arc::new(RevocationLists::new(lists, |list| verifier(Some(list)))?);
-        Ok(Trust { authorities: verifier(None)?, lists, revocations: Arc::default() })
+    ) -> Result<(), rustls::Error> {
+        self.lists = Arc::new(RevocationLists::new(lists)?);
+        Ok(())
     }
 
     /// Verifies a certificate chain as a TLS client, which both nodes and clients may be. A node's
@@ -54,14 +48,22 @@ impl Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        self.authorities.verify_client_cert(end_entity, intermediates, now)?;
-        if self.lists.revoke(end_entity, intermediates, now) {
+        let path = self.authorities.verify(end_entity, intermediates, Side::Client, now)?;
+        if self.lists.revoke(&path) {
             return Err(rustls::CertificateError::Revoked.into());
         }
         Ok(())
     }
 
-    /// Whether both trust stores share the same CA verifier.
+    /// The positions (from 1) of the revocation lists that have the name of an issuer of this
+    /// chain, but not its signature.
+    pub(super) fn foreign_lists(&self, chain: &[CertificateDer<'_>]) -> Vec<usize> {
+        let [leaf, rest @ ..] = chain else { return Vec::new() };
+        let path = self.authorities.verify(leaf, rest, Side::Client, UnixTime::now());
+        self.lists.foreign_to(&path.unwrap_or_default())
+    }
+
+    /// Whether both trust stores share the same CAs.
     pub(crate) fn has_authorities_of(&self, other: &Trust) -> bool {
         Arc::ptr_eq(&self.authorities, &other.authorities)
     }

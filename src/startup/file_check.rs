@@ -84,7 +84,11 @@ impl FileGroup {
 pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
     let data = settings.data.clone();
     // The files may be on a network file system that hangs.
-    let Ok(mut groups) = task::spawn_blocking(move || file_groups(&settings)).await else { return };
+    let first_read = task::spawn_blocking(move || {
+        warn_of_certificates(&settings);
+        file_groups(&settings)
+    });
+    let Ok(mut groups) = first_read.await else { return };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The node is loading or replacing its data.
@@ -101,6 +105,13 @@ pub(super) async fn run(settings: Settings, overview: Arc<Overview>) {
         if let Some(service) = overview.service() {
             *service.monitoring.file_errors.lock() = errors;
         }
+    }
+}
+
+fn warn_of_certificates(settings: &Settings) {
+    let rejected = settings.rejected_chains().into_iter().map(|error| error.to_string());
+    for warning in settings.unusable_issuers().into_iter().chain(rejected) {
+        tracing::warn!("{warning}");
     }
 }
 

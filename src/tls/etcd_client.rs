@@ -29,9 +29,8 @@ pub fn etcd_client(
     let mut external = External::load(&files)?;
     #[cfg(feature = "server")]
     if ca.is_none() && !skips_verification {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        external.roots = Some(Arc::new(roots));
+        let system = rustls_native_certs::load_native_certs().certs;
+        external.roots = Some(crate::pki::chain::Roots::new(system));
     }
     let key = external.key.take();
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))

@@ -24,8 +24,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use super::external::unusable;
 use super::hosts::{hosts_in, verify_host};
 use super::{
-    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection,
-    client_provider, describe, provider,
+    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, RejectionLog,
+    chain_rejection, client_provider, describe, provider,
 };
 use crate::lock::Mutex;
 use crate::pki::Credentials;
@@ -95,6 +95,7 @@ pub struct PeerTls {
     client: Option<ExternalKeyring>,
     skips_client_hosts: bool,
     verifies_peers: bool,
+    rejections: RejectionLog,
 }
 
 impl PeerTls {
@@ -113,6 +114,7 @@ impl PeerTls {
             client: load(files.and_then(|files| files.client.clone()))?,
             skips_client_hosts: files.is_some_and(|files| files.skips_client_hosts),
             verifies_peers: files.is_some_and(|files| files.verifies_peers),
+            rejections: RejectionLog::default(),
         }))
     }
 
@@ -279,7 +281,8 @@ impl ClientCertVerifier for PeerTls {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify_chain(&chain_of(end_entity, intermediates), false)?;
+        self.verify_chain(&chain_of(end_entity, intermediates), false)
+            .inspect_err(|error| self.rejections.warn_of_chain("peer port", end_entity, error))?;
         Ok(ClientCertVerified::assertion())
     }
 

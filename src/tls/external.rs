@@ -1,9 +1,9 @@
 //! Certificates from an existing PKI, which carry no `quicraft://` identity.
 //!
 //! [`External`] is the parsed content of the PEM files that etcd's TLS flags refer to, and
-//! [`ExternalKeyring`] reloads it when the files change. The rules are etcd's: any certificate that
-//! chains to a trusted CA is accepted, unless its serial number is on the revocation list or it has
-//! none of the allowed names.
+//! [`ExternalKeyring`] reloads it when the files change. The rules are etcd's: a certificate with a
+//! valid chain ([`crate::pki::chain`]) is accepted, unless its serial number is on the revocation
+//! list or it has none of the allowed names.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,22 +11,18 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, RootCertStore, Side};
+use rustls::{CertificateError, Side};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::hosts::verify_host;
-use super::{ALGORITHMS, openssl_defaults};
 #[cfg(feature = "server")]
 use crate::lock::Mutex;
+use crate::pki::chain::{self, Roots};
+use crate::pki::{self, pem};
 #[cfg(feature = "server")]
-use crate::pki::{Stamp, chains_to, id_of, serial_bytes};
+use crate::pki::{Stamp, id_of, serial_bytes};
 
 /// The files of an existing PKI, and the names that it must have certified. All are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,11 +55,7 @@ pub struct External {
     /// This node's certificate chain and key.
     pub key: Option<Arc<CertifiedKey>>,
     /// The trusted CAs.
-    pub roots: Option<Arc<RootCertStore>>,
-    /// Verifies that a client certificate chains to `roots`.
-    pub(super) authorities: Option<Arc<dyn ClientCertVerifier>>,
-    /// The certificates of `roots`.
-    trusted: Vec<CertificateDer<'static>>,
+    pub(super) roots: Option<Roots>,
     /// The revoked serial numbers, without leading zeros.
     revoked: BTreeSet<Vec<u8>>,
     files: ExternalFiles,
@@ -77,19 +69,15 @@ impl External {
     pub fn load(files: &ExternalFiles) -> Result<External, ExternalError> {
         let pair = files.cert.as_deref().zip(files.key.as_deref());
         let key = pair.map(|(cert, key)| load_key(cert, key)).transpose()?;
-        let ca = files.ca.as_deref();
-        let trusted = ca.map(load_certificates).transpose()?.unwrap_or_default();
-        let (roots, authorities) = ca.map(|ca| trust(ca, &trusted)).transpose()?.unzip();
+        let trusted = files.ca.as_deref().map(load_certificates).transpose()?;
         let revoked = files.crl.as_deref().map(load_revoked).transpose()?.unwrap_or_default();
-        Ok(External { key, roots, authorities, trusted, revoked, files: files.clone() })
+        Ok(External { key, roots: trusted.map(Roots::new), revoked, files: files.clone() })
     }
 
     /// Trusts these certificates for servers, ignoring any that are malformed.
     #[cfg(feature = "storage")]
-    pub(super) fn trusting(mut trusted: Vec<CertificateDer<'static>>) -> External {
-        let mut roots = RootCertStore::empty();
-        trusted.retain(|certificate| roots.add(certificate.clone()).is_ok());
-        External { roots: Some(Arc::new(roots)), trusted, ..External::default() }
+    pub(super) fn trusting(trusted: Vec<CertificateDer<'static>>) -> External {
+        External { roots: Some(Roots::new(trusted)), ..External::default() }
     }
 
     /// Verifies a client's chain against the trusted CAs, if there are any, and then applies
@@ -103,17 +91,8 @@ impl External {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        if let Some(authorities) = &self.authorities {
-            match openssl_defaults::verify(
-                end_entity,
-                intermediates,
-                &self.trusted,
-                Side::Client,
-                now,
-            ) {
-                Some(verified) => verified?,
-                None => authorities.verify_client_cert(end_entity, intermediates, now).map(drop)?,
-            }
+        if let Some(roots) = &self.roots {
+            roots.verify(end_entity, intermediates, Side::Client, now)?;
         }
         intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
         self.check_allowed(end_entity)
@@ -128,14 +107,7 @@ impl External {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        match openssl_defaults::verify(end_entity, intermediates, &self.trusted, Side::Server, now)
-        {
-            Some(verified) => verified?,
-            None => {
-                let (leaf, all) = (ParsedCertificate::try_from(end_entity)?, ALGORITHMS.all);
-                verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, all)?;
-            }
-        }
+        roots.verify(end_entity, intermediates, Side::Server, now)?;
         intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
         self.check_allowed(end_entity)
     }
@@ -159,22 +131,52 @@ impl External {
     /// Identifies the trusted CA of a verified chain by its key, which survives the CA's renewal.
     #[cfg(feature = "server")]
     pub fn authority_of(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
-        let parsed: Vec<_> =
-            chain.iter().filter_map(|it| X509Certificate::from_der(it).ok()).collect();
-        let is_named =
-            |subject: &[u8]| parsed.iter().any(|(_, it)| it.issuer().as_raw().ends_with(subject));
-        let anchors = self.roots.as_ref()?.roots.iter().zip(&self.trusted);
-        let named: Vec<_> = anchors.filter(|(anchor, _)| is_named(&anchor.subject)).collect();
-        let (anchor, _) =
-            named.iter().find(|(_, der)| named.len() == 1 || chains_to(der, chain))?;
-        Some(id_of(&anchor.subject_public_key_info))
+        let (leaf, rest) = chain.split_first()?;
+        let path = self.roots.as_ref()?.verify(leaf, rest, Side::Client, UnixTime::now()).ok()?;
+        key_id(path.last()?)
     }
 
     /// Whether a CA from [`External::authority_of`] is still trusted.
     #[cfg(feature = "server")]
     pub(crate) fn trusts(&self, id: &str) -> bool {
-        let mut anchors = self.roots.iter().flat_map(|store| &store.roots);
-        anchors.any(|anchor| id_of(&anchor.subject_public_key_info) == id)
+        let mut trusted = self.roots.iter().flat_map(Roots::certificates);
+        trusted.any(|der| key_id(der).is_some_and(|it| it == id))
+    }
+
+    /// A warning for each entry of the CA file that cannot issue certificates for one of `sides`.
+    #[cfg(feature = "server")]
+    pub(crate) fn unusable_issuers(&self, sides: &[Side]) -> Vec<String> {
+        let Some((roots, path)) = self.roots.as_ref().zip(self.files.ca.as_deref()) else {
+            return Vec::new();
+        };
+        let warning = |(position, der): (usize, &CertificateDer<'_>)| {
+            let defect = |side: &Side| chain::issuer_defect(der, *side, UnixTime::now());
+            let why = sides.iter().find_map(defect)?;
+            let entry = pki::describe_entry(path, position, der);
+            Some(format!("{entry} {why}: certificates that it has issued are rejected"))
+        };
+        (1..).zip(roots.certificates()).filter_map(warning).collect()
+    }
+
+    /// Checks the chain in the certificate file of `owner` against these CAs. A chain that leads to
+    /// none of them passes, because the other side may trust other CAs.
+    ///
+    /// # Errors
+    /// If the other side of a connection would reject the chain although it trusts its CA.
+    #[cfg(feature = "server")]
+    pub(crate) fn check_chain_of(&self, owner: &External, side: Side) -> Result<(), ExternalError> {
+        let (Some(roots), Some(key), Some(path)) = (&self.roots, &owner.key, &owner.files.cert)
+        else {
+            return Ok(());
+        };
+        match roots.verify(&key.cert[0], &key.cert[1..], side, UnixTime::now()) {
+            Ok(_) | Err(CertificateError::UnknownIssuer) => Ok(()),
+            Err(error) => {
+                let why = super::failure::defect(&error);
+                let ca = self.files.ca.as_deref().unwrap_or(path).display();
+                Err(unusable(path, format!("it {why}. Replace the certificate, or correct {ca}")))
+            }
+        }
     }
 
     /// Whether a revocation list has this serial number, which is given in hex.
@@ -196,9 +198,15 @@ impl External {
 
 /// The common name (CN) in a certificate's subject. Of several, the last applies, as in Go.
 pub fn common_name(certificate: &[u8]) -> Option<String> {
+    chain::common_name(certificate)
+}
+
+/// A digest of the fields of a certificate's `SubjectPublicKeyInfo`. The cluster stores it.
+#[cfg(feature = "server")]
+fn key_id(certificate: &[u8]) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
-    (!name.is_empty()).then(|| name.to_owned())
+    let (_, key) = x509_parser::asn1_rs::Any::from_der(parsed.public_key().raw).ok()?;
+    Some(id_of(key.data))
 }
 
 /// The serial number of a certificate in hex, and the start and end of its validity period in Unix
@@ -249,6 +257,9 @@ impl ExternalKeyring {
                     let paths = external.files.paths().map(|path| path.display().to_string());
                     let paths = paths.collect::<Vec<_>>().join(", ");
                     tracing::info!("reloaded {paths}");
+                    for warning in external.unusable_issuers(&[Side::Client]) {
+                        tracing::warn!("{warning}");
+                    }
                     *loaded = Loaded { external: Arc::new(external), stamp, error: None };
                 }
                 Err(error) if loaded.error.as_ref() == Some(&error) => {}
@@ -274,72 +285,65 @@ impl ExternalFiles {
     }
 }
 
-fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError> {
-    let chain = load_certificates(cert)?;
-    let content = read(key)?;
-    let der = PrivateKeyDer::from_pem_slice(&content).map_err(|_| {
-        not_pem(key, &content, "it contains no unencrypted private key in PEM format")
-    })?;
-    let signer = default_provider().key_provider.load_private_key(der).map_err(|_| {
-        unusable(key, "the key must be RSA with 2048 to 8192 bits, ECDSA or Ed25519")
-    })?;
-    // rustls can compare the keys only for X.509 v3 certificates, which servers need not have.
-    let first = chain[0].clone();
-    let (_, leaf) = X509Certificate::from_der(&first)
-        .map_err(|_| unusable(cert, "its first certificate is malformed"))?;
-    if signer.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
-        return Err(unusable(key, format!("it is not the key of {}", cert.display())));
-    }
-    Ok(Arc::new(CertifiedKey::new(chain, signer)))
-}
-
-fn trust(
-    path: &Path,
-    certificates: &[CertificateDer<'static>],
-) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), ExternalError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots
-            .add(certificate.clone())
-            .map_err(|_| unusable(path, "it contains a malformed certificate"))?;
-    }
-    let roots = Arc::new(roots);
-    let provider = Arc::new(default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider).build();
-    Ok((roots, verifier.map_err(|error| unusable(path, error.to_string()))?))
-}
-
 /// Reads the certificates in a file, of which there is at least one.
-fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ExternalError> {
-    let content = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
-    let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| {
-        not_pem(path, &content, "it does not contain valid certificates in PEM format")
-    })
+pub(crate) fn load_certificates(
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, ExternalError> {
+    load(path, pem::certificates)
 }
 
-/// The error for a file that cannot be parsed: how to convert it, or else `reason`.
-fn not_pem(path: &Path, content: &[u8], reason: &str) -> ExternalError {
-    unusable(path, crate::pki::conversion_advice(path, content).as_deref().unwrap_or(reason))
+fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError> {
+    let pair = pki::certified_key(load_certificates(cert)?, load(key, pem::private_key)?);
+    pair.map(Arc::new).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            unusable(key, format!("it is not the key of {}", cert.display()))
+        }
+        _ => unusable(key, "the key must be RSA with 2048 to 8192 bits, ECDSA or Ed25519"),
+    })
 }
 
 /// Reads the serial numbers in a file's revocation lists. As in etcd, the signature of a list is
 /// not verified: the operator has chosen the file, and it can only withdraw access.
 fn load_revoked(path: &Path) -> Result<BTreeSet<Vec<u8>>, ExternalError> {
-    let malformed = || unusable(path, "it does not contain a revocation list in PEM or DER format");
-    let content = read(path)?;
-    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&content).collect();
-    let mut lists = lists.map_err(|_| malformed())?;
-    if lists.is_empty() {
-        lists.push(content.into());
+    let mut der = read(path)?;
+    if CertificateRevocationList::from_der(&der).is_err() {
+        let lists = pem::revocation_lists(path, &der).map_err(|error| match error {
+            pki::Error::Pem { .. } => {
+                unusable(path, "it does not contain a revocation list in PEM or DER format")
+            }
+            error => invalid(path, error),
+        })?;
+        der = lists.iter().flat_map(|list| list.iter().copied()).collect();
     }
+
     let mut revoked = BTreeSet::new();
-    for der in &lists {
-        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| malformed())?;
+    let mut rest = &der[..];
+    while !rest.trim_ascii().is_empty() {
+        let (next, list) = CertificateRevocationList::from_der(rest).map_err(|_| {
+            unusable(path, "it has other data after a revocation list in DER format")
+        })?;
         revoked.extend(list.iter_revoked_certificates().map(|it| it.serial().to_bytes_be()));
+        rest = next;
     }
     Ok(revoked)
+}
+
+/// Reads a file with a function of [`pem`].
+fn load<T>(
+    path: &Path,
+    parse: fn(&Path, &[u8]) -> Result<T, pki::Error>,
+) -> Result<T, ExternalError> {
+    parse(path, &read(path)?).map_err(|error| invalid(path, error))
+}
+
+fn invalid(path: &Path, error: pki::Error) -> ExternalError {
+    match error {
+        pki::Error::Format { reason, .. } => unusable(path, reason),
+        pki::Error::Pem { what, .. } => {
+            unusable(path, format!("it contains no {what} in PEM format"))
+        }
+        error => unusable(path, error.to_string()),
+    }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ExternalError> {

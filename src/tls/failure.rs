@@ -4,6 +4,8 @@ use std::io;
 
 use rustls::{AlertDescription as Alert, CertificateError, Error};
 
+use crate::pki::chain::ChainError;
+
 /// Says why a handshake failed, for a message such as `cannot connect to ADDRESS: ...`.
 pub fn describe(error: &Error) -> String {
     match error {
@@ -45,6 +47,9 @@ pub(crate) fn describe_sent_alert(alert: u8) -> Option<String> {
 /// What is wrong with a certificate, as the predicate of a sentence.
 pub(super) fn defect(error: &CertificateError) -> String {
     use CertificateError as E;
+    if let Some(error) = ChainError::of(error) {
+        return error.to_string();
+    }
     let text = match error {
         E::UnknownIssuer | E::BadSignature => "was not signed by a trusted CA",
         E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. } => {

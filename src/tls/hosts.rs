@@ -1,4 +1,4 @@
-//! Matches the subject alternative names of an external certificate against a host, as etcd does.
+//! Matches the subject alternative names of a certificate against a host, as etcd does.
 //! Unlike webpki, etcd accepts a wildcard that is followed by a single label, such as `*.etcd`.
 
 use std::net::IpAddr;
@@ -9,12 +9,14 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Checks that a certificate is valid for a host name or an IP address.
 pub(super) fn verify_host(certificate: &[u8], host: &str) -> Result<(), CertificateError> {
-    // A certificate has neither an IPv6 scope ID nor the trailing dot of a DNS name.
-    let host = host.split('%').next().unwrap_or_default().trim_end_matches('.');
+    // A certificate has no IPv6 scope ID.
+    let given = host.split('%').next().unwrap_or_default();
+    let host = given.trim_end_matches('.');
     let (names, ips) = hosts_in(certificate);
     let is_valid = match host.parse::<IpAddr>() {
         Ok(ip) => ips.contains(&ip.to_canonical()),
-        Err(_) => names.iter().any(|pattern| matches(pattern, host)),
+        // A name with a trailing dot is valid only for exactly that spelling.
+        Err(_) => names.iter().any(|it| matches(it, host) || it.eq_ignore_ascii_case(given)),
     };
     if is_valid {
         return Ok(());
@@ -64,5 +66,16 @@ mod tests {
         for host in ["etcd", ".etcd", "a.b.etcd", "a.etcd.evil", "a.xetcd"] {
             assert!(!matches("*.etcd", host), "{host}");
         }
+    }
+
+    #[test]
+    #[cfg(feature = "server")]
+    fn a_trailing_dot_in_a_certificate_must_also_be_in_the_host() {
+        let is_valid = |name: &str, host| {
+            let issued = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            verify_host(issued.cert.der(), host).is_ok()
+        };
+        assert!(is_valid("a.etcd", "a.etcd.") && is_valid("a.etcd.", "A.etcd."));
+        assert!(!is_valid("a.etcd.", "a.etcd") && !is_valid("*.etcd.", "a.etcd."));
     }
 }

@@ -3,15 +3,15 @@
 //! [`Keyring`] holds the current credentials. A [`ServerVerifier`] records why it rejected a server
 //! as a [`Rejection`], because TLS itself conveys only an alert number.
 //!
-//! webpki verifies chains and signatures. In addition, the verifiers require an identity from this
+//! `pki::chain` verifies chains. In addition, the verifiers require an identity from this
 //! cluster that is allowed on the port and has the matching extended key usage. All checks run
 //! during the handshake, so every open connection has passed them.
 
 mod external;
 mod failure;
+mod handshake;
 mod hosts;
 mod keyring;
-mod openssl_defaults;
 #[cfg(feature = "server")]
 mod pinned;
 #[cfg(feature = "server")]
@@ -20,14 +20,14 @@ mod rejection_log;
 #[cfg(feature = "server")]
 mod tcp;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WantsServerCert};
+use rustls::server::{NoServerSessionStorage, WantsServerCert};
 use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, CipherSuite, ConfigBuilder, DigitallySignedStruct, DistinguishedName,
@@ -36,6 +36,8 @@ use rustls::{
 
 #[cfg(feature = "server")]
 pub use external::ExternalKeyring;
+#[cfg(feature = "storage")]
+pub(crate) use external::load_certificates;
 #[cfg(feature = "server")]
 pub(crate) use external::serial_and_validity;
 pub use external::{External, ExternalError, ExternalFiles, common_name};
@@ -50,7 +52,7 @@ pub use pinned::pinned_client;
 pub use policy::{TlsPolicy, TlsVersion};
 pub use rejection_log::RejectionLog;
 #[cfg(feature = "server")]
-pub use tcp::{ClientAuth, explain, tcp_server};
+pub use tcp::{ClientAuth, tcp_server};
 
 use crate::lock::Mutex;
 use crate::pki::{Certificate, Credentials, Identity, Problem, Trust};
@@ -201,7 +203,7 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            $crate::tls::openssl_defaults::verify_tls12(message, certificate, signature)
+            $crate::tls::handshake::verify_tls12(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -210,11 +212,11 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            $crate::tls::openssl_defaults::verify_tls13(message, certificate, signature)
+            $crate::tls::handshake::verify_tls13(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            $crate::tls::ALGORITHMS.supported_schemes()
+            $crate::pki::chain::signature::ALGORITHMS.supported_schemes()
         }
     };
 }
@@ -229,9 +231,6 @@ pub(crate) use etcd_client::etcd_connector;
 pub(crate) use etcd_client::external_verifier;
 #[cfg(feature = "server")]
 pub use etcd_peers::{PeerFiles, PeerTls};
-
-static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
 
 /// Verifies the certificates of incoming connections on a port.
 #[derive(Debug)]
@@ -264,7 +263,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.trust.authorities.root_hint_subjects()
+        self.trust.authorities.subjects()
     }
 
     fn verify_client_cert(
@@ -273,7 +272,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.trust.verify_chain(end_entity, intermediates, now)?;
+        self.trust.verify_chain(end_entity, intermediates, now).inspect_err(|error| {
+            self.rejections.warn_of_chain(&self.kind.to_string(), end_entity, error);
+        })?;
         let verified = verify_identity(end_entity, &self.trust, &self.cluster);
         let verdict = verified.and_then(|identity| match self.kind {
             PortKind::Peer => require_node(&identity),
@@ -362,8 +363,8 @@ impl ServerVerifier {
             let found = identity.name().to_owned();
             return Err(Rejection::WrongNode { expected, found });
         }
-        let parsed = ParsedCertificate::try_from(end_entity).map_err(chain_rejection)?;
-        verify_server_name(&parsed, server_name).map_err(chain_rejection)
+        let verified = hosts::verify_host(end_entity, &server_name.to_str());
+        verified.map_err(|error| chain_rejection(error.into()))
     }
 }
 

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use rustls::RootCertStore;
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::version::TLS13;
 
-use super::{Rejection, ServerVerifier, TrustAnchor, chain_rejection, client_provider};
+use super::{Rejection, ServerVerifier, TrustAnchor, client_provider};
 use crate::pki::{Certificate, JoinToken, Subject, Trust};
 
 impl ServerVerifier {
@@ -28,9 +27,7 @@ pub(super) fn signer(
     let Subject::Authority { cluster } = Certificate::parse(signer)?.subject else {
         return Err(Rejection::ForeignAuthority);
     };
-    let mut roots = RootCertStore::empty();
-    roots.add(signer.clone().into_owned()).map_err(chain_rejection)?;
-    Ok((Trust::new(roots, Vec::new()).map_err(chain_rejection)?, cluster))
+    Ok((Trust::new([signer.clone().into_owned()]), cluster))
 }
 
 /// The TLS client configuration of a joining machine for these ALPN protocols.

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use std::time::{Duration, Instant};
 
+use super::{common_name, describe};
 use crate::lock::Mutex;
+use crate::pki::chain::ChainError;
 
 /// The time each kind of rejection was last logged, and the number of repeats since.
 #[derive(Debug, Default)]
@@ -20,6 +22,21 @@ impl RejectionLog {
     pub fn warn(&self, key: &str, text: String) {
         if let Some(line) = self.line(key.to_owned(), text, Instant::now()) {
             tracing::warn!("{line}");
+        }
+    }
+
+    /// Logs why a certificate was rejected on `port`.
+    pub(super) fn warn_of_certificate(&self, port: &str, certificate: &[u8], reason: &str) {
+        // The name is not authenticated, so it is escaped, and is not part of the key.
+        let name = common_name(certificate).unwrap_or_default();
+        let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+        self.warn(reason, format!("rejected the certificate of {name:?} on the {port}: {reason}"));
+    }
+
+    /// Logs a defect of a chain for which TLS has no alert. QUIC reports only the alert.
+    pub(super) fn warn_of_chain(&self, port: &str, certificate: &[u8], error: &rustls::Error) {
+        if matches!(error, rustls::Error::InvalidCertificate(it) if ChainError::of(it).is_some()) {
+            self.warn_of_certificate(port, certificate, &describe(error));
         }
     }
 
@@ -55,6 +72,8 @@ impl RejectionLog {
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked keys (certificate names × reasons).
 const KEYS_MAX: usize = 256;
+/// The length to which a common name is truncated in the logs.
+const NAME_CHARS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

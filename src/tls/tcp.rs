@@ -8,10 +8,10 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use super::{
-    ClientVerifier, External, PortKind, RejectionLog, TlsPolicy, TlsVersion, common_name, finish,
+    ClientVerifier, External, PortKind, RejectionLog, TlsPolicy, TlsVersion, describe, finish,
 };
 use crate::pki::{Certificate, Credentials};
 
@@ -79,8 +79,8 @@ impl ClientCertVerifier for TcpVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        match &self.external.authorities {
-            Some(authorities) => authorities.root_hint_subjects(),
+        match &self.external.roots {
+            Some(roots) => roots.subjects(),
             None => self.cluster.root_hint_subjects(),
         }
     }
@@ -91,14 +91,8 @@ impl ClientCertVerifier for TcpVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let has_external_ca = self.external.authorities.is_some();
-        let log = |reason: &str| {
-            // The name is not authenticated, so it is escaped, and is not part of the key.
-            let name = common_name(end_entity).unwrap_or_default();
-            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-            let text = format!("rejected the certificate of {name:?} on the etcd port: {reason}");
-            self.rejections.warn(reason, text);
-        };
+        let has_external_ca = self.external.roots.is_some();
+        let log = |why: &str| self.rejections.warn_of_certificate("etcd port", end_entity, why);
         if !has_external_ca || Certificate::parse(end_entity).is_ok() {
             let verified = self.cluster.verify_client_cert(end_entity, intermediates, now);
             if verified.is_err() && has_external_ca {
@@ -107,7 +101,7 @@ impl ClientCertVerifier for TcpVerifier {
             verified?;
         }
         let verified = self.external.verify_client(end_entity, intermediates, now);
-        verified.inspect_err(|error| log(explain(error)))?;
+        verified.inspect_err(|error| log(&describe(error)))?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -133,27 +127,3 @@ impl ClientCertVerifier for TcpVerifier {
         self.cluster.supported_verify_schemes()
     }
 }
-
-/// Explains an error of [`External::verify_client`], without text that the client controls.
-pub fn explain(error: &rustls::Error) -> &'static str {
-    use CertificateError as E;
-    match error {
-        rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => {
-            "it was not signed by a trusted CA"
-        }
-        rustls::Error::InvalidCertificate(
-            E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. },
-        ) => "it has expired or is not valid yet",
-        rustls::Error::InvalidCertificate(E::Revoked) => "it is on the revocation list",
-        rustls::Error::InvalidCertificate(E::ApplicationVerificationFailure) => {
-            "it has none of the allowed common names or host names"
-        }
-        rustls::Error::InvalidCertificate(E::InvalidPurpose | E::InvalidPurposeContext { .. }) => {
-            "its extended key usage does not include client authentication"
-        }
-        _ => "it is malformed, is a CA certificate, or has an unsupported signature algorithm",
-    }
-}
-
-/// The length to which a common name is truncated in the logs.
-const NAME_CHARS_MAX: usize = 64;

@@ -11,6 +11,7 @@ mod authors;
 mod blocking;
 mod browsers;
 mod bursts;
+mod chains;
 mod ids;
 mod json;
 mod listeners;

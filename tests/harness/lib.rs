@@ -13,6 +13,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+pub mod chains;
 mod environment;
 pub mod etcd_dir;
 pub mod files;

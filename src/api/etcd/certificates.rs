@@ -154,7 +154,7 @@ impl ClientCertificates {
             }
             if let Err(error) = current.verify_client(leaf, issuers, opened) {
                 let name = tls::common_name(leaf).unwrap_or_default();
-                return format!("the certificate of {name:?} is invalid: {}", tls::explain(&error));
+                return format!("the client {name:?} is rejected: {}", tls::describe(&error));
             }
             verified = Some(current);
         }

@@ -7,7 +7,7 @@ mod es512;
 
 use std::cmp::Ordering;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,19 +19,17 @@ use base64::prelude::BASE64_STANDARD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Deserializer, Serialize};
 use tonic::Status;
 use x509_parser::der_parser::parse_der;
-use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use self::es512::Es512;
 use super::errors::{self, Result};
-use crate::pki::token_digest;
+use crate::pki::{self, pem, token_digest};
 use crate::server::JwtSettings;
 use crate::store::ClusterMetadata;
-use crate::text_input::{self, SETTINGS_BYTES_MAX};
+use crate::text_input::SETTINGS_BYTES_MAX;
 
 /// The keys and the rules for tokens.
 pub(super) struct Jwt {
@@ -106,12 +104,19 @@ impl LibraryKeys {
         let algorithm = method.parse().map_err(|_| {
             format!("sign-method {method:?} is not supported; expected one of {METHODS}")
         })?;
-        let private =
-            private_key.as_deref().map(|path| load_key(path, method, |it| key_pair(it, algorithm)));
+        let private = private_key.as_deref().map(|path| {
+            if is_hmac(algorithm) {
+                load_key(path, method, |_, secret| Ok(secret.to_vec()), |it| hmac_keys(it))
+            } else {
+                load_key(path, method, pem::private_key, |key| key_pair(key, algorithm))
+            }
+        });
         let (signing, derived) = private.transpose()?.unzip();
         // A public key must never serve as the secret of an HMAC.
         let public = public_key.as_deref().filter(|_| !is_hmac(algorithm));
-        let public = public.map(|path| load_key(path, method, |it| public_key_in(it, algorithm)));
+        let public = public.map(|path| {
+            load_key(path, method, pem::public_key, |der| public_key_in(der, algorithm))
+        });
         let verifying = public.transpose()?.or(derived).ok_or("priv-key is missing")?;
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
@@ -182,43 +187,47 @@ impl Jwt {
     }
 }
 
-fn load_key<K>(path: &Path, method: &str, parse: impl Fn(&[u8]) -> Option<K>) -> Result<K, String> {
-    let content = File::open(path).and_then(|file| {
-        if method.parse().is_ok_and(is_hmac) {
-            read_secret(file)
-        } else {
-            text_input::read_all(file, SETTINGS_BYTES_MAX)
-        }
-    });
-    let content = content.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let key = content.filter(|it| !it.is_empty()).and_then(|it| parse(&it));
-    let size = if method.starts_with(['R', 'P']) { " with at least 2048 bits" } else { "" };
-    key.ok_or_else(|| format!("{} does not contain a key for {method}{size}", path.display()))
-}
+/// Reads a file byte for byte, as etcd does for a secret. `decode` extracts the key, and `convert`
+/// returns `None` if the key does not suit the method.
+fn load_key<D, K>(
+    path: &Path,
+    method: &str,
+    decode: fn(&Path, &[u8]) -> Result<D, pki::Error>,
+    convert: impl Fn(&D) -> Option<K>,
+) -> Result<K, String> {
+    let mut content = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(SETTINGS_BYTES_MAX + 1).read_to_end(&mut content))
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
 
-/// Reads a secret byte for byte, as etcd does. Returns `None` if the file is too large.
-fn read_secret(file: File) -> io::Result<Option<Vec<u8>>> {
-    let mut secret = Vec::new();
-    file.take(SETTINGS_BYTES_MAX + 1).read_to_end(&mut secret)?;
-    Ok((secret.len() as u64 <= SETTINGS_BYTES_MAX).then_some(secret))
+    let size = if method.starts_with(['R', 'P']) { " with at least 2048 bits" } else { "" };
+    let missing = || format!("{} does not contain a key for {method}{size}", path.display());
+    if content.is_empty() || content.len() as u64 > SETTINGS_BYTES_MAX {
+        return Err(missing());
+    }
+    match decode(path, &content) {
+        Ok(key) => convert(&key).ok_or_else(missing),
+        Err(pki::Error::Pem { .. }) => Err(missing()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 fn is_hmac(algorithm: Algorithm) -> bool {
     matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)
 }
 
-/// Parses an HMAC secret, or a private key in PKCS#1, PKCS#8 or SEC1 format.
-fn key_pair(file: &[u8], algorithm: Algorithm) -> Option<(EncodingKey, DecodingKey)> {
-    if is_hmac(algorithm) {
-        return EncodingKey::from_secret(file).ok().zip(DecodingKey::from_secret(file).ok());
-    }
-    let key = PrivateKeyDer::from_pem_slice(file).ok()?;
+fn hmac_keys(secret: &[u8]) -> Option<(EncodingKey, DecodingKey)> {
+    EncodingKey::from_secret(secret).ok().zip(DecodingKey::from_secret(secret).ok())
+}
+
+/// Converts a private key in PKCS#1, PKCS#8 or SEC1 format.
+fn key_pair(key: &PrivateKeyDer<'_>, algorithm: Algorithm) -> Option<(EncodingKey, DecodingKey)> {
     let der = key.secret_der();
     let ecdsa = |curve| {
         let pkcs8 = EcdsaKeyPair::from_private_key_der(curve, der).ok()?.to_pkcs8v1().ok()?;
         Some(EncodingKey::from_ec_der(pkcs8.as_ref()))
     };
-    let signing = match (algorithm, &key) {
+    let signing = match (algorithm, key) {
         (Algorithm::ES256, _) => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING)?,
         (Algorithm::ES384, _) => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING)?,
         (Algorithm::EdDSA, _) => EncodingKey::from_ed_der(der),
@@ -229,18 +238,13 @@ fn key_pair(file: &[u8], algorithm: Algorithm) -> Option<(EncodingKey, DecodingK
         }
         _ => EncodingKey::from_rsa_der(der),
     };
-    let verifying = verifying_key(&any_supported_type(&key).ok()?.public_key()?, algorithm)?;
+    let verifying = verifying_key(&any_supported_type(key).ok()?.public_key()?, algorithm)?;
     Some((signing, verifying))
 }
 
-/// Parses a public key or a certificate.
-fn public_key_in(file: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
-    let (_, pem) = parse_x509_pem(file).ok()?;
-    if let Ok(certificate) = pem.parse_x509() {
-        return verifying_key(certificate.public_key().raw, algorithm);
-    }
-    let pkcs1 = || pem.label.starts_with("RSA").then(|| rsa_key(&pem.contents))?;
-    verifying_key(&pem.contents, algorithm).or_else(pkcs1)
+/// Converts the result of [`pem::public_key`].
+fn public_key_in(der: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
+    verifying_key(der, algorithm).or_else(|| rsa_key(der))
 }
 
 fn verifying_key(info: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {

@@ -31,7 +31,7 @@ use rustls::pki_types::CertificateDer;
 use super::response;
 use crate::backup::options::Options;
 use crate::task::Boxed;
-use crate::tls::{describe, external_verifier};
+use crate::tls::{describe, external_verifier, load_certificates};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 type Pool = legacy::Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>;
@@ -165,18 +165,12 @@ impl Client {
     }
 
     fn trusted_certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
-        let found = match &self.ca_bundle {
-            Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
-            None => rustls_native_certs::load_native_certs(),
-        };
-        match &self.ca_bundle {
-            _ if !found.certs.is_empty() => Ok(found.certs),
-            Some(file) => {
-                let file = file.display();
-                Err(format!("AWS_CA_BUNDLE: {file} is unreadable or has no PEM certificate").into())
-            }
-            None => Err(NO_ROOTS.into()),
+        if let Some(file) = &self.ca_bundle {
+            return load_certificates(file)
+                .map_err(|error| format!("AWS_CA_BUNDLE: {error}").into());
         }
+        let system = rustls_native_certs::load_native_certs().certs;
+        if system.is_empty() { Err(NO_ROOTS.into()) } else { Ok(system) }
     }
 }
 

@@ -16,8 +16,6 @@ use std::{env, fs, io};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use self::revocations::ClusterRevocations;
 use super::role::{RoleFlag, permissions, role_parser};
@@ -329,14 +327,8 @@ fn row(file: &Path, certificate: &Certificate) -> Vec<String> {
 }
 
 fn read(path: &Path) -> Result<Vec<Certificate>, Error> {
-    let pem =
-        pki::read(path, "run `quicraft cert show` without arguments to list all certificates")?;
-    let bad = || Error::Pem { path: path.to_owned(), what: "certificate" };
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|_| bad())?;
-    if found.is_empty() {
-        return Err(bad());
-    }
+    let hint = "run `quicraft cert show` without arguments to list all certificates";
+    let found = pki::read_certificates(path, hint)?;
     let at = |problem| Error::Certificate { path: path.to_owned(), problem };
     found.iter().map(|der| Certificate::parse(der).map_err(at)).collect()
 }

@@ -16,8 +16,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
 use super::failure::{Failure, Result};
@@ -89,7 +87,7 @@ impl Context {
 
 /// The name of the cluster whose CA certificate is in a certificate directory.
 pub(crate) fn cluster_of(certs: &Path) -> Option<String> {
-    let authority = CertificateDer::from_pem_file(certs.join(CA_CERT_FILE)).ok()?;
+    let authority = crate::pki::read_certificates(&certs.join(CA_CERT_FILE), "").ok()?.remove(0);
     match Certificate::parse(&authority).ok()?.subject {
         Subject::Authority { cluster } => Some(cluster),
         Subject::Leaf(_) => None,

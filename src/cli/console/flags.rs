@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use self::given::GivenFlags;
 pub(crate) use super::certs::default_certs;
@@ -274,10 +272,12 @@ impl ClientFlags {
     /// Whether there is a configuration for the native port. The default directory may instead
     /// contain the certificates of an etcd cluster.
     fn is_configured(&self) -> bool {
-        let is_ours = |der: CertificateDer<'_>| Certificate::parse(&der).is_ok();
-        self.certs != Path::new(LOCAL_CERTS)
-            || self.name.is_some()
-            || CertificateDer::from_pem_file(self.certs.join(CA_CERT_FILE)).is_ok_and(is_ours)
+        // An unusable file is reported when the credentials are loaded.
+        let is_ours = || match crate::pki::read_certificates(&self.certs.join(CA_CERT_FILE), "") {
+            Ok(found) => Certificate::parse(&found[0]).is_ok(),
+            Err(error) => matches!(error, crate::pki::Error::Format { .. }),
+        };
+        self.certs != Path::new(LOCAL_CERTS) || self.name.is_some() || is_ours()
     }
 
     /// Fails if the command would connect through the etcd port.

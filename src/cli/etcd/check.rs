@@ -100,11 +100,18 @@ pub(super) fn validate(arguments: &[OsString], purpose: Purpose) -> Result<Check
     let dir = EtcdDir::new(&options.data_dir);
     let root = dir.root().display();
     let refused = |why| Failure::refused(format!("cannot take over etcd's data in {root}: {why}"));
+    if dir.node_dir().exists() {
+        let advice = "To check it before an upgrade, run `quicraft etcd --check` with its flags";
+        return Err(refused(format!("it already belongs to Quicraft. {advice}")));
+    }
     let started = Instant::now();
     let files = etcd_check::inspect(&dir, options.wal_dir.as_deref(), purpose == Purpose::Copy);
     let (files, open_time) = (Arc::new(files.map_err(refused)?), started.elapsed());
     cluster::adopt_members(&mut options, &files.state).map_err(refused)?;
     let mut config = cluster::preview(&options, config)?;
+    config.warnings.extend(config.settings.unusable_issuers());
+    // Clients verify the server as they did with etcd, and `check_cluster` verifies the peers.
+    config.warnings.extend(config.settings.rejected_chains().iter().map(ToString::to_string));
     let runtime = runtime()?;
     config.warnings.extend(runtime.block_on(etcd_check::query_version(&files, &config.settings)));
     let started = Instant::now();

@@ -99,6 +99,9 @@ Usage: quicraft etcd [FLAGS]
 
 The binary does the same when it is invoked as `etcd`. Each flag is also an environment variable,
 such as ETCD_DATA_DIR for --data-dir. The same command line bootstraps and restarts a member.
+
+With --check, the command only checks the flags and the certificate files, and exits. Run it with a
+new binary before an upgrade, while the member is still running.
 ";
 
 const fn honored(usages: &'static str, note: &'static str) -> Row {

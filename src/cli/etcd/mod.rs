@@ -17,6 +17,7 @@ mod cluster;
 mod config_file;
 mod exit;
 mod extras;
+mod file_check;
 mod flags;
 mod options;
 pub(super) mod restore;
@@ -74,6 +75,10 @@ pub(super) fn main() -> Option<ExitCode> {
 
 /// Runs the command with these arguments, and returns the exit code.
 pub(super) fn run(arguments: &[OsString]) -> ExitCode {
+    if arguments.iter().any(|word| word == "--check") {
+        let flags: Vec<_> = arguments.iter().filter(|word| *word != "--check").cloned().collect();
+        return file_check::run(&flags).map_or_else(|it| it.report(), |()| ExitCode::SUCCESS);
+    }
     let text = match sources::parse(arguments) {
         Ok(CommandLine::Start(values)) => {
             let ended = serve(values, arguments).map_err(Failure::failed);

@@ -65,8 +65,9 @@ impl Authority {
         in_use: Option<&Certificate>,
     ) -> Result<PathBuf, Error> {
         let (der, on_disk) = self.read_leaf(name)?;
-        let pem = read(&self.dir.join(format!("{name}.key")), "the node needs its private key")?;
-        let is_mismatched = parse_key(&pem).is_some_and(|key| !holds_key(&der, &key));
+        let key_path = self.dir.join(format!("{name}.key"));
+        let pem = read(&key_path, "the node needs its private key")?;
+        let is_mismatched = parse_key(&key_path, &pem).is_ok_and(|key| !holds_key(&der, &key));
         let mut terms = IssueParams::now(lifetime, true);
         if is_mismatched && let Some(in_use) = in_use {
             let before_ms = on_disk.earliest_issue_ms().saturating_sub(1);
@@ -236,7 +237,8 @@ mod tests {
             } else {
                 terms.renewing(&old, key_date::read(&der))
             };
-            let key = parse_key(&fs::read(dir.path().join("n1.key")).unwrap()).unwrap();
+            let path = dir.path().join("n1.key");
+            let key = parse_key(&path, &fs::read(&path).unwrap()).unwrap();
             let pem = authority.sign(old.identity().unwrap(), &[], terms, &key).unwrap();
             fs::write(dir.path().join("n1.crt"), pem).unwrap();
             let date_ms = Credentials::load(dir.path(), "n1").unwrap().key_date_ms();

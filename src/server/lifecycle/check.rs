@@ -30,11 +30,22 @@ pub fn check<E: From<Error>>(
                 .collect();
         }
     };
-    let mut results = vec![Ok(format!("certificates of {}", credentials.identity()))];
+    let mut results = vec![Ok(with_warnings(
+        &format!("certificates of {}", credentials.identity()),
+        credentials.ignored_authorities(),
+    ))];
     let external = &settings.etcd.external;
     if external.paths().next().is_some() {
         let loaded = External::load(external).map_err(|error| Error::from(error).into());
-        results.push(loaded.map(|_| "TLS files of the etcd port".to_owned()));
+        results
+            .push(loaded.map(|_| {
+                with_warnings("TLS files of the etcd port", &settings.unusable_issuers())
+            }));
+    }
+    // A running node asks only whether it could restart, which a rejected chain does not prevent.
+    if running.is_empty() {
+        let rejected = settings.rejected_chains().into_iter();
+        results.extend(rejected.map(|error| Err(Error::from(error).into())));
     }
     let data = settings.data.display();
     let check_data = if running.is_empty() { node::check } else { node::check_without_lock };
@@ -50,6 +61,10 @@ pub fn check<E: From<Error>>(
     results.push(planned.unwrap_or_else(|| Ok(checked?)));
     results.extend(ports(settings, running));
     results
+}
+
+fn with_warnings(result: &str, warnings: &[String]) -> String {
+    warnings.iter().fold(result.to_owned(), |text, warning| format!("{text}\nwarning: {warning}"))
 }
 
 fn ports<E: From<Error>>(settings: &Settings, running: &[&Settings]) -> Vec<Result<String, E>> {

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::lock::Mutex;
+use crate::pki::read_certificates;
 use crate::proto::report::ExternalCertificate;
 use crate::server::{ExternalFiles, Settings};
 
@@ -68,9 +68,8 @@ fn expiries(name: &str, files: &ExternalFiles) -> Vec<ExternalCertificate> {
 }
 
 fn read(path: Option<&Path>) -> Vec<CertificateDer<'static>> {
-    let found =
-        path.filter(|it| it.is_file()).and_then(|it| CertificateDer::pem_file_iter(it).ok());
-    found.into_iter().flatten().map_while(Result::ok).collect()
+    let file = path.filter(|it| it.is_file());
+    file.and_then(|it| read_certificates(it, "").ok()).unwrap_or_default()
 }
 
 fn expires_ms(certificate: &X509Certificate<'_>) -> u64 {

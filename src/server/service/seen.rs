@@ -12,7 +12,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -125,7 +124,8 @@ impl SeenCertificates {
     /// Records that this node has issued the first certificate of a PEM chain, as the successor of
     /// `renewed` if that is given.
     pub(crate) fn issued(&self, pem: &str, renewed: Option<&Certificate>, own: &Credentials) {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+        let chain = crate::pki::pem::certificates("<certificate>".as_ref(), pem.as_bytes());
+        let chain = chain.unwrap_or_default();
         let new = chain.first().and_then(|der| record_of(&Certificate::parse(der).ok()?));
         let new = new.map(|new| CertificateRecord { authority: own.authority_of(&chain), ..new });
         let renewed_ms = Some(wall_clock_ms());

@@ -1,6 +1,7 @@
 //! The etcd API: access control, misbehaving clients and restarts.
 
 mod audit;
+mod chains;
 mod client_memory;
 mod confinement;
 mod connections;

@@ -1,5 +1,6 @@
 //! Certificates, their revocation, and access to the HTTP port.
 
+mod ca_files;
 mod ca_rotation;
 mod certificate_repair;
 mod certificates;

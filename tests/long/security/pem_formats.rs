@@ -26,6 +26,8 @@ fn the_error_for_another_format_gives_a_command_that_converts_the_file() {
             ("n1.key", "openssl pkey -outform DER", "DER"),
             ("n1.key", "openssl pkey -aes256 -passout pass:secret", "is encrypted"),
             ("n1.key", "openssl pkey -traditional -aes256 -passout pass:secret", "is encrypted"),
+            ("ca.crt", "openssl pkcs12 -export -nokeys -passout pass:secret", "PKCS#12"),
+            ("n1.key", "openssl pkcs12 -export -nocerts -passout pass:secret", "PKCS#12"),
             ("ca.crt", "sed 's/^/  /'", "indented"),
             ("n1.key", "sed 's/^/\t/'", "indented"),
         ] {
@@ -33,7 +35,8 @@ fn the_error_for_another_format_gives_a_command_that_converts_the_file() {
             let (is_ok, error) = run(dir.path(), &check);
             let line = error.lines().find(|line| !is_ok && line.contains(cause));
             let line = line.unwrap_or_else(|| panic!("{certs}/{file}: {filter}: {error}"));
-            succeed(&line.split('`').nth(1).unwrap().replace("pkey", "pkey -passin pass:secret"));
+            let password = if filter.contains("-passout") { " -passin pass:secret" } else { "" };
+            succeed(&line.split('`').nth(1).unwrap().replace(" -in ", &format!("{password} -in ")));
             succeed(&check);
         }
     }

@@ -8,12 +8,11 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
-use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::{Claims, load_key};
+use crate::pki::pem;
 use crate::server::JwtSettings;
 
 pub(super) struct Es512 {
@@ -23,8 +22,10 @@ pub(super) struct Es512 {
 
 impl Es512 {
     pub(super) fn load(settings: &JwtSettings) -> Result<Es512, String> {
-        let private = settings.private_key.as_deref().map(|it| load_key(it, METHOD, private_key));
-        let public = settings.public_key.as_deref().map(|it| load_key(it, METHOD, public_key));
+        let private = settings.private_key.as_deref();
+        let private = private.map(|it| load_key(it, METHOD, pem::private_key, key_pair));
+        let public = settings.public_key.as_deref();
+        let public = public.map(|it| load_key(it, METHOD, pem::public_key, |der| point_in(der)));
         let signing = private.transpose()?;
         let derived = signing.as_ref().map(|key| key.public_key().as_ref().to_vec());
         Ok(Es512 { signing, point: public.transpose()?.or(derived).ok_or("priv-key is missing")? })
@@ -53,16 +54,11 @@ pub(super) fn sign(key: &EcdsaKeyPair, claims: &Claims) -> Option<String> {
     Some(format!("{message}.{}", BASE64.encode(signature)))
 }
 
-fn private_key(file: &[u8]) -> Option<EcdsaKeyPair> {
-    let key = PrivateKeyDer::from_pem_slice(file).ok()?;
+fn key_pair(key: &PrivateKeyDer<'_>) -> Option<EcdsaKeyPair> {
     EcdsaKeyPair::from_private_key_der(&ECDSA_P521_SHA512_FIXED_SIGNING, key.secret_der()).ok()
 }
 
-/// Parses a public key or a certificate.
-fn public_key(file: &[u8]) -> Option<Vec<u8>> {
-    let (_, pem) = parse_x509_pem(file).ok()?;
-    let certificate = pem.parse_x509().ok();
-    let info = certificate.as_ref().map_or(&pem.contents[..], |it| it.public_key().raw);
+fn point_in(info: &[u8]) -> Option<Vec<u8>> {
     let point = SubjectPublicKeyInfo::from_der(info).ok()?.1.subject_public_key.data.to_vec();
     (point.len() == POINT_BYTES).then_some(point)
 }
