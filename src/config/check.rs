@@ -124,7 +124,9 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
         warnings.push("2 members: the cluster is unavailable if either one fails".to_owned());
     }
     let etcd = &settings.etcd;
-    if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
+    if etcd.root_password_file.is_some() {
+        // The running node warns if authentication is disabled nevertheless.
+    } else if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
         warnings.push(format!(
             "clients need no certificate: anyone who can reach {} has full read, write and admin \
              access",
@@ -150,6 +152,21 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// The variable from which the scripts of some etcd images create the root user. They also read a
+/// file from the same name with `_FILE`.
+pub(crate) const ROOT_PASSWORD_VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+
+/// Warns that a root password in the environment does not protect the node.
+pub(crate) fn root_password_warning(is_set: impl Fn(&str) -> bool) -> Option<String> {
+    let names = ["", "_FILE"].map(|suffix| format!("{ROOT_PASSWORD_VARIABLE}{suffix}"));
+    let name = names.into_iter().find(|name| is_set(name))?;
+    Some(format!(
+        "ignoring environment variable {name}, which does not enable authentication: to give a new \
+         cluster a root password, set root_password_file (QUICRAFT_ROOT_PASSWORD_FILE) to a file \
+         that contains it"
+    ))
 }
 
 /// Checks that the members are unique and include this node.

@@ -47,6 +47,7 @@ use crate::tls::{ExternalFiles, TlsPolicy};
 use crate::{diagnostics, disk};
 
 pub use args::ConfigArgs;
+pub(crate) use check::{ROOT_PASSWORD_VARIABLE, root_password_warning};
 pub(crate) use file::members_toml;
 pub use forms::{
     BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
@@ -113,7 +114,10 @@ impl Config {
         if let Some(path) = members_from {
             config.replace_members(path)?;
         }
-        config.finish(Machine::detect())
+        let mut config = config.finish(Machine::detect())?;
+        let is_set = |name: &str| variable(name).is_some_and(|value| !value.is_empty());
+        config.warnings.extend(root_password_warning(is_set));
+        Ok(config)
     }
 
     /// Reads the members, with their sources, from a `node0ip=…` / `node0port=…` file.
@@ -210,6 +214,7 @@ impl Config {
             policy: TlsPolicy::default(),
             is_insecure: false,
             token_ttl: Duration::from_secs(300),
+            root_password_file: None,
             bcrypt_cost: 10,
             jwt: None,
             has_gateway: true,

@@ -1,12 +1,16 @@
 //! The markers that keep `--restore` and `--force-new-cluster` from taking effect again when they
-//! are left in the command line of a service, and the time at which a restored cluster formed.
+//! are left in the command line of a service, the time at which a restored cluster formed, and the
+//! marker of a member that was bootstrapped with a root password.
 
 use std::fs;
 use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
-use super::{FORCED, FORCED_STAGING, FORMED, RESTORE_FLAGS, RESTORED, RESTORING, lock_wal};
+use super::{
+    FORCED, FORCED_STAGING, FORMED, PASSWORD_REQUIRED, RESTORE_FLAGS, RESTORED, RESTORING, lock_wal,
+};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
+use crate::raft::DataId;
 
 /// The record of a restore into a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +114,24 @@ pub fn formed_us(node_dir: &Path) -> Option<u64> {
     str::from_utf8(&bytes).ok()?.trim_end().parse().ok()
 }
 
+/// Records that the member with this data directory is bootstrapped with a root password.
+///
+/// # Errors
+/// I/O errors.
+pub fn require_password(node_dir: &Path, data: DataId) -> disk::Result<()> {
+    files::write(&OsDisk, &node_dir.join(PASSWORD_REQUIRED), &format!("{:016x}\n", data.0))
+}
+
+/// Whether [`require_password`] was called for this data directory, rather than for one that it has
+/// replaced. A corrupt marker counts, because the etcd port would otherwise be open.
+pub fn requires_password(node_dir: &Path, data: DataId) -> bool {
+    let names_other = |line: &str| u64::from_str_radix(line, 16).is_ok_and(|id| id != data.0);
+    match read_line(&node_dir.join(PASSWORD_REQUIRED)) {
+        Ok(line) => line.is_some_and(|line| !names_other(&line)),
+        Err(_) => true,
+    }
+}
+
 /// Records that `--force-new-cluster` has taken effect.
 ///
 /// # Errors
@@ -137,6 +159,17 @@ pub fn allow_forcing(node_dir: &Path) -> disk::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_is_not_required_of_a_replacement() {
+        let dir = tempfile::tempdir().unwrap();
+        let required = || [1, 2].map(|data| requires_password(dir.path(), DataId(data)));
+        assert_eq!(required(), [false, false]);
+        require_password(dir.path(), DataId(1)).unwrap();
+        assert_eq!(required(), [true, false]);
+        fs::write(dir.path().join(PASSWORD_REQUIRED), [0; 17]).unwrap();
+        assert_eq!(required(), [true, true]);
+    }
 
     #[test]
     fn a_reservation_needs_no_temporary_file_and_clears_the_arguments() {

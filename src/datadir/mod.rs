@@ -30,7 +30,8 @@ pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
     RestoreRecord, abandon_restore, allow_forcing, finish_restore, formed_us, mark_forced,
-    mark_formed, record_restore_flags, reserve_for_restore, restore_record, start_restore,
+    mark_formed, record_restore_flags, require_password, requires_password, reserve_for_restore,
+    restore_record, start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
@@ -122,5 +123,6 @@ const RESTORING: &str = "restoring";
 const RESTORED: &str = "restored";
 const RESTORE_FLAGS: &str = "restore-flags";
 const FORMED: &str = "formed";
+const PASSWORD_REQUIRED: &str = "password-required";
 const FORCED: &str = "forced";
 const FORCED_STAGING: &str = "forced.new";

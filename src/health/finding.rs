@@ -83,6 +83,8 @@ pub enum Name {
     DiskHung,
     /// A member could not start, or would be rejected, with the files on its disk.
     FilesUnusable,
+    /// A revoked node may still have the intermediate CA's key.
+    CaKeyExposed,
 }
 
 impl Name {
@@ -121,6 +123,7 @@ impl Name {
                 ("client_certificate_expiring", "alerts/ClientCertificateExpiry.md")
             }
             Name::FilesUnusable => ("files_unusable", "recover.md#nodes-reject-each-other"),
+            Name::CaKeyExposed => ("ca_key_exposed", "membership.md#retire-a-lost-machine"),
             Name::ClockSkew => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
             Name::Diverged => ("data_differs", "alerts/Corruption.md"),
             Name::SplitBrain => ("split_brain", "recover.md#split-brain"),

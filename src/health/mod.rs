@@ -36,6 +36,7 @@ mod quorum;
 mod resources;
 mod restart_hint;
 mod separate_clusters;
+mod signer_keys;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +86,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     findings.extend(cluster::symptoms(facts, &quorum));
     let expiring_clients = clients::expiring(facts);
     findings.extend(clients::findings(facts, &expiring_clients));
+    findings.extend(signer_keys::findings(facts));
     let backups = BackupReports::of(facts);
     let of_backups = backups.as_ref().map(|it| it.findings(quorum.accepts_writes()));
     let of_backups = of_backups.unwrap_or_default();

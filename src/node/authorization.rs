@@ -124,7 +124,9 @@ impl Restriction {
                 let before_ms = revocation.before_ms;
                 Some(Restriction::Certificates { owner: owner.clone(), before_ms })
             }
-            MetadataOp::Enable => Some(Restriction::Authentication),
+            MetadataOp::Enable | MetadataOp::InitializeRoot { .. } => {
+                Some(Restriction::Authentication)
+            }
             // Granting a permission replaces any other on the same range.
             MetadataOp::DeleteUser { .. }
             | MetadataOp::ChangePassword { .. }
@@ -147,6 +149,7 @@ impl Restriction {
             | MetadataOp::SetAlarm { .. }
             | MetadataOp::AddToken { .. }
             | MetadataOp::SetEtcdIds(_)
+            | MetadataOp::RecordSignerKey { .. }
             | MetadataOp::SetUrl { .. }
             | MetadataOp::Audit(_)
             | MetadataOp::SetBackupSchedule(_)

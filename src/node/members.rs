@@ -325,6 +325,12 @@ impl Node {
         self.store.level() < self.settings.levels.floor
     }
 
+    /// Makes this node, as the first leader of a new cluster, raise the level to at least `level`
+    /// without waiting for the other members. It is for a cluster that older binaries cannot serve.
+    pub fn require_initial_level(&mut self, level: Level) {
+        self.initial_level = level.min(self.settings.levels.highest);
+    }
+
     /// The command that raises the cluster's level, if it can be raised now.
     pub(super) fn raise_level_command(&self) -> Option<Command<'static>> {
         let Levels { floor, highest: own, .. } = self.settings.levels;
@@ -340,6 +346,7 @@ impl Node {
         let announced = followers
             .filter(|it| !is_absent(it.id))
             .map(|it| self.levels.get(&it.id).copied().filter(|_| it.is_alive).unwrap_or(level));
+        let floor = if self.is_below_floor() { floor.max(self.initial_level) } else { floor };
         let to = announced.fold(own, Level::min).max(floor);
 
         let is_proposed = self.raised.is_some_and(|(term, it)| term == self.term() && it >= to);

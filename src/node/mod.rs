@@ -142,6 +142,8 @@ pub struct Node {
     levels: BTreeMap<NodeId, Level>,
     /// The term and level of this leader's last proposal to raise the feature level.
     raised: Option<(Term, Level)>,
+    /// See [`Node::require_initial_level`].
+    initial_level: Level,
     maintenance: Maintenance,
     /// Compacted shards that have yet to replace the originals; `None` for a failed compaction.
     compacted: Vec<Option<CompactedShards>>,

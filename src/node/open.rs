@@ -391,6 +391,7 @@ fn assemble(
         announcements: Announcements::default(),
         levels: BTreeMap::new(),
         raised: None,
+        initial_level: Default::default(),
         maintenance,
         compacted: Vec::new(),
         visits_left: 0,

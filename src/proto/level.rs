@@ -20,6 +20,7 @@
 
 use super::command::{Command, Level, Op};
 use super::limits::{KEY_BYTES_MAX, LEASES_MAX, SHORT_KEY_BYTES_MAX};
+use super::users::MetadataOp;
 
 /// The lowest feature level at which a node accepts writes, and which its peers must support.
 pub const FLOOR: Level = Level(13);
@@ -68,6 +69,11 @@ pub const ETCD_LIMITS: Level = Level(13);
 pub const BACKUP_ROLE: Level = Level(14);
 /// The first level at which the user of a confined client can be given a password.
 pub const CLIENT_PASSWORDS: Level = Level(14);
+/// The first level at which one command creates the root user and enables authentication, and the
+/// store remembers that authentication has been enabled.
+pub const ROOT_PASSWORD: Level = Level(14);
+/// The first level that records which nodes have the intermediate CA's key.
+pub const SIGNER_KEYS: Level = Level(14);
 
 /// The size of the longest key that a store at this level accepts.
 pub fn key_bytes_max(level: Level) -> usize {
@@ -112,6 +118,8 @@ pub fn needed(command: &Command<'_>) -> Level {
         | Command::CheckpointLeases { .. }
         | Command::RenewLease { .. } => FLOOR,
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
+            Op::Users(MetadataOp::InitializeRoot { .. }) => ROOT_PASSWORD,
+            Op::Users(MetadataOp::RecordSignerKey { .. }) => SIGNER_KEYS,
             Op::Put { .. }
             | Op::PutCompressed { .. }
             | Op::Append { .. }

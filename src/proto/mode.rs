@@ -34,6 +34,7 @@ impl Mode {
             "etcd_token_ttl" => "--auth-token-ttl",
             "history_age" | "history_revisions" => "--auto-compaction-retention",
             "peer_listen" => "--listen-peer-urls",
+            "root_password_file" => "QUICRAFT_ROOT_PASSWORD_FILE",
             "slow_request" => "--warning-unary-request-duration",
             "store_max" => "--quota-backend-bytes",
             "txn_max" => "--max-txn-ops",

@@ -82,18 +82,25 @@ pub struct PeerExtensions {
     /// The members' data directories, according to the sender's committed membership.
     #[serde(deserialize_with = "or_default")]
     pub bindings: BTreeMap<NodeId, DataId>,
+    /// Whether the sender was bootstrapped with a root password, and has yet to enable
+    /// authentication. The receiver then keeps its etcd port closed too.
+    #[serde(deserialize_with = "or_default")]
+    pub awaits_root: bool,
+    /// Whether the sender is a removed node that does not have the intermediate CA's key.
+    #[serde(deserialize_with = "or_default")]
+    pub lacks_signer_key: bool,
 }
 
 impl PeerExtensions {
     /// `promise_ms` is 0 if the node makes no promise.
     pub fn new(promise_ms: u64, bindings: BTreeMap<NodeId, DataId>) -> PeerExtensions {
         let promise_ms = (promise_ms > 0).then_some(promise_ms);
-        PeerExtensions { promise_ms, bindings }
+        PeerExtensions { promise_ms, bindings, ..PeerExtensions::default() }
     }
 }
 
-/// Reads a trailing field that a peer below the floor omits. Its hello must still be decoded, so
-/// that the rejection can name the release to upgrade it to.
+/// Reads a trailing field that an older peer omits. Even the hello of a peer below the floor must
+/// be decoded, so that the rejection can name the release to upgrade it to.
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

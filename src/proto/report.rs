@@ -80,6 +80,12 @@ pub struct Report {
     pub etcd_ids: Option<EtcdIds>,
     /// Whether machines can enroll at this node with a join token.
     pub accepts_tokens: bool,
+    /// The removed nodes that may still have the intermediate CA's key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed_key_holders: Vec<String>,
+    /// The revoked nodes that may still have the key of a trusted intermediate CA.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked_key_holders: Vec<RevokedKeyHolder>,
     /// Set while the node's snapshots are failing.
     pub snapshot_failure: Option<Failure>,
     /// The number of values that the node has found unreadable, and no peer has supplied yet.
@@ -124,6 +130,16 @@ impl Report {
     pub fn is_displaced(&self) -> bool {
         self.file_errors.iter().any(|error| error == Report::DISPLACED)
     }
+}
+
+/// A revoked node that may still have the key of a trusted intermediate CA.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RevokedKeyHolder {
+    /// The name of the node.
+    pub name: String,
+    /// Whether the reporting node has switched to a newer CA.
+    pub is_ca_replaced: bool,
 }
 
 /// How a node's cluster was bootstrapped.

@@ -180,6 +180,30 @@ pub enum MetadataOp {
     SetAuthorities(Vec<String>),
     /// Records the IDs for etcd clients, unless the cluster already has them.
     SetEtcdIds(EtcdIds),
+    /// Creates the user and the role [`ROOT`] and enables authentication, unless authentication has
+    /// ever been enabled. An existing user keeps its password.
+    InitializeRoot {
+        /// The hash of the root user's password.
+        password: Secret,
+    },
+    /// Records what has happened to a node's copy of the intermediate CA's key.
+    RecordSignerKey {
+        /// The name of the node.
+        node: String,
+        /// The event, with the ID of the root CA above the intermediate CA.
+        event: SignerKeyEvent,
+    },
+}
+
+/// An event that concerns a node's copy of the intermediate CA's key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SignerKeyEvent {
+    /// The member has the key of an intermediate CA of this CA.
+    Held(String),
+    /// The node was removed, and has reported that it has no such key.
+    Absent,
+    /// An administrator has revoked the node, which may have such a key for this CA.
+    Revoked(String),
 }
 
 /// The replicated state of a join token.
@@ -220,6 +244,7 @@ impl MetadataOp {
                 | MetadataOp::SetAuthorities(_)
                 | MetadataOp::CreateConfinedToken { .. }
                 | MetadataOp::SetEtcdIds(_)
+                | MetadataOp::RecordSignerKey { .. }
                 | MetadataOp::SetUrl { .. }
                 | MetadataOp::SetBackupSchedule(_)
                 | MetadataOp::AddToken { .. }

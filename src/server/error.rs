@@ -16,6 +16,9 @@ pub enum Error {
     /// The certificate, key, CAs or revocation list of the etcd port are unusable.
     #[error(transparent)]
     EtcdFiles(#[from] crate::tls::ExternalError),
+    /// The file with the root password of a new cluster is unusable.
+    #[error("{setting} is unusable: {why}")]
+    RootPassword { setting: &'static str, why: String },
     /// A socket operation failed.
     #[error(transparent)]
     Transport(#[from] quic::Error),

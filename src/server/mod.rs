@@ -99,6 +99,7 @@ pub(crate) use self::{
         join_tokens::{create_join_token, enroll},
         members::manage_members,
         node_joins::enroll_node,
+        root_user::read_root_password,
     },
     admission::{AdmissionState, binding, fingerprint_of},
     credentials::ui_tokens::Tokens,

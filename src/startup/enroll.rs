@@ -15,6 +15,7 @@ use super::first_start::{
     TOKEN_SIGNER, certificate_hosts, check_host, first_config, host_name, placeholder_id,
     remember_signer, write_config,
 };
+use super::join::removal::give_up_signer_key;
 use super::plan::Intent;
 use super::retry::RETRY_INTERVAL;
 use super::token_source::{TokenSource, check_token_kind};
@@ -162,7 +163,10 @@ impl Enrollment<'_> {
         self.check_certificates(&cluster)?;
         match response {
             NodeResponse::Plan(_) => Ok(self.request.rejoins || self.is_revoked().await),
-            NodeResponse::Removed(why) => Err(Error::Rejected(why)),
+            NodeResponse::Removed(why) => {
+                give_up_signer_key(&self.settings).await.into_iter().for_each(self.warn);
+                Err(Error::Rejected(why))
+            }
             NodeResponse::Refused(_) | NodeResponse::Enrolled(_) => Ok(false),
         }
     }

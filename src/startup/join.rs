@@ -3,6 +3,8 @@
 //! The cluster being joined is authoritative for membership, whatever the node's data directory
 //! says about another cluster. Existing data is left untouched until the node has been admitted.
 
+pub(super) mod removal;
+
 use std::time::{Duration, Instant};
 
 use tracing::info;
@@ -39,7 +41,7 @@ pub(super) async fn join_natively(
             authorities.display()
         )));
     }
-    server::load_credentials(settings)?;
+    let credentials = server::load_credentials(settings)?;
     server::check_writable(settings)?;
     if action == Action::Verify && !needs_replacement(settings, &endpoints, rejoins).await? {
         info!("{} is already a member; starting with its existing data", settings.name);
@@ -53,6 +55,7 @@ pub(super) async fn join_natively(
         let text = "--rejoin requires --join HOST:PORT, or the other members listed in [[members]]";
         return Err(Error::Invalid(text.to_owned()));
     }
+    removal::check_can_renew(settings, &credentials)?;
     let data = if action == Action::Join {
         record_request(settings)?
     } else {

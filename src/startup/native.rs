@@ -3,6 +3,7 @@
 use super::bootstrap::bootstrap_or_join;
 use super::directory::{decide, preview};
 use super::error::{Error, Result};
+use super::local_member::known_membership;
 use super::plan::{Action, Intent};
 use super::{join, listeners};
 use crate::disk::{self, ReadDisk};
@@ -59,7 +60,22 @@ fn first_cause(settings: &Settings, error: Error) -> Error {
 
 /// Checks each precondition of a start without changing anything, and returns one result for each.
 pub fn check(settings: &Settings, intent: &Intent) -> Vec<Result<String>> {
-    check_planned(settings, check_plan(settings, intent), &[])
+    let mut results = check_planned(settings, check_plan(settings, intent), &[]);
+    if settings.etcd.root_password_file.is_some() && may_bootstrap(settings, intent) {
+        let read = server::read_root_password(settings);
+        results.push(read.map(|_| "root_password_file".to_owned()).map_err(Error::from));
+    }
+    results
+}
+
+/// Whether the node has yet to become a member of any cluster, or is an initial member of an empty
+/// cluster that has had no leader. Only such a node needs its root password.
+fn may_bootstrap(settings: &Settings, intent: &Intent) -> bool {
+    match preview(&settings.data, intent) {
+        Ok(Action::Open) => known_membership(settings).starts_empty(),
+        Ok(action) => matches!(action, Action::Bootstrap | Action::BootstrapOrJoin),
+        Err(error) => matches!(error, Error::Plan { obstacle: super::Obstacle::NoData, .. }),
+    }
 }
 
 /// The result for a data directory that the start would not simply open.

@@ -38,6 +38,21 @@ pub type Prepare<'a> = Box<dyn FnOnce(Arc<Overview>) -> LocalBoxed<'a, Result> +
 /// Binds the ports, prepares the data directory, and runs the server until `shutdown` completes.
 pub async fn run(
     settings: &Settings,
+    launch: Launch,
+    prepare: Prepare<'_>,
+    shutdown: impl Future<Output = ()>,
+) -> Result {
+    let ended = serve(settings, launch, prepare, shutdown).await;
+    if matches!(ended, Err(Error::Server(server::Error::Removed { .. }) | Error::Rejected(_)))
+        && let Some(message) = join::removal::give_up_signer_key(settings).await
+    {
+        warn!("{message}");
+    }
+    ended
+}
+
+async fn serve(
+    settings: &Settings,
     Launch { start, is_supervised, joins_late, standby }: Launch,
     prepare: Prepare<'_>,
     shutdown: impl Future<Output = ()>,

@@ -23,7 +23,7 @@ use quicraft::store::{Scratch, Store};
 use crate::fixture::{Cluster, LATER_MS, START_MS, Storage, assert_contains};
 
 /// The operations that involve `name`. `other` is a role, a prefix, a password or a CA.
-fn operations(name: &str, other: &str) -> [MetadataOp; 15] {
+fn operations(name: &str, other: &str) -> [MetadataOp; 16] {
     let (name, other) = (|| name.to_owned(), || other.to_owned());
     let permission = Permission::of_prefix(other().as_bytes(), true, name() == other());
     let record = CertificateRecord {
@@ -39,6 +39,7 @@ fn operations(name: &str, other: &str) -> [MetadataOp; 15] {
         change(&name(), AccessChange::Reset),
         MetadataOp::Enable,
         MetadataOp::Disable,
+        MetadataOp::InitializeRoot { password: Secret(other()) },
         MetadataOp::AddUser { name: name(), password: Some(Secret(other())) },
         MetadataOp::DeleteUser { name: name() },
         MetadataOp::AddRole { name: name() },

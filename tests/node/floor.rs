@@ -99,6 +99,27 @@ fn a_quorum_raises_the_level_without_the_other_member() {
 }
 
 #[test]
+fn only_the_first_leader_raises_to_a_required_level_without_the_other_member() {
+    for (level, expected) in [(Level(8), Levels::OWN.highest), (FLOOR, FLOOR)] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.restart_as(&[Levels { highest: level, ..WITHOUT_FLOOR }; 3]);
+        cluster.connect_to(leader);
+        cluster.write(leader, &put(1, "old"));
+        cluster.expect_equal_states();
+        assert_eq!(cluster.level(leader), level);
+        cluster.crash(2);
+        for at in 0..2 {
+            upgrade(&mut cluster, at, Levels::OWN);
+            let node = &mut cluster.cells[at].running.as_mut().unwrap().0;
+            node.require_initial_level(Levels::OWN.highest);
+        }
+        let leader = cluster.elect();
+        cluster.run(20);
+        assert_eq!(cluster.level(leader), expected);
+    }
+}
+
+#[test]
 fn a_restart_that_replays_the_log_does_not_raise_the_level_again() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

@@ -52,7 +52,8 @@ fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
     index
 }
 
-const OLD: Levels = Levels { needed, ..Levels::OWN };
+/// The older version reaches its highest level without waiting for the other members.
+const OLD: Levels = Levels { floor: Levels::OWN.highest, needed, ..Levels::OWN };
 const NEW: Levels = Levels { highest: Level(OLD.highest.0 + 1), ..OLD };
 
 /// In these tests, the newer version has added sessionless writes.

@@ -383,6 +383,7 @@ pub(crate) const DATA_FILES: &[&str] = &[
     "restored",
     "restore-flags",
     "formed",
+    "password-required",
     "forced",
     "forced.new",
     "lost-*",

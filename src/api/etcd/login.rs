@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
 
 use super::call::{Call, Proof, User};
 use super::errors::{self, Result};
@@ -81,6 +83,20 @@ async fn find(
     Ok((User::of(&metadata, name, proof), metadata))
 }
 
+/// Waits until a cluster with `root_password_file` has enabled authentication.
+///
+/// # Errors
+/// If it has not by the call's deadline.
+pub(super) async fn wait_for_root(call: &Call) -> Result<()> {
+    while call.service().awaits_root() {
+        if Instant::now() >= call.deadline {
+            return Err(Status::unavailable(format!("etcdserver: {AWAITS_ROOT}")));
+        }
+        sleep(ROOT_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// Waits for WAL replay to restore etcd's users and roles. Returns false on timeout.
 async fn has_started(call: &Call) -> bool {
     let mut phases = call.service().activity.phases();
@@ -92,3 +108,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.to_str().ok()?;
     Some(value.strip_prefix("Bearer ").unwrap_or(value))
 }
+
+/// Why the port of a new cluster serves only health checks and its version.
+pub(super) const AWAITS_ROOT: &str = "the cluster has not enabled authentication yet";
+const ROOT_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -47,8 +47,8 @@ pub(crate) enum MemberCommand {
     },
     /// Remove a member permanently
     ///
-    /// The node shuts down, and its ID is never reused. To reuse its name, run `member add`.
-    /// Requires the admin role.
+    /// The node shuts down and deletes its copy of the intermediate CA's key. Its ID is never
+    /// reused. To reuse its name, run `token node` or `member add`. Requires the admin role.
     #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Name of the member, or its etcd ID as shown by `member list`
@@ -121,6 +121,9 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
             ("was removed", name, Manage::Remove { id })
         }
     };
+    // The removal of the leader may be followed by an election, which would delay this query.
+    let has_signer = matches!(command, MemberCommand::Remove { .. })
+        && client.local_report().await.is_ok_and(|report| report.accepts_tokens);
     let id = client.manage(&manage).await?;
     output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))?;
     match command {
@@ -128,6 +131,12 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
         MemberCommand::Add { .. } => eprint_line(format_args!(
             "Unless it was revoked, any earlier key of {name} stays valid until the node joins \
              with a new key."
+        )),
+        MemberCommand::Remove { .. } if has_signer => eprint_line(format_args!(
+            "{name} deletes its copy of the intermediate CA's key, which can issue admin \
+             certificates, when it learns of its removal, unless other nodes share its certificate \
+             directory. If the machine is lost or no longer trusted, see `quicraft manual \
+             membership.md#retire-a-lost-machine`."
         )),
         MemberCommand::Remove { .. } => eprint_line(format_args!(
             "Its key stays valid if the name {name} is added again. If the key is no longer safe, \

@@ -364,6 +364,7 @@ fn server_code(error: &server::Error) -> Exit {
         Server::Credentials(_)
         | Server::EtcdFiles(_)
         | Server::PeerFiles(_)
+        | Server::RootPassword { .. }
         | Server::WrongCertificate { .. }
         | Server::DroppedCa { .. }
         | Server::NotAMember(_)

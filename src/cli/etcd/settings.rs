@@ -10,7 +10,7 @@ use super::options::{Options, has_dual_stack};
 use super::values::{self, Values};
 use crate::cli::console::environment::check_names;
 use crate::cli::console::{Failure, Result};
-use crate::config::{Config, KEYS, show_size};
+use crate::config::{Config, KEYS, root_password_warning, show_size};
 use crate::datadir::EtcdDir;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 use crate::proto::mode::Mode;
@@ -54,6 +54,8 @@ pub(super) fn translate(
         environment.iter().find(|it| is_native && it.0 == name).map(|(_, value)| value.clone())
     };
     let native = Config::load(None, variable, &[], None)?.settings;
+    let is_set = |name: &str| environment.iter().any(|it| it.0 == name && !it.1.is_empty());
+    translation.warnings.extend(root_password_warning(is_set));
     translation.extras = Extras::new(values, &mut translation.warnings)?;
     translation.extras.value_cache_bytes = native.value_cache_bytes;
     translation.store_quota(values, native.store_bytes_max);
@@ -273,7 +275,7 @@ pub(super) const BINARY_VARIABLE: &str = "QUICRAFT_ETCD_BINARY";
 /// Internal: the stage that a supervisor passes to itself.
 pub(super) const STAGE_VARIABLE: &str = "QUICRAFT_SUPERVISOR_STAGE";
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 12] = [
+const NATIVE_KEYS: [&str; 13] = [
     "api_threads",
     "backup_target",
     "compression",
@@ -281,6 +283,7 @@ const NATIVE_KEYS: [&str; 12] = [
     "lease_reads",
     "log_io",
     "memory_max",
+    "root_password_file",
     "segment",
     "snapshot_after",
     "snapshot_copies",

@@ -13,6 +13,7 @@ use super::flags::Flag;
 use super::options::{CLIENT_RESTRICTIONS, PEER_RESTRICTIONS};
 use super::values::Values;
 use crate::cli::console::{Failure, Result};
+use crate::config::ROOT_PASSWORD_VARIABLE;
 
 /// A command line with valid syntax.
 #[derive(Debug)]
@@ -75,6 +76,7 @@ pub(super) fn resolve(mut values: Values, environment: &[(OsString, OsString)]) 
         // Container images commonly use ETCD_VERSION for the version that they install.
         match flag.filter(|flag| flag.name != "version" && suffix == suffix.to_ascii_uppercase()) {
             Some(flag) => variables.push((flag, name, value)),
+            None if name.starts_with(ROOT_PASSWORD_VARIABLE) => {}
             None => values.warnings.push(format!("ignoring unknown environment variable {name}")),
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::acceptance::revoked_before;
 use super::join_tokens::join_tokens;
+use super::signer_keys::record_revocation;
 use crate::auth::{Access, Verb};
 use crate::pki::{IdentityKind, IssueParams, check_name};
 use crate::proto::certificate_use::CertificateIssuer;
@@ -118,6 +119,12 @@ pub(crate) async fn revoke_certificates(
         return Err(invalid(format!(
             "{name} cannot revoke its own access: use another administrator's certificate"
         )));
+    }
+    // A misspelled name must not demand a CA rotation.
+    let is_recorded =
+        service.metadata().is_some_and(|it| it.signer_keys.holders.contains_key(name));
+    if *is_node && (is_recorded || known_owners(service).owners.contains(&owner)) {
+        record_revocation(service, caller, name).await?;
     }
     let until_ms = service.credentials().revocation_end_ms();
     // Revoke twice: the owner can still renew its certificate until the first revocation is

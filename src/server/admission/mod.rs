@@ -12,6 +12,7 @@ pub(super) mod separate_peers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -48,6 +49,10 @@ pub struct AdmissionState {
     /// The peers that belong to another cluster, and when each last proved it.
     foreign_peers: Mutex<BTreeMap<String, Instant>>,
     pub(super) separate_peers: SeparatePeers,
+    /// Whether this node was bootstrapped with a root password.
+    pub(super) requires_password: AtomicBool,
+    /// Whether a peer has announced a root password before this node had served a client.
+    pub(super) peer_requires_password: AtomicBool,
 }
 
 /// The remote node of a peer connection.
@@ -81,6 +86,8 @@ impl AdmissionState {
             bootstrapped_peer: Mutex::default(),
             foreign_peers: Mutex::default(),
             separate_peers: SeparatePeers::default(),
+            requires_password: false.into(),
+            peer_requires_password: false.into(),
         }
     }
 

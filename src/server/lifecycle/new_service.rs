@@ -77,6 +77,7 @@ impl Service {
             certificate_error: Arc::default(),
             file_errors: Mutex::default(),
             backup_target_error: Mutex::default(),
+            has_signer_key: false.into(),
         };
         let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),

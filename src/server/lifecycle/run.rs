@@ -20,6 +20,8 @@ use crate::node::{Admission, Node, OpenOptions, Opened, Opening, Predecessors, P
 use crate::pki::{Credentials, Stamp};
 use crate::proto::mode::Mode;
 use crate::quic::Keyring;
+use crate::server::admin::root_user::RootSetup;
+use crate::server::admin::signer_keys;
 use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
 use crate::server::dispatch::relay;
@@ -68,7 +70,7 @@ pub async fn run(
     let gates = Gates::new(settings.memory);
     let ports = Ports::bind(settings, &credentials, &gates)?;
     let started = Instant::now();
-    let opening = match node::open(options) {
+    let mut opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
             ports.close().await;
             let outcome = wait_for_space(&error, settings, overview.activity(), shutdown).await;
@@ -76,6 +78,7 @@ pub async fn run(
         }
         opened => check_directory(&disk, settings).and(opened.map_err(Error::from))?,
     };
+    let root_setup = RootSetup::prepare(settings, &mut opening)?;
     let (state, promise_ms) =
         initial_state(&opening, snapshot_dir, disk, store_options, predecessors);
     let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
@@ -87,6 +90,7 @@ pub async fn run(
     }
     let peer = Some(ports.peer.clone());
     let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
+    root_setup.protect(&service);
     overview.set_service(Some(Arc::clone(&service)));
     let watch = watch_certificates(settings, &service, seen, &ports);
     let links = Links::new(LinkContext {
@@ -101,7 +105,7 @@ pub async fn run(
         serve_dialed: accept_peers(&ports, receiver, Arc::clone(&service)),
     });
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
-    let mut background = spawn_background(&service, overview, watch, settings)?;
+    let mut background = spawn_background(&service, overview, watch, root_setup, settings)?;
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
@@ -229,6 +233,7 @@ fn spawn_background(
     service: &Arc<Service>,
     overview: &Overview,
     certificates: Boxed<'static, ()>,
+    root_setup: RootSetup,
     settings: &Settings,
 ) -> Result<JoinSet<()>, Error> {
     let work: [Boxed<'static, ()>; _] = [
@@ -239,6 +244,8 @@ fn spawn_background(
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(seen_writer::run(Arc::clone(service))),
         Box::pin(earlier_keys::run(Arc::clone(service))),
+        Box::pin(root_setup.run(Arc::clone(service))),
+        Box::pin(signer_keys::run(Arc::clone(service), settings.certs.clone())),
         Box::pin(predecessors::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(backups::run(Arc::clone(service))),

@@ -66,4 +66,6 @@ pub struct Monitoring {
     pub(crate) file_errors: Mutex<Vec<String>>,
     /// Why the backups to `backup_target` could not be enabled.
     pub(crate) backup_target_error: Mutex<Option<String>>,
+    /// Whether this node has the intermediate CA's key.
+    pub(crate) has_signer_key: AtomicBool,
 }

@@ -27,6 +27,8 @@ use crate::proto::{self, Malformed};
 use crate::quic::network::canonical;
 use crate::quic::{self, EtcdPeers, FrameReader, Purpose};
 use crate::raft::{Contact, Message, NodeId, PeerMessage, PeerState};
+use crate::server::admin::root_user::follow_root_announcement;
+use crate::server::admin::signer_keys::record_absence;
 use crate::server::admission::{RemotePeer, check_contact};
 use crate::server::{Error, Service};
 use crate::wal::Batch;
@@ -252,6 +254,7 @@ impl PeerListener {
         {
             return;
         }
+        follow_root_announcement(&self.service, &peer.hello);
         self.register(&connection, &peer);
         reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
         self.spawn_read(&connection, reader, frames, &peer);
@@ -346,7 +349,12 @@ impl PeerListener {
                 self.on_outgrown(peer.name.clone(), &peer.hello);
                 Closing::Unknown
             }
-            PeerRejection::Removed => Closing::Removed,
+            PeerRejection::Removed => {
+                if peer.is_name_certified && peer.hello.tail.0.lacks_signer_key {
+                    task::spawn(record_absence(Arc::clone(&self.service), peer.name.clone()));
+                }
+                Closing::Removed
+            }
             PeerRejection::Misdirected => Closing::Misdirected,
             PeerRejection::OtherData => Closing::OtherData,
             PeerRejection::BootstrapMismatch { .. } | PeerRejection::OtherRestore => {

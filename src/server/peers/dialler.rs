@@ -33,6 +33,7 @@ use crate::proto::restore::OriginOffer;
 use crate::quic::fallback::{PathMonitor, Routes};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
+use crate::server::admin::root_user::announces_root;
 use crate::server::service::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
 use crate::{proto, server, task, text};
@@ -75,7 +76,9 @@ impl LinkContext {
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
         // A member with peer URLs advertises no address.
         let advertised = self.etcd_peers.is_none().then_some(&self.advertised);
+        let awaits_root = announces_root(&self.service);
         let admission = self.service.membership.admission.borrow();
+        let extensions = PeerExtensions::new(self.promise_ms, admission.bindings());
         PeerHello {
             versions: VERSIONS,
             from: self.own,
@@ -86,7 +89,7 @@ impl LinkContext {
             peer_address: advertised.map(|it| it.peer_address.clone()).unwrap_or_default(),
             client_address: advertised.map(|it| it.client_address.clone()).unwrap_or_default(),
             level: Levels::OWN.highest,
-            tail: TailWith(PeerExtensions::new(self.promise_ms, admission.bindings())),
+            tail: TailWith(PeerExtensions { awaits_root, ..extensions }),
         }
     }
 }

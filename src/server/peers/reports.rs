@@ -23,6 +23,7 @@ use crate::proto::users::AlarmKind;
 use crate::raft::NodeId;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::admin::client_list::expiring_clients;
+use crate::server::admin::signer_keys::{removed_holders, revoked_holders};
 use crate::server::admission::separate_peers::own_origin;
 use crate::server::{Service, TransferState};
 use crate::task;
@@ -154,7 +155,8 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
     }
 }
 
-/// The fields of a report that show which cluster this node and its peers belong to.
+/// The fields of a report that show which cluster this node and its peers belong to, and which
+/// former members can still issue its certificates.
 fn cluster_identity(service: &Service) -> Report {
     let membership = &service.membership;
     let admission = membership.admission.borrow().clone();
@@ -166,6 +168,8 @@ fn cluster_identity(service: &Service) -> Report {
         foreign_peers: membership.foreign_peers(is_connected),
         origin: own_origin(&admission),
         separate_peers: membership.separate_peers.current(has_connected),
+        removed_key_holders: removed_holders(service),
+        revoked_key_holders: revoked_holders(service),
         ..Report::default()
     }
 }

@@ -30,6 +30,14 @@ pub enum Proof<'a> {
 }
 
 impl Service {
+    /// Whether the etcd port is closed, because the root user of a new cluster does not exist yet.
+    /// A node without a readable state serves no client anyway.
+    pub fn awaits_root(&self) -> bool {
+        let is_required = self.membership.requires_password.load(Ordering::Acquire)
+            || self.membership.peer_requires_password.load(Ordering::Acquire);
+        is_required && self.metadata().is_some_and(|metadata| !metadata.is_auth_initialized())
+    }
+
     /// Returns the caller of a connection whose `proof` was verified against `users`.
     pub fn log_in(
         &self,

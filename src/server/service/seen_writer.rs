@@ -52,7 +52,7 @@ impl Service {
     }
 
     /// Whether this node knows a leader, and has reached the floor of the feature level.
-    pub(super) fn can_write(&self) -> bool {
+    pub(in crate::server) fn can_write(&self) -> bool {
         let status = &self.published().status;
         status.leader.is_some() && status.level >= FLOOR
     }
@@ -63,7 +63,7 @@ impl Service {
 
     /// Returns whether the operation was applied. Uses no session, because that would make an idle
     /// leader write clock entries for an hour.
-    pub(super) async fn write_own(&self, op: &Op<'_>) -> bool {
+    pub(in crate::server) async fn write_own(&self, op: &Op<'_>) -> bool {
         let (registrar, command) = (self.registrar(), self.encode_once(op));
         let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;
         written == Ok(Some(Outcome::Done))

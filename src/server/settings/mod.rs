@@ -55,6 +55,8 @@ pub struct EtcdPort {
     pub is_insecure: bool,
     /// How long an etcd auth token stays valid without a request.
     pub token_ttl: Duration,
+    /// The file with the password that the root user of a new cluster gets.
+    pub root_password_file: Option<PathBuf>,
     /// The bcrypt cost of new password hashes: log2 of the number of rounds.
     pub bcrypt_cost: u32,
     /// Set if auth tokens are JSON Web Tokens.

@@ -28,6 +28,7 @@ use super::certificates::CertificateTable;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
 use super::read_only::ReadOnlyClients;
+use super::signer_keys::SignerKeys;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
 use crate::proto::certificate_use::CertificateRecord;
 use crate::proto::command::{Level, Outcome, Revision};
@@ -90,6 +91,13 @@ pub struct ClusterMetadata {
     /// Where the history was last discontinued, which snapshots store in a separate section.
     #[serde(skip)]
     pub last_restore: Option<LastRestore>,
+    /// Whether authentication has been initialized or disabled since feature level 14. Snapshots
+    /// store it in a separate section.
+    #[serde(skip)]
+    pub(crate) had_auth: bool,
+    /// The nodes that have the intermediate CA's key, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub signer_keys: Arc<SignerKeys>,
 }
 
 /// The latest restore, forced recovery, salvage or takeover. A state that clients or backups have
@@ -143,6 +151,8 @@ impl Default for ClusterMetadata {
             authorities: Arc::default(),
             etcd_ids: None,
             last_restore: None,
+            had_auth: false,
+            signer_keys: Arc::default(),
         }
     }
 }
@@ -167,6 +177,9 @@ impl ClusterMetadata {
 
     /// Applies an operation by the rules of a feature level.
     pub(crate) fn apply_at(&mut self, level: Level, op: &MetadataOp) -> Outcome {
+        if level >= level::ROOT_PASSWORD {
+            self.record_history(op);
+        }
         let is_record =
             matches!(op, MetadataOp::RecordCertificates { .. } | MetadataOp::RecordChains { .. });
         if is_record && level >= level::DEFAULT_ROLES {
@@ -192,6 +205,25 @@ impl ClusterMetadata {
             self.end_grants(&owner.name);
         }
         outcome
+    }
+
+    /// Records what an operation would otherwise leave no trace of.
+    fn record_history(&mut self, op: &MetadataOp) {
+        match op {
+            MetadataOp::Disable => self.had_auth |= self.has_auth,
+            MetadataOp::Admit { digest, joiner, .. } => {
+                let token = self.enrollment.join_tokens.get(digest);
+                if token.is_some_and(|it| it.role.is_none() && it.joiner.is_none()) {
+                    Arc::make_mut(&mut self.signer_keys).forget(&joiner.name);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether authentication is enabled, or has been. Once true, it stays true.
+    pub fn is_auth_initialized(&self) -> bool {
+        self.has_auth || self.had_auth
     }
 
     /// Whether a client has raised this kind of alarm for any member.
@@ -252,6 +284,7 @@ impl ClusterMetadata {
     fn change(&mut self, op: &MetadataOp) -> Result<bool, UsersRefusal> {
         match op {
             MetadataOp::Enable => return self.enable().map(|()| false),
+            MetadataOp::InitializeRoot { password } => return self.initialize_root(password),
             MetadataOp::Disable => {
                 self.tokens.clear();
                 return Ok(std::mem::take(&mut self.has_auth));
@@ -303,6 +336,9 @@ impl ClusterMetadata {
             }
             MetadataOp::RecordChains { records, now_ms } => self.record_chains(records, *now_ms)?,
             MetadataOp::SetAuthorities(ids) => Arc::make_mut(&mut self.authorities).set(ids)?,
+            MetadataOp::RecordSignerKey { node, event } => {
+                Arc::make_mut(&mut self.signer_keys).record(node, event)?;
+            }
             MetadataOp::Admit { digest, .. } => return self.admit(digest, op),
             MetadataOp::SetEtcdIds(ids) => _ = self.etcd_ids.get_or_insert(ids.clone().into()),
             MetadataOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
@@ -359,6 +395,27 @@ impl ClusterMetadata {
         }
         self.has_auth = true;
         Ok(())
+    }
+
+    /// Returns whether anything changed.
+    fn initialize_root(&mut self, password: &Secret) -> Result<bool, UsersRefusal> {
+        if self.is_auth_initialized() {
+            return Ok(false);
+        }
+        if !self.users.contains_key(ROOT) {
+            check_capacity(self.users.len(), USERS_MAX)?;
+        }
+
+        let root = self.users.entry(ROOT.to_owned()).or_default();
+        root.password.get_or_insert_with(|| password.clone());
+        root.roles.insert(ROOT.to_owned());
+        // The role is built in, but etcd's tools expect to find it in the list.
+        if self.roles.len() < ROLES_MAX {
+            self.roles.entry(ROOT.to_owned()).or_default();
+        }
+        self.has_auth = true;
+        self.had_auth = true;
+        Ok(true)
     }
 
     fn grant(&mut self, role: &str, permission: &Permission) -> Result<(), UsersRefusal> {
@@ -502,6 +559,45 @@ mod tests {
             assert_eq!(metadata.apply(&op), refused(UsersRefusal::Invalid), "{op:?}");
         }
         assert!(metadata.is_root(ROOT) && metadata.has_auth);
+    }
+
+    #[test]
+    fn root_is_initialized_once_and_keeps_an_existing_password() {
+        let secret = |text: &str| Secret(text.to_owned());
+        let initialize = |text| MetadataOp::InitializeRoot { password: secret(text) };
+        let add_root = MetadataOp::AddUser { name: ROOT.to_owned(), password: Some(secret("old")) };
+        let delete_root = MetadataOp::DeleteUser { name: ROOT.to_owned() };
+        let (enable, disable) = (MetadataOp::Enable, MetadataOp::Disable);
+        for (earlier, password, has_auth) in [
+            (vec![], Some("new"), true),
+            (vec![add_user("app"), disable.clone()], Some("new"), true),
+            (vec![add_user(ROOT)], Some("new"), true),
+            (vec![add_root.clone()], Some("old"), true),
+            (vec![initialize("old")], Some("old"), true),
+            (vec![initialize("old"), disable.clone()], Some("old"), false),
+            (vec![add_root, grant(ROOT, ROOT), enable, disable, delete_root], None, false),
+        ] {
+            let mut metadata = ClusterMetadata::default();
+            for op in earlier.iter().chain([&initialize("new")]) {
+                assert_eq!(metadata.apply_at(level::ROOT_PASSWORD, op), Outcome::Done, "{op:?}");
+            }
+            let stored = metadata.users.get(ROOT).and_then(|root| root.password.clone());
+            assert_eq!(
+                (stored, metadata.has_auth),
+                (password.map(secret), has_auth),
+                "{earlier:?}"
+            );
+            assert!(metadata.is_auth_initialized() && (!has_auth || metadata.is_root(ROOT)));
+        }
+    }
+
+    #[test]
+    fn the_floor_records_nothing_for_the_next_level() {
+        let mut metadata = ClusterMetadata::default();
+        for op in [add_user(ROOT), grant(ROOT, ROOT), MetadataOp::Enable, MetadataOp::Disable] {
+            assert_eq!(metadata.apply_at(level::FLOOR, &op), Outcome::Done);
+        }
+        assert!(!metadata.had_auth);
     }
 
     #[test]

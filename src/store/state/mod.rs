@@ -27,6 +27,7 @@ pub(super) mod range_view;
 mod read_only;
 pub(super) mod select;
 pub(super) mod session;
+mod signer_keys;
 pub(super) mod slice;
 pub(super) mod state_hash;
 pub(super) mod txn;

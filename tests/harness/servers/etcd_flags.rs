@@ -152,8 +152,8 @@ pub(crate) fn add_settings(words: &mut Vec<String>, settings: &str) {
             "txn_max" => format!("--max-txn-ops={value}"),
             "value_max" => format!("--max-request-bytes={}", bytes(&value)),
             "api_threads" | "backup_target" | "compression" | "etcd_role" | "lease_reads"
-            | "log_io" | "memory_max" | "segment" | "snapshot_after" | "snapshot_copies"
-            | "transfer_rate" | "value_cache" => {
+            | "log_io" | "memory_max" | "root_password_file" | "segment" | "snapshot_after"
+            | "snapshot_copies" | "transfer_rate" | "value_cache" => {
                 let variables = words.iter().take_while(|it| it.starts_with("QUICRAFT_")).count();
                 words.insert(variables, format!("QUICRAFT_{}={value}", key.to_uppercase()));
                 continue;

@@ -8,5 +8,6 @@ mod joining;
 mod member_identity;
 pub(crate) mod members;
 mod quorum_loss;
+mod signer_key;
 mod small_members;
 mod token_checks;

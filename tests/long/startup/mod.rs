@@ -3,6 +3,7 @@
 mod agreement;
 mod crashes;
 mod machine;
+mod root_password;
 mod states;
 
 const NODE: &str = "quicraft node $NODE";

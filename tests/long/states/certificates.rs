@@ -52,6 +52,24 @@ fn renew_as_suggested(deployment: &Deployment, finding: &Finding) {
     deployment.printed_by(extend.expect(&printed));
 }
 
+#[tokio::test]
+async fn a_revoked_node_may_have_the_key_of_the_intermediate_ca() {
+    const TWO: &str = "healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures";
+    let mut deployment = Cluster::builder().size(3).mode(Bootstrap::Tokens).deploy().await;
+    deployment.cluster.kill9(2);
+    deployment.run_with_retries("quicraft member remove n3 --timeout 30s").await;
+    deployment.run_with_retries("quicraft cert revoke n3 --node").await;
+
+    // Each state runs the command of its finding.
+    let exposed = ["ca_key_exposed: the revoked node n3 may still have the intermediate …"];
+    deployment.expect_state(State { name: "n3 is revoked", findings: &exposed, ..HEALTHY }).await;
+    deployment.run_with_retries("quicraft ca use --now").await;
+    let replaced = ["ca_key_exposed: the revoked node n3 … until the old CA is dropped", TWO];
+    deployment.expect_state(State { name: "a new CA", findings: &replaced, ..HEALTHY }).await;
+    deployment.expect_state(State { name: "no old CA", findings: &[TWO], ..HEALTHY }).await;
+    deployment.finish();
+}
+
 async fn a_clock_is_wrong(bootstrap: Bootstrap) {
     let mut deployment = Cluster::builder().size(3).mode(bootstrap).prepare_deployment(0).await;
     let clock = Clock::create(&deployment.cluster.path(""), "n3");

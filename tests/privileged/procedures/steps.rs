@@ -251,17 +251,22 @@ fn restore(cluster: &mut Cluster) {
     for name in &backup.revoked_since {
         cluster.admin(&revoke_command(name));
     }
+    let mut must_rotate = false;
     for name in &backup.removed_since {
         if cluster.members.iter().all(|member| member.name != *name) {
-            cluster.admin(&format!("quicraft cert revoke {name} --node"));
+            let printed = cluster.admin(&format!("quicraft cert revoke {name} --node 2>&1"));
+            must_rotate |= printed.contains("may still have the intermediate CA's key");
         }
     }
     if backup.revoked_since.contains("app") {
         cluster.admit_application();
     }
 
-    // Only the backup can show that a key from the future is older than the restore.
-    if cluster.has_future_keys && !is_current {
+    if must_rotate {
+        // The backup does not show that a removed node has deleted the intermediate CA's key.
+        rotate(cluster);
+    } else if cluster.has_future_keys && !is_current {
+        // Only the backup can show that a key from the future is older than the restore.
         cluster.until_healthy();
         rotate(cluster);
     }

@@ -14,6 +14,7 @@ use http::{Method, Request, Response, StatusCode};
 use tonic::body::Body;
 
 use crate::api::etcd::call::Call;
+use crate::api::etcd::login::AWAITS_ROOT;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::api::http::{self as plain, Requester, full};
 use crate::api::metrics;
@@ -30,6 +31,15 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
     }
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
+        path if path != "/version" && !plain::is_probe(path) && call.service().awaits_root() => {
+            let activity = &call.service().activity;
+            let reason = if activity.phase().is_started() {
+                format!("{AWAITS_ROOT}\n")
+            } else {
+                format!("the node {activity}\n")
+            };
+            full(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason).map(Body::new)
+        }
         UPGRADE_PATH => super::upgrade::respond(&call, request).await,
         // The metrics count all keys.
         path if path.starts_with("/metrics") && call.caller.is_confined() => {

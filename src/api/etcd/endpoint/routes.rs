@@ -88,6 +88,9 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     if call.service().outage().is_some() && method.service != HEALTH {
         admitted = Box::pin(admit_in_outage(call, method, request.headers())).await;
     }
+    if admitted.is_ok() && call.service().awaits_root() && method.service != HEALTH {
+        admitted = Box::pin(login::wait_for_root(call)).await;
+    }
     if admitted.is_ok() && needs_leader && has_renewals {
         admitted = stream_outage::of_new_keep_alives(call);
     }

@@ -6,7 +6,7 @@
 //! fails if it is probably a misspelling of a known name.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
@@ -17,6 +17,7 @@ use crate::cli::console::{ClientFlags, Failure, Result, counted, eprint_line};
 use crate::client::Client;
 use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
 use crate::proto::certificates::{CertificateRequest, KnownOwners, TokenInfo};
+use crate::proto::level::SIGNER_KEYS;
 use crate::proto::users::CertificateOwner;
 use crate::text::sanitize_fragment;
 
@@ -64,6 +65,7 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
         // The ranges are only reported, so a failed lookup must not prevent the revocation.
         let ranges = async || ranges_of(client, name).await.unwrap_or_default();
         let before = ranges().await;
+        let may_have_key = args.node && keeps_signer_key(client, name).await;
         client.revoke(CertificateRequest::Revoke { owner: owner.clone() }).await?;
         if before.is_some() && ranges().await != before {
             eprint_line(format_args!(
@@ -80,6 +82,9 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
         };
         output.line(text, || json!({"name": name, "known": is_known}))?;
         evidence.notes(&owner).iter().for_each(eprint_line);
+        if args.node {
+            signer_key_warning(client, name, may_have_key).await.iter().for_each(eprint_line);
+        }
         match evidence.similar_to(&owner).filter(|_| !is_known && !args.is_client && !args.node) {
             Some(known) if is_typo(name, &known) => Err(Failure::refused(format!(
                 "{name} looks like a misspelling of {known}, which still has access. If {name} is \
@@ -88,6 +93,40 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
             _ => Ok(()),
         }
     })
+}
+
+/// Whether a removed node may still have the intermediate CA's key. Waits for a node that has just
+/// been removed, because after its revocation it can no longer learn that it must delete the key.
+async fn keeps_signer_key(client: &Client, name: &str) -> bool {
+    let deadline = Instant::now() + DELETION_TIMEOUT;
+    loop {
+        // A failed query must not prevent the revocation.
+        let Ok(report) = client.local_report().await else { return false };
+        let is_holder = report.removed_key_holders.iter().any(|it| it == name);
+        if !is_holder || Instant::now() >= deadline {
+            return is_holder;
+        }
+        tokio::time::sleep(DELETION_POLL).await;
+    }
+}
+
+/// The advice after the revocation of a node that may still have the intermediate CA's key.
+/// `is_holder` is the result of [`keeps_signer_key`].
+async fn signer_key_warning(client: &Client, name: &str, is_holder: bool) -> Option<String> {
+    let report = client.local_report().await.unwrap_or_default();
+    let recorded = report.revoked_key_holders.iter().filter(|it| it.name == name);
+    let rotate = "Rotate the CA with `quicraft ca add`, `quicraft ca use --now` and `quicraft ca \
+                  drop --now`";
+    let advice = match recorded.map(|it| it.is_ca_replaced).min() {
+        None if !is_holder => return None,
+        Some(true) => "Complete the CA rotation with `quicraft ca drop --now`".to_owned(),
+        None if report.status.level < SIGNER_KEYS => rotate.to_owned(),
+        None | Some(false) => format!("{rotate}; `quicraft status --check` fails until `ca use`"),
+    };
+    Some(format!(
+        "warning: {name} may still have the intermediate CA's key, which can issue admin \
+         certificates. {advice}."
+    ))
 }
 
 /// Fails if `name` is a client of an external CA, whose certificate the cluster cannot revoke.
@@ -226,6 +265,9 @@ fn is_typo(name: &str, known: &str) -> bool {
 
 /// How long the revocation waits for a member's list of known names.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the revocation waits for a removed node to delete the intermediate CA's key.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
+const DELETION_POLL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {

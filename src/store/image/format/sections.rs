@@ -26,6 +26,8 @@
 //! | `TOKG` | the ranges that unused join tokens grant, in postcard; omitted if empty, as before feature level 10 |
 //! | `RDON` | the read-only clients, in postcard; omitted if empty; readers may skip it |
 //! | `AUTH` | the trusted and dropped CAs, and the CA of each certificate in `CERT`, in postcard; omitted if empty; readers may skip it |
+//! | `INIT` | the byte 1; present if authentication has been initialized or disabled since feature level 14 |
+//! | `SIGN` | the nodes that have the intermediate CA's key, in postcard; omitted if empty, as before feature level 14 |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `EIDS` | the IDs for etcd clients, in postcard; omitted if there are none; readers may skip it |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
@@ -97,6 +99,8 @@ impl Tag {
         LEASE_OWNERS = b"LOWN",
         READ_ONLY = b"RDON",
         AUTHORITIES = b"AUTH",
+        HAD_AUTH = b"INIT",
+        SIGNER_KEYS = b"SIGN",
         BACKUP_SCHEDULE = b"BKUP",
         ETCD_IDS = b"EIDS",
         AUDIT = b"AUDT",

@@ -81,6 +81,9 @@ impl FrozenState {
         all.add_if(!enrollment.grants.is_empty(), Tag::TOKEN_GRANTS, &enrollment.grants);
         all.add_if(!metadata.read_only.is_empty(), Tag::READ_ONLY, &metadata.read_only);
         all.add_encoded(Tag::AUTHORITIES, metadata.encode_authorities());
+        all.add_if(metadata.had_auth, Tag::HAD_AUTH, &true);
+        let signer_keys = &metadata.signer_keys;
+        all.add_if(*signer_keys != Arc::default(), Tag::SIGNER_KEYS, signer_keys);
         all.add_encoded(Tag::BACKUP_SCHEDULE, metadata.backup.as_ref().map(encode));
         all.add_encoded(Tag::ETCD_IDS, metadata.etcd_ids.as_ref().map(encode));
         all.add_if(*metadata.audit != AuditLog::default(), Tag::AUDIT, &metadata.audit);
@@ -161,6 +164,8 @@ impl Sections {
         if let Some(authorities) = self.get(Tag::AUTHORITIES) {
             metadata.decode_authorities(authorities)?;
         }
+        metadata.had_auth = self.optional(Tag::HAD_AUTH)?.unwrap_or_default();
+        metadata.signer_keys = self.optional(Tag::SIGNER_KEYS)?.unwrap_or_default();
         metadata.backup = self.optional(Tag::BACKUP_SCHEDULE)?;
         metadata.etcd_ids = self.optional(Tag::ETCD_IDS)?;
         metadata.audit = self.optional(Tag::AUDIT)?.unwrap_or_default();

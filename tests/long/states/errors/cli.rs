@@ -117,6 +117,27 @@ async fn the_advice_about_a_second_node_works() {
 }
 
 #[tokio::test]
+async fn the_advice_about_the_key_of_a_removed_node_works() {
+    let mut deployment = Cluster::builder().mode(Bootstrap::Tokens).size(2).deploy().await;
+    deployment.until_succeeds(0, "quicraft member remove n2").await;
+    deployment.cluster.exit(1).await;
+    let peer = deployment.cluster.peer_endpoint(1);
+    deployment.until_succeeds(0, &format!("quicraft member add n2 --peer {peer}")).await;
+    let join = format!("quicraft node --join {} --rejoin", deployment.cluster.endpoint(0));
+    let token = suggested(&deployment.error_of(1, &join), "token node");
+    deployment.start_node_with(1, &deployment.printed_by(&token));
+    deployment.cluster.until_voters(2).await;
+
+    // A node does not delete a key that other nodes may use.
+    fs::write(deployment.node_dir(1).join("certs/n1.key"), "").unwrap();
+    deployment.until_succeeds(0, "quicraft member remove n2").await;
+    let warning = deployment.until_succeeds(0, "quicraft cert revoke n2 --node").await;
+    for step in ["ca add", "ca use --now", "ca drop --now", "status --check"] {
+        deployment.until_succeeds(0, &suggested(&warning, step)).await;
+    }
+}
+
+#[tokio::test]
 async fn the_advice_about_a_local_cluster_works() {
     let mut deployment = empty_machine();
     deployment.env.push(("QUICRAFT_BASE_PORT".to_owned(), base_port().to_string()));
