@@ -12,7 +12,7 @@ use harness::web::send_head;
 use prost_reflect::DynamicMessage;
 
 use super::rule::PREFIXES;
-use crate::etcd_api::confinement::{DENIED, call, http, run_as, succeeds, tls};
+use crate::etcd_api::confinement::{DENIED, call, http, run_as, tls};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Port {
@@ -99,9 +99,11 @@ pub(super) async fn run(
     name: &str,
 ) -> BTreeMap<(Port, Probe), bool> {
     let mut grpc = Connection::from_stream(tls(cluster, etcd, name, "h2").await).await;
-    let link = succeeds(cluster, name, &format!("ui --endpoints {}", cluster.endpoint(node)));
-    let (address, token) =
-        link.trim().trim_start_matches("http://").split_once("/#token=").unwrap();
+    let ui = run_as(cluster, name, &format!("ui --endpoints {}", cluster.endpoint(node)));
+    // A confined administrator gets no UI token.
+    assert!(ui.status.success() || name == "admin", "{ui:?}");
+    let link = String::from_utf8(ui.stdout).unwrap();
+    let page = link.trim().trim_start_matches("http://").split_once("/#token=");
 
     let mut results = BTreeMap::new();
     for probe in Probe::all() {
@@ -127,7 +129,9 @@ pub(super) async fn run(
         let has_succeeded = response.starts_with("HTTP/1.1 200");
         results.insert((Port::Json, probe), is_allowed(has_succeeded, &response));
 
-        if !probe.page.is_empty() {
+        if let Some((address, token)) = page
+            && !probe.page.is_empty()
+        {
             let key = BASE64_URL_SAFE_NO_PAD.encode(probe.fill("P/key"));
             let head = format!(
                 "GET /api/v1/{}?prefix={key}&key={key} HTTP/1.1\r\nhost: {address}\r\n\
