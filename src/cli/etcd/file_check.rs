@@ -1,13 +1,13 @@
-//! `quicraft etcd --check`: checks a member's flags and certificate files. It opens neither the
-//! data directory nor a port, so a new binary can run it next to the member that it will replace.
+//! `quicraft etcd --check`: checks a member's flags and certificate files. It locks no file and
+//! opens no port, so a new binary can run it next to the member that it will replace.
 
 use std::ffi::OsString;
 
 use super::options::Options;
 use super::sources::{self, CommandLine};
 use super::{cluster, settings};
-use crate::api;
 use crate::cli::console::{Failure, Result, eprint_line, print_line};
+use crate::{api, startup};
 
 pub(super) fn run(arguments: &[OsString]) -> Result {
     let CommandLine::Start(flags) = sources::parse(arguments)? else {
@@ -23,7 +23,9 @@ pub(super) fn run(arguments: &[OsString]) -> Result {
 
     let settings = &config.settings;
     let issuers = settings.unusable_issuers();
-    for warning in [values.warnings, translation.warnings, config.warnings, issuers].concat() {
+    let clients = startup::upgrade_warnings(&settings.data);
+    let warnings = [values.warnings, translation.warnings, config.warnings, issuers, clients];
+    for warning in warnings.concat() {
         eprint_line(format_args!("warning: {warning}"));
     }
     api::etcd::check_files(settings).map_err(Failure::failed)?;
