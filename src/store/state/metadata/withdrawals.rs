@@ -72,6 +72,10 @@ impl ClusterMetadata {
         later: &ClusterMetadata,
         includes: fn(&CertificateOwner) -> bool,
     ) {
+        // The key of a revoked node stays valid in every cluster with its CA.
+        let key_holders = later.signer_keys.revoked.iter().cloned();
+        Arc::make_mut(&mut self.signer_keys).revoked.extend(key_holders);
+
         let before = Arc::clone(&self.enrollment.revocations);
         let revocations = Arc::make_mut(&mut self.enrollment.revocations);
         for (owner, new) in later.enrollment.revocations.iter().filter(|(it, _)| includes(it)) {
@@ -281,6 +285,15 @@ mod tests {
         let mut later = revoking(ALL_NODES, 7);
         later.carry_certificate_changes(&revoking("n1", 0));
         assert_eq!(revocation_of(&later.enrollment.revocations, &node("n1")).unwrap().before_ms, 7);
+    }
+
+    #[test]
+    fn a_restored_state_knows_the_revoked_nodes_that_may_have_the_intermediate_ca_key() {
+        let mut later = ClusterMetadata::default();
+        Arc::make_mut(&mut later.signer_keys).revoked.insert(("n3".to_owned(), "ca".to_owned()));
+        let mut restored = ClusterMetadata::default();
+        restored.carry_revocations(&later);
+        assert_eq!(restored.signer_keys, later.signer_keys);
     }
 
     #[test]
