@@ -371,8 +371,8 @@ const SLOW_REQUEST: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(
 const HEARTBEAT: Bounds<Duration> = time(Duration::from_millis(1), Duration::from_secs(12));
 const ELECTION_TIMEOUT: Bounds<Duration> = time(Duration::from_millis(5), Duration::from_secs(60));
 /// Range of `certificate_life`. The minimum leaves time to renew and reload a certificate.
-const CERTIFICATE_LIFETIME: Bounds<Duration> =
-    time(Duration::from_secs(30), Duration::from_secs(315_576_000));
+const CERTIFICATE_LIFETIME: Optional<Bounds<Duration>> =
+    Optional("auto", time(Duration::from_secs(30), Duration::from_secs(315_576_000)));
 const HISTORY_REVISIONS: Optional<Bounds<u64>> = Optional("unlimited", count(0, INDEX_MAX));
 /// Range of `history_age`: up to 10 years.
 const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(315_576_000));

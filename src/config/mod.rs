@@ -155,7 +155,7 @@ impl Config {
                 name: "n1".to_owned(),
                 data: PathBuf::from("data/n1"),
                 certs: PathBuf::from("certs"),
-                certificate_life: MONTH * 3,
+                certificate_life: None,
                 peer_listen: listen(7101),
                 client_listen: Some(listen(7001)),
                 etcd: Self::blank_etcd_port(),
@@ -392,8 +392,6 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-/// A month as the duration parser defines it: about 1/12 of 365.25 days.
-const MONTH: Duration = Duration::from_secs(2_630_016);
 
 #[cfg(test)]
 mod tests;

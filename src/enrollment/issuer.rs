@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use super::message::Request;
 use crate::pki::{
     Authority, CA_CERT_FILE, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Identity,
-    IdentityKind, IssueParams, JoinKind, JoinToken, check_leaf_name, distrust, has_signer, read,
+    IdentityKind, IssueParams, JoinKind, JoinToken, RENEWAL_PERIOD, check_leaf_name, distrust, has_signer, read,
     signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
@@ -20,15 +20,15 @@ use crate::unix_time::unix_time;
 pub struct Issuer {
     /// The directory that contains the intermediate CA.
     certs: PathBuf,
-    /// The lifetime of issued certificates.
-    lifetime: Duration,
+    /// The setting `certificate_life`.
+    life: Option<Duration>,
     /// Whether the node accepts enrollment requests.
     is_open: AtomicBool,
 }
 
 impl Issuer {
-    pub fn new(certs: PathBuf, lifetime: Duration) -> Issuer {
-        Issuer { certs, lifetime, is_open: AtomicBool::new(false) }
+    pub fn new(certs: PathBuf, life: Option<Duration>) -> Issuer {
+        Issuer { certs, life, is_open: AtomicBool::new(false) }
     }
 
     /// Starts accepting enrollment requests.
@@ -41,9 +41,9 @@ impl Issuer {
         has_signer(&self.certs)
     }
 
-    /// The parameters of a certificate that is issued now.
+    /// The parameters of a client certificate that is issued now.
     pub(crate) fn terms(&self) -> IssueParams {
-        IssueParams::now(self.lifetime, true)
+        IssueParams::for_client(self.life)
     }
 
     /// Generates a join token that pins `signer`, the intermediate CA in the node's own chain.
@@ -89,6 +89,8 @@ impl Issuer {
     ) -> Result<Enrolled, String> {
         let is_node = matches!(who, IdentityKind::Node { .. });
         let hosts = if is_node { &request.hosts[..] } else { &[] };
+        let lifetime = if is_node { IssueParams::for_node(self.life) } else { terms }.lifetime;
+        let terms = IssueParams { lifetime, ..terms };
         let mut files = self.certify(who, hosts, &request.public_key, terms)?;
         if is_node {
             files.signer = Some((self.text("signer.ca.crt")?, self.text("signer.ca.key")?));
@@ -139,7 +141,7 @@ impl Issuer {
             AuthorityStep::Status => Ok(()),
             AuthorityStep::Trust { certificate } => trust(dir, certificate),
             AuthorityStep::Sign { certificate, key } => {
-                use_signer(dir, name, certificate, key, self.lifetime)
+                use_signer(dir, name, certificate, key, self.life)
             }
             AuthorityStep::Drop { id } => distrust(dir, name, id),
         };
@@ -158,7 +160,7 @@ impl Issuer {
         let signer = signer.and_then(|der| Certificate::parse(&der).ok());
         let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
         let trusted = trusted.collect();
-        let life_s = self.lifetime.as_secs();
+        let life_s = self.life.unwrap_or(RENEWAL_PERIOD).as_secs();
         Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new(), replaces_key: true }
     }
 }
@@ -252,7 +254,7 @@ mod tests {
     use super::*;
     use crate::pki::{Certificate, Credentials, NewKey, Role, signer_certificate};
 
-    const LIFE: Duration = Duration::from_secs(86_400);
+    const LIFE: Option<Duration> = Some(Duration::from_secs(86_400));
 
     fn issuer() -> (tempfile::TempDir, Issuer) {
         let dir = tempfile::tempdir().unwrap();
@@ -295,6 +297,33 @@ mod tests {
         assert_eq!(credentials.identity().who, app);
         let Certificate { hosts, .. } = credentials.certificate();
         assert!(hosts.is_empty(), "a client has no addresses: {hosts:?}");
+    }
+
+    #[test]
+    fn by_default_only_a_node_gets_a_short_life_and_both_kinds_renew_by_age() {
+        let (certs, explicit) = issuer();
+        let by_default = Issuer::new(certs.path().to_owned(), None);
+        let node = IdentityKind::Node { name: "n2".to_owned() };
+        let app = IdentityKind::Client { name: "app".to_owned(), role: Role::ReadOnly };
+        for (issuer, who, lifetime) in [
+            (&by_default, &node, Some(RENEWAL_PERIOD)),
+            (&by_default, &app, None),
+            (&explicit, &node, LIFE),
+            (&explicit, &app, LIFE),
+        ] {
+            let (dir, key, request) = request(&explicit, None);
+            let files = issuer.issue_files(&request, who.clone(), issuer.terms()).unwrap();
+            files.write(dir.path(), &key).unwrap();
+            let credentials = Credentials::load(dir.path(), &files.name).unwrap();
+            let own = credentials.certificate();
+            let end = lifetime.map(|lifetime| own.issued_at() + lifetime);
+            let end = end.unwrap_or(credentials.authorities()[0].not_after);
+            assert_eq!(seconds(own.not_after), seconds(end), "{who:?}");
+
+            let waiting_period = Duration::from_secs(issuer.authorities(&credentials).life_s);
+            let age = own.renewal_at().duration_since(own.issued_at()).unwrap();
+            assert!((0.54..0.66).contains(&age.div_duration_f64(waiting_period)), "{who:?}");
+        }
     }
 
     #[test]

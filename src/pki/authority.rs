@@ -6,10 +6,9 @@
 
 mod renewal;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,7 +21,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{
-    BACKDATE, CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
+    BACKDATE, CLOCK_SKEW_MAX, RENEWAL_PERIOD, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
     SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
@@ -30,7 +29,7 @@ use super::files::{check_private, read, read_certificates, replace_file, replace
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::pem;
 use super::{
-    CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, key_date,
+    CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, create_dir, key_date,
 };
 use crate::proto::address::is_host_name;
 use crate::random;
@@ -39,6 +38,7 @@ use crate::{disk, text};
 
 const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+const SECOND: Duration = Duration::from_secs(1);
 pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
 /// The intermediate CA's certificate file. No node or client file collides: names have no dots.
 pub(super) const SIGNER_CERTIFICATE: &str = "signer.ca.crt";
@@ -48,10 +48,10 @@ pub(super) const SIGNER_KEY: &str = "signer.ca.key";
 ///
 /// Requires the `server` feature.
 pub const AUTHORITY_DAYS: u32 = 3650;
-/// The default validity period of a node or client certificate, in days.
+/// The validity period in [`Issue::default`], in days. Such a certificate expires with its CA.
 ///
 /// Requires the `server` feature.
-pub const LEAF_DAYS_DEFAULT: u32 = 365;
+pub const LEAF_DAYS_DEFAULT: u32 = AUTHORITY_DAYS;
 
 /// A cluster's certificate authority (CA), including its private key.
 ///
@@ -93,8 +93,8 @@ impl Default for Issue {
 pub(crate) struct IssueParams {
     /// The issue time to record, which may be slightly in the past.
     pub(crate) issued_at: SystemTime,
-    /// How long the certificate is valid.
-    pub(crate) lifetime: Duration,
+    /// How long the certificate is valid; `None` for as long as its CA.
+    pub(crate) lifetime: Option<Duration>,
     /// Whether nodes renew the certificate automatically.
     pub(crate) renews: bool,
     /// The earlier issue time (Unix milliseconds) by which revocations apply to a renewal.
@@ -107,11 +107,10 @@ pub(crate) struct IssueParams {
 
 impl IssueParams {
     /// Parameters for a certificate that is issued now.
-    pub(crate) fn now(lifetime: Duration, renews: bool) -> IssueParams {
-        let issued_at = SystemTime::now();
+    pub(crate) fn now(lifetime: impl Into<Option<Duration>>, renews: bool) -> IssueParams {
         IssueParams {
-            issued_at,
-            lifetime,
+            issued_at: SystemTime::now(),
+            lifetime: lifetime.into(),
             renews,
             enrolled_ms: None,
             confined_at: None,
@@ -119,11 +118,26 @@ impl IssueParams {
         }
     }
 
-    /// Parameters for a certificate that an operator issues now, and that is valid for `days`.
-    pub(crate) fn manual(days_valid: u32) -> Result<IssueParams, Error> {
+    /// Parameters for a certificate that its node renews, given the setting `certificate_life`.
+    /// Only such a certificate is short-lived by default.
+    pub(crate) fn for_node(life: Option<Duration>) -> IssueParams {
+        IssueParams::now(life.unwrap_or(RENEWAL_PERIOD), true)
+    }
+
+    /// Parameters for a client certificate that the cluster renews on request, given the setting
+    /// `certificate_life`. The client may never ask, so by default it lasts as long as the CA.
+    pub(crate) fn for_client(life: Option<Duration>) -> IssueParams {
+        IssueParams::now(life, true)
+    }
+
+    /// Parameters for a certificate that an operator issues now. It is valid for this many days, or
+    /// else as long as its CA.
+    pub(crate) fn manual(days_valid: Option<u32>) -> Result<IssueParams, Error> {
         match days_valid {
-            1..=AUTHORITY_DAYS => Ok(IssueParams::now(days(days_valid), false)),
-            _ => Err(Error::Days(days_valid)),
+            None => Ok(IssueParams::now(None, false)),
+            // The validity period includes its last second (RFC 5280 4.1.2.5).
+            Some(count @ 1..=AUTHORITY_DAYS) => Ok(IssueParams::now(days(count) - SECOND, false)),
+            Some(count) => Err(Error::Days(count)),
         }
     }
 
@@ -242,7 +256,7 @@ impl Authority {
     /// [`Error`] for an invalid name, host or lifetime, or if the files exist or cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::node(&self.cluster, name);
-        self.issue(&identity, hosts, IssueParams::manual(how.days)?, how.overwrite)
+        self.issue(&identity, hosts, IssueParams::manual(Some(how.days))?, how.overwrite)
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a client. Returns the path of the certificate.
@@ -251,7 +265,7 @@ impl Authority {
     /// [`Error`] for an invalid name or lifetime, or if the files exist or cannot be written.
     pub fn issue_client(&self, name: &str, role: Role, how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::client(&self.cluster, name, role);
-        self.issue(&identity, &[], IssueParams::manual(how.days)?, how.overwrite)
+        self.issue(&identity, &[], IssueParams::manual(Some(how.days))?, how.overwrite)
     }
 
     /// Issues a certificate and key for a node or client of this cluster.
@@ -338,7 +352,8 @@ impl Authority {
         let others = hosts.iter().filter(|host| own.as_ref() != Some(host)).cloned();
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
-        set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
+        let end = terms.lifetime.map(|lifetime| terms.issued_at + lifetime);
+        set_validity(&mut params, end.unwrap_or(self.parsed.not_after).min(self.parsed.not_after));
         let second = terms.enrolled_ms.or(terms.confined_at.filter(|_| terms.renews));
         params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -562,10 +577,6 @@ pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), 
         io::ErrorKind::AlreadyExists => Error::Exists { path: path.to_owned(), hint: "" },
         _ => Error::io("write", path)(source),
     })
-}
-
-pub(super) fn create_dir(dir: &Path) -> Result<(), Error> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {

@@ -151,9 +151,14 @@ impl Certificate {
     /// When automatic renewal is due: after 55% to 65% of the lifetime, with jitter so that
     /// certificates issued together are not renewed together. A three-month certificate then has a
     /// month left, so no expiry alert fires.
+    ///
+    /// A client that enrolled with a join token renews at that age at the latest, however long its
+    /// certificate lasts, because the renewal also delivers a new CA during a rotation.
     pub(crate) fn renewal_at(&self) -> SystemTime {
         let issued_at = self.issued_at();
         let all = self.not_after.duration_since(issued_at).unwrap_or_default();
+        let is_client = self.owner().is_some_and(|owner| !owner.is_node);
+        let all = if is_client && self.is_auto_renewed() { all.min(RENEWAL_PERIOD) } else { all };
         let jitter =
             self.serial.bytes().fold(0, |sum: u32, digit| sum * 7 % 101 + u32::from(digit));
         issued_at + all * (550 + jitter % 100) / 1000
@@ -273,6 +278,9 @@ pub(super) const SERIAL_BYTES_EXTENDED: usize = SERIAL_BYTES_RENEWED - 1;
 pub(super) const BACKDATE: Duration = Duration::from_secs(3600);
 /// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
+/// The default lifetime of a certificate that its node renews, and the longest time in which a
+/// client renews its certificate: three months.
+pub(crate) const RENEWAL_PERIOD: Duration = Duration::from_secs(3 * 2_630_016);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Converts Unix seconds to a `SystemTime`, clamping negative values to the epoch.

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
-    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_dir, create_file, issue_error,
+    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error,
     new_key, parse_key, sync_dir,
 };
 use super::files::{check_private, read, read_certificates, replace_file};
 use super::rotation::cluster_of;
-use super::{CA_CERT_FILE, Certificate, Credentials, Error};
+use super::{CA_CERT_FILE, Certificate, Credentials, Error, create_dir};
 
 /// The PEM files that a machine receives for its join token. Does not implement `Debug`, because it
 /// may contain the intermediate CA's private key.

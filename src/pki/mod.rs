@@ -35,6 +35,7 @@ mod certificate;
 pub(crate) mod chain;
 mod conversion;
 mod credentials;
+mod directory;
 #[cfg(feature = "server")]
 mod enrolled;
 mod files;
@@ -62,7 +63,7 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "server")]
 pub(crate) use self::{
     authority::{IssueParams, check_leaf_name},
-    certificate::CLOCK_SKEW_MAX,
+    certificate::{CLOCK_SKEW_MAX, RENEWAL_PERIOD},
     files::read,
     rotation::{
         Trusted, distrust, has_next, id_of, issuing_authorities, newest_signer, next_authority,
@@ -83,6 +84,9 @@ pub use credentials::Credentials;
 #[cfg(feature = "server")]
 pub(crate) use credentials::describe_entry;
 pub(crate) use credentials::{certified_key, replace};
+#[cfg(feature = "server")]
+pub(crate) use directory::create_dir;
+pub(crate) use directory::is_writable;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use files::Stamp;
 pub(crate) use files::{read_certificates, replace_file};

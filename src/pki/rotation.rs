@@ -56,7 +56,7 @@ impl Credentials {
         self.roots.iter().map(|der| id_of(der)).collect()
     }
 
-    /// The Unix time at which a new revocation can be dropped: no certificate outlives its CA.
+    /// The Unix time at which a cluster below feature level 14 drops a new revocation.
     pub(crate) fn revocation_end_ms(&self) -> u64 {
         self.authorities.iter().map(|it| unix_ms(it.not_after)).max().unwrap_or(u64::MAX)
     }
@@ -166,12 +166,12 @@ pub(crate) fn use_signer(
     name: &str,
     certificate: &str,
     key: &str,
-    lifetime: Duration,
+    life: Option<Duration>,
 ) -> Result<(), Error> {
     let signer = Authority::parse_signer(dir, certificate, key)?;
     check_clock(name, &signer)?;
     let old = Credentials::load(dir, name)?;
-    let terms = IssueParams::now(lifetime, true);
+    let terms = IssueParams::for_node(life);
     // This certificate only shows that the node trusts the intermediate CA. It is never stored.
     let trial = signer.certify(old.identity(), &[], &old.public_key(), terms)?;
     let authorities = read(&dir.join(CA_CERT_FILE), HINT)?;

@@ -505,7 +505,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     assert_eq!(next_authority(dir).unwrap(), (second.clone(), certificate.clone()));
     let (id, [signer, key]) = newest_signer(dir).unwrap();
     assert_eq!(id, second);
-    let early = use_signer(dir, "n1", &signer, &key, LIFE);
+    let early = use_signer(dir, "n1", &signer, &key, Some(LIFE));
     assert!(matches!(early, Err(Error::Foreign { .. })), "{early:?}");
     assert_eq!(trusted(), [(first.clone(), true)]);
     for _ in 0..2 {
@@ -515,7 +515,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     assert!(distrust(dir, "n1", &first).is_err(), "the node's certificate needs it");
 
     let before = load();
-    use_signer(dir, "n1", &signer, &key, LIFE).unwrap();
+    use_signer(dir, "n1", &signer, &key, Some(LIFE)).unwrap();
     promote_next(dir).unwrap();
     assert_eq!(trusted(), [(first.clone(), false), (second.clone(), true)]);
     assert_eq!(load().certificate().hosts, before.certificate().hosts);

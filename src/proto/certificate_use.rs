@@ -105,9 +105,10 @@ impl CertificateRecord {
     }
 
     /// When the client must have switched to the successor: after 1/3 of the time that remained at
-    /// the renewal. `None` if the certificate has not been renewed.
+    /// the renewal, and within 14 days. `None` if the certificate has not been renewed.
     pub fn switch_ms(&self) -> Option<u64> {
-        self.renewed_ms.map(|renewed| renewed + self.expires_ms.saturating_sub(renewed) / 3)
+        let renewed_ms = self.renewed_ms?;
+        Some(renewed_ms + (self.expires_ms.saturating_sub(renewed_ms) / 3).min(14 * DAY_MS))
     }
 
     /// The time after which a healthy client no longer uses the certificate: when less than 25% of

@@ -178,7 +178,7 @@ pub struct Authorities {
     pub own: String,
     /// When the node's intermediate CA came into use (Unix seconds); `None` if it has none.
     pub signs_since_s: Option<u64>,
-    /// The lifetime of the certificates that the node issues, in seconds.
+    /// The time within which the holders renew the certificates that the node issues, in seconds.
     pub life_s: u64,
     /// The certificates that the cluster has revoked.
     pub revoked: Vec<Revoked>,

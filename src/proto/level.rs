@@ -74,6 +74,11 @@ pub const CLIENT_PASSWORDS: Level = Level(14);
 pub const ROOT_PASSWORD: Level = Level(14);
 /// The first level that records which nodes have the intermediate CA's key.
 pub const SIGNER_KEYS: Level = Level(14);
+/// The first level at which a revocation is never dropped. A later CA can renew a revoked
+/// certificate offline, and the renewal outlives the CAs that the cluster had at the revocation.
+pub const PERMANENT_REVOCATIONS: Level = Level(14);
+/// The first level at which a manually issued certificate can state that it is confined.
+pub const CONFINED_CERTIFICATES: Level = Level(14);
 
 /// The size of the longest key that a store at this level accepts.
 pub fn key_bytes_max(level: Level) -> usize {

@@ -272,7 +272,7 @@ pub struct CertificateOwner {
 pub struct Revocation {
     /// Certificates issued before this time are revoked.
     pub before_ms: u64,
-    /// When all revoked certificates have expired, so that the revocation can be dropped.
+    /// When a cluster below feature level 14 drops the revocation: the expiry of its newest CA.
     pub until_ms: u64,
 }
 

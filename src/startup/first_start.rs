@@ -19,7 +19,7 @@ use crate::config::{Config, ConfigArgs};
 use crate::disk;
 use crate::enrollment::{Listeners, check_node_name};
 use crate::pki::{
-    Authority, CA_KEY_FILE, Identity, IssueParams, Role, has_signer, signer_certificate,
+    Authority, CA_KEY_FILE, Credentials, Identity, IssueParams, Role, has_signer, signer_certificate,
 };
 use crate::proto::address::{check_address, host_of};
 use crate::server::{Member, Settings};
@@ -80,9 +80,11 @@ pub(super) fn new_config(flags: &ConfigArgs, host: Option<&str>) -> Result<(Stri
 
 /// Fails if the data or certificate directory is in use, except by an interrupted earlier `--new`.
 fn check_new(settings: &Settings) -> Result {
-    let Settings { certs, data, .. } = settings;
+    let Settings { certs, data, name, .. } = settings;
     let has_data = preview(data, &Intent::Bootstrap)? != Action::Bootstrap;
-    if has_data && !has_signer(certs) {
+    // `quicraft cluster` has an intermediate CA too, but issues its certificates manually.
+    let is_manual = Credentials::load(certs, name).is_ok_and(|it| !it.certificate().is_auto_renewed());
+    if has_data && (is_manual || !has_signer(certs)) {
         return Err(Error::Invalid(format!(
             "{} already contains a node that was not created with --new: start it with `quicraft \
              node`, or run --new in an empty directory",
@@ -132,12 +134,14 @@ fn create_certificates(settings: &Settings, host: &str) -> Result {
     }
     let signer = Authority::load_signer(certs)?;
     let cluster = signer.cluster();
-    for (who, hosts) in [
-        (Identity::node(cluster, name), certificate_hosts(host)),
-        (Identity::client(cluster, "client", Role::Admin), Vec::new()),
+    let admin = Identity::client(cluster, "client", Role::Admin);
+    let life = *certificate_life;
+    for (who, hosts, terms) in [
+        (Identity::node(cluster, name), certificate_hosts(host), IssueParams::for_node(life)),
+        (admin, Vec::new(), IssueParams::for_client(life)),
     ] {
         if !certs.join(format!("{}.crt", who.name())).exists() {
-            signer.issue(&who, &hosts, IssueParams::now(*certificate_life, true), true)?;
+            signer.issue(&who, &hosts, terms, true)?;
         }
     }
     Ok(())

@@ -206,8 +206,9 @@ pub(crate) fn nodes_are_added_again_after_a_forced_recovery() {
     site.start(1, lines.iter().find(|it| it.ends_with("--force-new-cluster")).unwrap());
     site.until_healthy();
     for number in [2, 3] {
-        site.ok(WORKSTATION, &format!("quicraft cert renew n{number}"));
-        site.ok(WORKSTATION, &format!("scp certs/n{number}.crt 10.0.0.{number}:quicraft/certs"));
+        site.ok(WORKSTATION, &format!("quicraft cert renew n{number} --new-key"));
+        let files = format!("certs/n{number}.crt certs/n{number}.key");
+        site.ok(WORKSTATION, &format!("scp {files} 10.0.0.{number}:quicraft/certs"));
         site.start(number, "quicraft node --join 10.0.0.1:7001 --rejoin");
     }
     site.until(WORKSTATION, "quicraft member list", |list| voters(list) == 3);
@@ -265,10 +266,8 @@ pub(crate) fn an_old_key_with_a_newer_certificate_does_not_lock_out_the_new_key(
     drop(site.nodes.pop());
     site.ok(WORKSTATION, &format!("quicraft cert renew n3 --certs old; {install_old_key}"));
     site.ok(3, "rm -r data");
-    site.start(3, "quicraft node --rejoin");
-    site.until_healthy();
+    site.fails(3, "quicraft node --rejoin", "revoked");
 
-    drop(site.nodes.pop());
     fs::remove_dir_all(site.dir(3)).unwrap();
     site.rejoin_third_with_copies();
 }

@@ -48,8 +48,8 @@ pub(crate) enum CaCommand {
 /// Arguments of `quicraft ca use` and `quicraft ca drop`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StepArgs {
-    /// Do not wait one certificate lifetime after the previous step. Warning: clients that have not
-    /// renewed their certificates since then lose access until they get new ones
+    /// Do not wait three months (or certificate_life) after the previous step. Warning: clients
+    /// that have not renewed their certificates since then lose access until they get new ones
     #[arg(long)]
     now: bool,
 }
@@ -366,7 +366,7 @@ fn find<'a>(state: &'a Authorities, id: &str) -> Option<&'a TrustedAuthority> {
     state.trusted.iter().find(|authority| authority.id == id)
 }
 
-/// Fails unless one certificate lifetime has passed since the last step, so clients have renewed.
+/// Fails unless one renewal period has passed since the last step, so clients have renewed.
 fn check_renewal_period(since_s: u64, life_s: u64, skip_wait: bool, at_risk: &[String]) -> Result {
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(since_s.saturating_add(life_s));
     if skip_wait || SystemTime::now() >= from {

@@ -27,7 +27,7 @@ use crate::client::Client;
 use crate::config::{count, unexpanded_prefix};
 use crate::pki::{
     self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, Certificate, Error, Identity, IdentityKind,
-    Issue, IssueParams, LEAF_DAYS_DEFAULT, Role, Subject,
+    IssueParams, Role, Subject,
 };
 use crate::text::counted;
 
@@ -42,8 +42,8 @@ pub(crate) enum CertCommand {
     /// updated with it. Any other certificate is signed with the CA key in the --certs directory,
     /// which is also used whenever it is present and NAME is given without --watch.
     ///
-    /// A revoked certificate stays revoked, unless NAME is a node or is renewed with --new-key.
-    /// With --all or --watch, it always stays revoked, unless --new-key gives a member a new key.
+    /// A revoked key stays revoked. NAME with --new-key admits a revoked node or client again, and
+    /// --all with --new-key admits only the members.
     ///
     /// With --watch, the command runs as a sidecar for a program that reads the files, such as an
     /// etcd client. It retries during outages, and exits if the certificate is revoked or expires.
@@ -142,18 +142,12 @@ fn check_expanded(path: PathBuf) -> std::result::Result<PathBuf, String> {
 /// Flags for issuing a certificate.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// Days until the certificate expires
-    #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
-    pub days: u32,
+    /// Days until the certificate expires [default: until the CA expires]
+    #[arg(long, value_parser = count(1, AUTHORITY_DAYS))]
+    pub days: Option<u32>,
     /// Replace an existing certificate and private key with the same name
     #[arg(long)]
     pub overwrite: bool,
-}
-
-impl From<IssueArgs> for Issue {
-    fn from(IssueArgs { days, overwrite }: IssueArgs) -> Issue {
-        Issue { days, overwrite }
-    }
 }
 
 /// The output of a `quicraft cert` subcommand.
@@ -222,7 +216,10 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             let role = role.resolve(
                 replaced.iter().any(|it| it.identity().is_ok_and(|it| it.who == read_only)),
             );
-            let path = Authority::load(&dir)?.issue_client(&name, role, issue.into())?;
+            let authority = Authority::load(&dir)?;
+            let identity = Identity::client(authority.cluster(), &name, role);
+            let terms = IssueParams::manual(issue.days)?;
+            let path = authority.issue(&identity, &[], terms, issue.overwrite)?;
             let advice = format!(
                 "Copy ca.crt, {name}.crt and {name}.key to the client. With the {role} role, it \
                  {}.",
@@ -250,17 +247,19 @@ fn issue_node(dir: &Path, name: &str, hosts: &[String], issue: IssueArgs) -> Res
     Ok(authority.issue(&identity, hosts, terms, issue.overwrite)?)
 }
 
-/// Returns a warning if a new certificate is valid for fewer than `days` days because its CA
-/// expires earlier.
-fn short_validity_warning(path: &Path, days: u32) -> Option<String> {
+/// A certificate that is valid for less than this causes a warning, unless --days has asked for it.
+const YEAR_DAYS: u32 = 365;
+
+/// Returns a warning if a new certificate is valid for fewer than `days` days, by default a year,
+/// because its CA expires earlier.
+fn short_validity_warning(path: &Path, days: Option<u32>) -> Option<String> {
     let certificate = read(path).ok()?.into_iter().next()?;
     let left = certificate.not_after.duration_since(SystemTime::now()).ok()?;
     // Add an hour, so that the seconds since issuance do not round the validity down by a day.
     let left = (left + Duration::from_secs(3600)).as_secs() / 86_400;
-    let is_early = left < u64::from(days);
-    is_early.then(|| {
-        format!("Valid for only {}, not {days}: the CA expires then.", counted(left, "day"))
-    })
+    let is_early = left < u64::from(days.unwrap_or(YEAR_DAYS));
+    let wanted = days.map(|days| format!(", not {days}")).unwrap_or_default();
+    is_early.then(|| format!("Valid for only {}{wanted}: the CA expires then.", counted(left, "day")))
 }
 
 /// Columns of `cert show`, each with a rank: on a narrow terminal, the highest rank is hidden

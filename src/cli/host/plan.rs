@@ -16,7 +16,7 @@ use crate::cli::console::{Failure, Result, eprint_line, print_line, write_text};
 use crate::client::directory::client_file;
 use crate::config::Config;
 use crate::disk;
-use crate::pki::{Authority, CA_CERT_FILE, Identity, IssueParams, Role};
+use crate::pki::{self, Authority, CA_CERT_FILE, Identity, IssueParams, Role};
 use crate::proto::address::{check_address, is_name};
 use crate::server::Member;
 use crate::startup::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
@@ -76,10 +76,13 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs, data: &Path) -> Result 
     authority.create_signer()?;
     // Issue each certificate directly in its final directory, using a copy of the intermediate CA.
     let issue_for = |owner: &Identity, hosts: &[String]| -> Result<PathBuf> {
-        let certs = output.join(owner.name()).join("certs");
-        fs::create_dir_all(&certs).map_err(Failure::io("create", &certs))?;
+        let parent = output.join(owner.name());
+        let certs = parent.join("certs");
+        fs::create_dir_all(&parent).map_err(Failure::io("create", &parent))?;
+        pki::create_dir(&certs)?;
         [CA_CERT_FILE].iter().chain(&SIGNER).try_for_each(|file| copy(&ca_dir, &certs, file))?;
-        let terms = IssueParams::now(config.settings.certificate_life, true);
+        // The files may be deployed read-only or kept in a vault, where nothing renews them.
+        let terms = IssueParams::now(None, true);
         Authority::load_signer(&certs)?.issue(owner, hosts, terms, false)?;
         Ok(certs)
     };
@@ -169,10 +172,14 @@ mod tests {
             assert_eq!(config.settings.peer_listen.to_string(), listen);
             assert_eq!(config.settings.members[2].client_address, "[2001:db8::3]:7001");
             Credentials::load(&node_dir.join("certs"), name).unwrap();
-            assert_eq!(fs::read_dir(node_dir.join("certs")).unwrap().count(), 5);
+            assert_eq!(fs::read_dir(node_dir.join("certs")).unwrap().count(), 6);
         }
-        Credentials::load(&plan.join("client/certs"), "client").unwrap();
-        assert_eq!(fs::read_dir(plan.join("ca")).unwrap().count(), 2, "ca.crt and ca.key");
+        let admin = Credentials::load(&plan.join("client/certs"), "client").unwrap();
+        assert_eq!(admin.not_after(), admin.authorities()[0].not_after);
+        assert_eq!(fs::read_dir(plan.join("ca")).unwrap().count(), 3, "no intermediate CA");
+        for certs in ["ca", "n1/certs", "client/certs"] {
+            assert!(plan.join(certs).join(".gitignore").exists(), "{certs}");
+        }
     }
 
     #[test]

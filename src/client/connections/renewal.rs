@@ -1,6 +1,7 @@
 //! Automatically renews a client certificate that was issued for a join token.
 //!
 //! Only one connection attempts a renewal at a time. On failure, the old certificate stays in use.
+//! A client with read-only files requests no certificate, because the cluster records each one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,12 @@ pub(in crate::client) async fn run(files: Option<Arc<Files>>, keyring: Keyring, 
         if !left.is_zero() {
             // Sleep in steps, because the monotonic clock stops while the machine is suspended.
             sleep(left.min(CHECK_INTERVAL)).await;
+        } else if !pki::is_writable(&files.certs, &files.name) {
+            if certificate.expires_in_days().is_some() {
+                let (name, dir) = (&files.name, files.certs.display());
+                tracing::warn!("cannot renew the certificate of {name}: {dir} is not writable");
+            }
+            sleep(certificate.renewal_retry_delay()).await;
         } else if let Err(why) = renew(&files, &keyring, &old, &link, public_key).await {
             let name = &files.name;
             tracing::warn!("cannot renew the certificate of {name}: {why}");

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - A routine renewal is covered by exactly the revocations that cover its predecessor.
+//! - A renewal for the same key is covered by exactly the revocations that cover its predecessor.
+//!   A revocation list cannot cover a new serial number, so a listed certificate is not renewed.
 //! - The dates of a node's certificates never decrease, whatever the clocks of their issuers show.
 //!   A renewal is never dated before its key, and a new key is [dated](key_date) after the
 //!   certificate that it replaces. If the operator copies a new key to a running node, this holds
@@ -12,15 +13,15 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::{
-    AUTHORITY_DAYS, Authority, IssueParams, back_up, check_leaf_name, days, holds_key, new_key,
+    AUTHORITY_DAYS, Authority, IssueParams, back_up, check_leaf_name, holds_key, new_key,
     parse_key, sync_dir,
 };
-use crate::pki::files::{read, read_certificates, replace_file};
-use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date};
-use crate::unix_time::unix_ms;
+use crate::pki::files::{REVOCATION_LISTS, read, read_certificates, replace_file};
+use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date, pem, serial_bytes};
+use crate::unix_time::{unix_ms, unix_time};
 
 impl Authority {
     /// Replaces `NAME.crt` with a certificate that has the same identity, role and hosts and is
@@ -28,28 +29,23 @@ impl Authority {
     /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
     /// Returns the path of the certificate.
     ///
-    /// A revoked client stays revoked unless it gets a new key. A revoked node is admitted again,
-    /// even with its old key. A node that runs with a new key revokes its earlier certificates.
+    /// A revoked node or client stays revoked unless it gets a new key. A node that runs with a new
+    /// key revokes its earlier certificates.
     ///
     /// # Errors
-    /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
+    /// [`Error`] if this cluster has no such certificate, `crl.pem` lists it and the key is to be
+    /// reused, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
-        self.renew_with(name, IssueParams::manual(days)?, with_new_key)
+        self.renew_with(name, IssueParams::manual(Some(days))?, with_new_key)
     }
 
-    /// Like [`Authority::renew`], but every revocation of the old certificate covers the new one.
-    pub(crate) fn extend(
-        &self,
-        name: &str,
-        days: u32,
-        with_new_key: bool,
-    ) -> Result<PathBuf, Error> {
+    /// Replaces the key and the certificate, but admits no revoked owner again.
+    pub(crate) fn replace_key(&self, name: &str, terms: IssueParams) -> Result<PathBuf, Error> {
         let (_, old) = self.read_leaf(name)?;
         // A node's new key must follow its predecessor, and `renew_own` needs a date between them.
-        let later_ms = if with_new_key && is_node(&old) { 2 } else { 0 };
+        let later_ms = if is_node(&old) { 2 } else { 0 };
         let enrolled_ms = Some(old.earliest_issue_ms() + later_ms);
-        let terms = IssueParams { enrolled_ms, ..IssueParams::manual(days)? };
-        self.renew_with(name, terms, with_new_key)
+        self.renew_with(name, IssueParams { enrolled_ms, ..terms }, true)
     }
 
     /// Renews the certificate of the node that holds this CA. If the certificate is for another key
@@ -61,14 +57,14 @@ impl Authority {
     pub(crate) fn renew_own(
         &self,
         name: &str,
-        lifetime: Duration,
+        life: Option<Duration>,
         in_use: Option<&Certificate>,
     ) -> Result<PathBuf, Error> {
         let (der, on_disk) = self.read_leaf(name)?;
         let key_path = self.dir.join(format!("{name}.key"));
         let pem = read(&key_path, "the node needs its private key")?;
         let is_mismatched = parse_key(&key_path, &pem).is_ok_and(|key| !holds_key(&der, &key));
-        let mut terms = IssueParams::now(lifetime, true);
+        let mut terms = IssueParams::for_node(life);
         if is_mismatched && let Some(in_use) = in_use {
             let before_ms = on_disk.earliest_issue_ms().saturating_sub(1);
             let date_ms = before_ms.max(in_use.earliest_issue_ms());
@@ -115,6 +111,13 @@ impl Authority {
             replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
             certificate
         } else {
+            if self.is_listed(&old)? {
+                return Err(Error::Make(format!(
+                    "{REVOCATION_LISTS} revokes {}: to issue another key, run `quicraft cert renew \
+                     {name} --new-key`",
+                    path.display()
+                )));
+            }
             let terms = terms.renewing(&old, key_date::read(&der));
             let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
             let certificate = self.certify(identity, hosts, x509.public_key().raw, terms)?;
@@ -124,6 +127,24 @@ impl Authority {
         replace_file(&path, 0o644, certificate.as_bytes())?;
         sync_dir(&self.dir)?;
         Ok(path)
+    }
+
+    /// Whether a revocation list in this directory has the certificate's serial number.
+    pub(crate) fn is_listed(&self, certificate: &Certificate) -> Result<bool, Error> {
+        let path = self.dir.join(REVOCATION_LISTS);
+        if matches!(path.try_exists(), Ok(false)) {
+            return Ok(false);
+        }
+        let serial = serial_bytes(&certificate.serial);
+        let content = read(&path, "the file was deleted while in use")?;
+        for der in pem::revocation_lists(&path, &content)? {
+            let corrupt = |_| Error::Pem { path: path.clone(), what: "revocation list" };
+            let (_, list) = CertificateRevocationList::from_der(&der).map_err(corrupt)?;
+            if list.iter_revoked_certificates().any(|it| it.raw_serial() == serial) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Reads `NAME.crt`.
@@ -145,10 +166,17 @@ impl Authority {
 }
 
 impl Certificate {
-    /// The lifetime in days, as a renewal can request it.
-    pub(crate) fn lifetime_days(&self) -> u32 {
-        let lifetime = self.not_after.duration_since(self.issued_at()).unwrap_or_default();
-        (lifetime.div_duration_f64(days(1)).round() as u32).clamp(1, AUTHORITY_DAYS)
+    /// The lifetime that the operator chose, in days. `None` if the certificate lasts until its CA
+    /// expires, or has the default lifetime of the releases up to 0.1.4.
+    pub(crate) fn chosen_days(&self) -> Option<u32> {
+        const DAY_S: u64 = 86_400;
+        let [start_s, end_s] = [self.issued_at(), self.not_after].map(|it| unix_time(it).as_secs());
+        let lifetime_s = end_s.saturating_sub(start_s);
+        // A chosen year is a second shorter than that default: see `IssueParams::manual`.
+        let is_whole_days = matches!(lifetime_s % DAY_S, 0 | 86_399) && lifetime_s != 365 * DAY_S;
+        let is_external = self.issued_at() == self.not_before;
+        let rounded = ((lifetime_s + DAY_S / 2) / DAY_S).clamp(1, AUTHORITY_DAYS.into());
+        (is_whole_days || is_external).then_some(rounded as u32)
     }
 }
 
@@ -162,7 +190,7 @@ impl IssueParams {
             let terms = if is_credible { self.not_revoked_at(old_ms) } else { self };
             return IssueParams { enrolled_ms: (!self.renews).then_some(old_ms), ..terms };
         }
-        let enrolled_ms = if self.renews { old.enrolled_ms() } else { self.enrolled_ms };
+        let enrolled_ms = if self.renews { old.enrolled_ms() } else { Some(old_ms) };
         // A certificate from an earlier release may be dated before its key.
         let terms = self.not_revoked_at(old_ms.max(key_date_ms.unwrap_or(0)));
         IssueParams { enrolled_ms, key_date_ms, ..terms }
@@ -184,6 +212,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::pki::authority::days;
     use crate::pki::{Credentials, Identity};
 
     const HOUR: Duration = Duration::from_secs(3600);
@@ -202,7 +231,10 @@ mod tests {
         type Renewal = fn(&Authority, bool) -> Result<PathBuf, Error>;
         let renewals: [Renewal; 3] = [
             |ca, new_key| ca.renew("n1", 1, new_key),
-            |ca, new_key| ca.extend("n1", 1, new_key),
+            |ca, new_key| match IssueParams::now(HOUR, false) {
+                terms if new_key => ca.replace_key("n1", terms),
+                terms => ca.renew_with("n1", terms, false),
+            },
             |ca, new_key| ca.renew_with("n1", IssueParams::now(HOUR, true), new_key),
         ];
         let now = SystemTime::now();
@@ -223,6 +255,48 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn only_a_lifetime_that_the_operator_chose_is_reported() {
+        let (_dir, authority) = issued_at(SystemTime::now());
+        let identity = Identity::node(authority.cluster(), "n1");
+        for (terms, chosen) in [
+            (IssueParams::manual(Some(1)).unwrap(), Some(1)),
+            (IssueParams::manual(Some(365)).unwrap(), Some(365)),
+            (IssueParams::now(days(90), false), Some(90)),
+            (IssueParams::now(days(365), false), None),
+            (IssueParams::manual(None).unwrap(), None),
+        ] {
+            let terms = IssueParams { issued_at: terms.issued_at + HOUR, ..terms };
+            authority.issue(&identity, &[], terms, true).unwrap();
+            assert_eq!(authority.read_leaf("n1").unwrap().1.chosen_days(), chosen, "{terms:?}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_in_a_revocation_list_is_renewed_only_with_a_new_key() {
+        let (dir, authority) = issued_at(SystemTime::now());
+        let serial = serial_bytes(&authority.read_leaf("n1").unwrap().1.serial);
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: SystemTime::now().into(),
+            next_update: (SystemTime::now() + HOUR).into(),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![rcgen::RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: SystemTime::now().into(),
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let pem = list.signed_by(&authority.issuer).unwrap().pem().unwrap();
+        fs::write(dir.path().join(REVOCATION_LISTS), pem).unwrap();
+        let error = authority.renew("n1", 1, false).unwrap_err().to_string();
+        assert!(error.contains("cert renew n1 --new-key"), "{error}");
+        authority.renew("n1", 1, true).unwrap();
+        authority.renew("n1", 1, false).unwrap();
     }
 
     #[test]
@@ -249,12 +323,14 @@ mod tests {
     #[test]
     fn files_that_reach_a_running_node_one_at_a_time_retire_only_the_old_key() {
         let orders = [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]];
-        let cases = [Authority::renew, Authority::extend].map(|it| orders.map(|order| (it, order)));
+        let renewals: [fn(&Authority) -> Result<PathBuf, Error>; 2] =
+            [|ca| ca.renew("n1", 1, true), |ca| ca.replace_key("n1", IssueParams::now(HOUR, false))];
+        let cases = renewals.map(|it| orders.map(|order| (it, order)));
         for (renew, order) in cases.concat() {
             let (dir, authority) = issued_at(SystemTime::now() - HOUR / 2);
             let load = || Credentials::load(dir.path(), "n1").unwrap();
             let old_ms = load().certificate().earliest_issue_ms();
-            renew(&authority, "n1", 1, true).unwrap();
+            renew(&authority).unwrap();
             let new_ms = load().certificate().earliest_issue_ms();
             let copies = order.map(|file| (file, fs::read(dir.path().join(file)).unwrap()));
             for file in order {
@@ -263,7 +339,7 @@ mod tests {
             for (file, content) in copies.iter().chain(&copies) {
                 let in_use = load();
                 fs::write(dir.path().join(file), content).unwrap();
-                authority.renew_own("n1", HOUR, Some(in_use.certificate())).unwrap();
+                authority.renew_own("n1", Some(HOUR), Some(in_use.certificate())).unwrap();
             }
             assert!((old_ms + 1..=new_ms).contains(&load().key_date_ms().unwrap()), "{order:?}");
         }
@@ -277,7 +353,7 @@ mod tests {
             let old = load();
             authority.renew("n1", 1, true).unwrap();
             fs::rename(dir.path().join(format!("{kept}.old")), dir.path().join(kept)).unwrap();
-            authority.renew_own("n1", HOUR, None).unwrap();
+            authority.renew_own("n1", Some(HOUR), None).unwrap();
             assert_ne!(load().public_key(), old.public_key());
             assert!(load().key_date_ms() > old.key_date_ms());
         }

@@ -106,8 +106,7 @@ fn describe(all: &[CertificateRecord], acceptance: &Acceptance<'_>, now_ms: u64)
     let is_unconfined = accepted().any(|(_, it)| acceptance.ranges(it).is_none());
     let first = certificates.first().filter(|_| !is_unconfined);
     let untrusted = all.iter().filter(|it| acceptance.is_untrusted(it));
-    let mut needed = accepted()
-        .filter(|(state, it)| *state != CertificateState::Renewed && !is_replaced(it, all, now_ms));
+    let mut needed = accepted().filter(|(state, it)| is_needed(*state, it, all, now_ms));
     let locked_out = accepted().filter(|(_, it)| acceptance.is_locked_out(it));
     let unconfined = certificates.first().filter(|_| is_unconfined);
     ClientInfo {
@@ -153,7 +152,7 @@ fn states(
     let mut states: Vec<_> = all.iter().map(|record| (state(record), record.clone())).collect();
     states.sort_by_key(|(state, record)| {
         let rank = if state.is_accepted() { role_rank(record) } else { u8::MAX };
-        (rank, *state, Reverse(record.expires_ms))
+        (rank, *state, Reverse(age_order(record)))
     });
     states
 }
@@ -170,13 +169,31 @@ fn is_stuck(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) 
     is_used_late(record, now_ms) && !is_replaced(record, all, now_ms)
 }
 
+/// Whether a client may still depend on an accepted certificate. A renewed certificate stays valid,
+/// so only its use shows that the client has not loaded the successor.
+fn is_needed(
+    state: CertificateState,
+    record: &CertificateRecord,
+    all: &[CertificateRecord],
+    now_ms: u64,
+) -> bool {
+    let is_still_used = record.last_seen_ms > record.switch_ms()
+        && now_ms.saturating_sub(record.active_ms()) <= record.idle_ms();
+    (state != CertificateState::Renewed || is_still_used) && !is_replaced(record, all, now_ms)
+}
+
+/// Orders certificates from the oldest to the newest. Most expire together, with their CA.
+fn age_order(record: &CertificateRecord) -> (u64, u64) {
+    (record.expires_ms, record.issued_ms)
+}
+
 fn is_replaced(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) -> bool {
     // A newer certificate has taken over if it was first used after this one's last use. During a
     // rolling restart the two overlap, so it has also taken over if this one has been idle since.
     let is_idle = now_ms.saturating_sub(record.active_ms()) > REPLACED_IDLE_MS;
     let has_taken_over = |newer: &CertificateRecord| {
         let is_used_later = |first_ms| first_ms >= record.active_ms() || is_idle;
-        newer.expires_ms > record.expires_ms && newer.first_seen_ms.is_some_and(is_used_later)
+        age_order(newer) > age_order(record) && newer.first_seen_ms.is_some_and(is_used_later)
     };
     all.iter().any(has_taken_over)
 }
@@ -232,6 +249,23 @@ mod tests {
                 let first = states(&all, |_| false, now_ms)[0].0;
                 assert_eq!(first == CertificateState::Expiring, *is_reported, "{case}");
             }
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_lasts_as_long_as_its_ca_is_needed_until_its_successor_takes_over() {
+        for (case, samples, expected) in [
+            ("idle, never renewed", &[(0, 0, 1, None)][..], true),
+            ("issued again", &[(0, 0, 1, None), (2, 2, 90, None)], false),
+            ("renewed and loaded", &[(0, 0, 74, Some(60)), (60, 60, 90, None)], false),
+            ("renewed and not loaded", &[(0, 0, 90, Some(60)), (60, 60, 90, None)], true),
+        ] {
+            let mut all = records(samples, DAY_MS);
+            all.iter_mut().for_each(|record| record.expires_ms = 3650 * DAY_MS);
+            let states = states(&all, |_| false, 90 * DAY_MS);
+            let (state, old) = states.last().unwrap();
+            assert_eq!(old.issued_ms, 0, "{case}");
+            assert_eq!(is_needed(*state, old, &all, 90 * DAY_MS), expected, "{case}");
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) fn follow(settings: &Settings, current: &Credentials, former: Option<
     let wanted = hosts_of(addresses.into_iter().chain(etcd_addresses(settings, false)).chain(http));
     let former = former.into_iter().flat_map(|it| [&it.peer_address, &it.client_address]);
     let Some(hosts) = updated(listed, &wanted, &hosts_of(former.cloned())) else { return false };
-    let terms = IssueParams::now(*certificate_life, true);
+    let terms = IssueParams::for_node(*certificate_life);
     let issued = Authority::load_signer(certs)
         .and_then(|signer| signer.reissue(name, terms, false, Some(&hosts)));
     let wanted = wanted.join(", ");

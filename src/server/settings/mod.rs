@@ -165,8 +165,9 @@ pub struct Settings {
     pub data: PathBuf,
     /// Directory with `ca.crt`, `NAME.crt` and `NAME.key`.
     pub certs: PathBuf,
-    /// Lifetime of the certificates that nodes issue.
-    pub certificate_life: Duration,
+    /// Lifetime of the certificates that nodes issue. With `None`, a node's certificate lasts three
+    /// months, and a client's as long as the CA.
+    pub certificate_life: Option<Duration>,
     /// Listen address for peer connections.
     pub peer_listen: SocketAddr,
     /// Listen address for native client connections; `None` disables the native port.

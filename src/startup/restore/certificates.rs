@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::disk::{self, Disk, OsDisk};
+use crate::disk;
 use crate::pki::{
     Authority, CA_CERT_FILE, CA_KEY_FILE, CLOCK_SKEW_MAX, Credentials, Identity, IssueParams, Role,
-    has_signer,
+    create_dir, has_signer,
 };
 use crate::proto::address::host_of;
 use crate::proto::users::{Revocations, all_nodes_before_ms};
@@ -98,7 +98,7 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
             from.display()
         )));
     }
-    OsDisk.create_dir(certs).map_err(|error| Error::Invalid(error.to_string()))?;
+    create_dir(certs)?;
     let lists = from.join("crl.pem").exists().then_some("crl.pem");
     let signer = ["signer.ca.crt", "signer.ca.key"].into_iter().filter(|_| with_signer);
     for name in [CA_CERT_FILE].into_iter().chain(lists).chain(signer) {
@@ -129,10 +129,14 @@ fn issue_certificates(settings: &Settings, revocations: Option<&Revocations>) ->
     let ahead = if revocations.is_some() { CLOCK_SKEW_MAX } else { Duration::ZERO };
     let terms = IssueParams {
         issued_at: SystemTime::now() + ahead,
-        ..IssueParams::now(*certificate_life, true)
+        ..IssueParams::for_client(*certificate_life)
     };
+    // Without an intermediate CA, the node cannot renew its certificate.
+    let lifetime =
+        if has_signer(certs) { IssueParams::for_node(*certificate_life) } else { terms }.lifetime;
+    let node_terms = IssueParams { lifetime, ..terms };
     // The node's new key must also retire a key that a wrong clock has dated in the future.
-    let node_terms = terms.not_revoked_at(revocations.map_or(0, |it| all_nodes_before_ms(it, 0)));
+    let node_terms = node_terms.not_revoked_at(revocations.map_or(0, |it| all_nodes_before_ms(it, 0)));
 
     let own = members.iter().filter(|member| member.name == *name);
     let hosts: Vec<_> = own.flat_map(|it| certificate_hosts(host_of(&it.client_address))).collect();

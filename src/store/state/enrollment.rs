@@ -36,6 +36,11 @@ impl Enrollment {
         changed
     }
 
+    /// Removes the revocations whose [`Revocation::until_ms`] has passed.
+    pub(super) fn drop_expired_revocations(&mut self, now_ms: u64) {
+        Arc::make_mut(&mut self.revocations).retain(|_, old| now_ms < old.until_ms);
+    }
+
     fn apply(&mut self, op: &MetadataOp) -> Result<(), UsersRefusal> {
         match op {
             MetadataOp::RevokeCertificates { owner, revocation } => {
@@ -124,8 +129,8 @@ fn redeem(
     }
 }
 
-/// Adds a revocation and removes expired ones. Two revocations for the same owner are merged by
-/// keeping the later timestamps.
+/// Adds a revocation. Two revocations for the same owner are merged by keeping the later
+/// timestamps.
 ///
 /// # Errors
 /// [`UsersRefusal::Full`].
@@ -134,7 +139,6 @@ fn add_revocation(
     owner: &CertificateOwner,
     new: Revocation,
 ) -> Result<(), UsersRefusal> {
-    all.retain(|_, old| new.before_ms < old.until_ms);
     let old = all.get(owner).copied();
     if old.is_none() && all.len() >= REVOCATIONS_MAX {
         return Err(UsersRefusal::Full);
@@ -149,6 +153,8 @@ fn add_revocation(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::level;
+    use crate::store::ClusterMetadata;
 
     #[test]
     fn a_join_token_is_single_use_and_expires_but_allows_retries() {
@@ -219,7 +225,21 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_lasts_until_the_certificates_have_expired() {
+    fn a_revocation_outlasts_its_ca_since_the_level_of_permanent_revocations() {
+        for (level, names) in [(level::FLOOR, &["b"][..]), (level::PERMANENT_REVOCATIONS, &["a", "b"])] {
+            let mut metadata = ClusterMetadata::default();
+            for (name, before_ms, until_ms) in [("a", 10, 100), ("b", 100, 300)] {
+                let owner = CertificateOwner { is_node: false, name: name.to_owned() };
+                let revocation = Revocation { before_ms, until_ms };
+                metadata.apply_at(level, &MetadataOp::RevokeCertificates { owner, revocation });
+            }
+            let owners = metadata.enrollment.revocations.keys();
+            assert_eq!(owners.map(|owner| &*owner.name).collect::<Vec<_>>(), names);
+        }
+    }
+
+    #[test]
+    fn revocations_of_one_owner_merge_and_their_number_is_limited() {
         let mut all = Revocations::new();
         let owner = |name: &str| CertificateOwner { is_node: false, name: name.to_owned() };
         for (name, before_ms, until_ms, names) in [
@@ -227,7 +247,7 @@ mod tests {
             ("b", 20, 200, vec!["a", "b"]),
             // Repeating a revocation with earlier timestamps does not weaken it.
             ("b", 15, 150, vec!["a", "b"]),
-            ("c", 100, 300, vec!["b", "c"]),
+            ("c", 100, 300, vec!["a", "b", "c"]),
         ] {
             assert_eq!(
                 add_revocation(&mut all, &owner(name), Revocation { before_ms, until_ms }),
@@ -237,7 +257,7 @@ mod tests {
         }
         assert_eq!(all[&owner("b")], Revocation { before_ms: 20, until_ms: 200 });
         let late = Revocation { before_ms: 101, until_ms: 300 };
-        all.extend((3..REVOCATIONS_MAX).map(|number| (owner(&format!("x{number}")), late)));
+        all.extend((4..REVOCATIONS_MAX).map(|number| (owner(&format!("x{number}")), late)));
         assert_eq!(add_revocation(&mut all, &owner("last"), late), Ok(()));
         assert_eq!(add_revocation(&mut all, &owner("one-more"), late), Err(UsersRefusal::Full));
         assert_eq!(

@@ -196,6 +196,11 @@ impl ClusterMetadata {
         {
             user.password = Some(password.clone());
         }
+        if let MetadataOp::RevokeCertificates { revocation, .. } = op
+            && level < level::PERMANENT_REVOCATIONS
+        {
+            self.enrollment.drop_expired_revocations(revocation.before_ms);
+        }
         let outcome =
             if level >= level::CONFINEMENT { self.apply_and_record(op) } else { self.apply(op) };
         if let (MetadataOp::RevokeCertificates { owner, .. }, Outcome::Done) = (op, outcome)

@@ -7,9 +7,8 @@
 //!
 //! - The private key is unchanged unless `--new-key` is given, and each file is replaced
 //!   atomically, so a concurrent reader always finds a matching certificate and key.
-//! - A revocation also covers the renewed certificate, even if the cluster was unreachable. Only a
-//!   single renewal of a node, or `--new-key` for a single client or for a member, admits its owner
-//!   again.
+//! - A revocation also covers the renewed certificate, even if the cluster was unreachable. Only
+//!   `--new-key` for a single certificate or for a member admits its owner again.
 //! - With `--watch`, the reload command follows every change of the files, even one by another
 //!   process, and a slow or failing reload command never delays a renewal.
 
@@ -25,14 +24,14 @@ use tokio::time::sleep;
 
 use super::reload::ReloadCommand;
 use super::revocations::ClusterRevocations;
-use super::{certificates_in, read, short_validity_warning};
+use super::{YEAR_DAYS, certificates_in, read, short_validity_warning};
 use crate::cli::console::{
-    ClientFlags, Explicit, ExplicitParser, Failure, Output, Result, Signals, eprint_line, runtime,
+    ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime,
 };
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams, LEAF_DAYS_DEFAULT,
+    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams,
     Problem, Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
@@ -50,11 +49,10 @@ pub(crate) struct RenewArgs {
     /// Keep running, and renew the certificate whenever it is due
     #[arg(long)]
     watch: bool,
-    /// Days until the new certificate expires; needs the CA key. Without it, --all keeps the
-    /// lifetime of each certificate
-    #[arg(long, default_value = LEAF_DAYS_DEFAULT.to_string())]
-    #[arg(value_parser = ExplicitParser(count(1, AUTHORITY_DAYS)))]
-    days: Explicit<u32>,
+    /// Days until the new certificate expires; needs the CA key [default: until the CA expires;
+    /// --all keeps a lifetime that --days has set]
+    #[arg(long, value_parser = count(1, AUTHORITY_DAYS))]
+    days: Option<u32>,
     /// Also generate a new private key; needs the CA key. Once a node runs with it, the node's
     /// earlier certificates are revoked
     #[arg(long, conflicts_with = "watch")]
@@ -104,8 +102,8 @@ struct Renewal<'a> {
     args: &'a RenewArgs,
     name: String,
     is_by_cluster: bool,
-    /// The lifetime of a certificate that is signed with the CA key.
-    days: u32,
+    /// The lifetime of a certificate that is signed with the CA key; `None` until the CA expires.
+    days: Option<u32>,
     /// The parameters of a certificate that admits its owner again, if they are known in advance.
     readmission: Option<IssueParams>,
 }
@@ -115,7 +113,7 @@ impl Renewal<'_> {
         let dir = &args.cluster.certs;
         let name = args.name.clone().map_or_else(|| args.cluster.name(), Ok)?;
         pki::check_name(&name).map_err(pki::Error::from)?;
-        let days = args.days.0.unwrap_or(LEAF_DAYS_DEFAULT);
+        let days = args.days;
         let mut renewal = Renewal { args, name, is_by_cluster: false, days, readmission: None };
         let has_ca_key = pki::has_signer(dir) || dir.join(CA_KEY_FILE).exists();
         if has_ca_key && args.name.is_some() && !args.watch {
@@ -137,10 +135,10 @@ impl Renewal<'_> {
                 dir.display()
             )));
         }
-        if is_automatic && (args.new_key || days != LEAF_DAYS_DEFAULT) {
+        if is_automatic && (args.new_key || days.is_some()) {
             return Err(Failure::usage(format!(
                 "--days and --new-key do not apply: the cluster renews the certificate of {name} \
-                 for the same key, with the lifetime in certificate_life"
+                 for the same key, and certificate_life sets its lifetime"
             )));
         }
         renewal.is_by_cluster = is_automatic;
@@ -150,13 +148,13 @@ impl Renewal<'_> {
     /// Dates a new key after the revocation of its owner's earlier keys.
     fn after_revocation(mut self) -> Result<Self> {
         let RenewArgs { new_key, cluster, .. } = self.args;
-        // The renewal reports an unusable certificate. Without a client, nothing can be fetched.
-        if *new_key
-            && let Some(owner) = read(&self.path()).ok().and_then(|chain| chain[0].owner())
-            && let Ok(builder) = cluster.builder()
-        {
-            let revocations =
-                ClusterRevocations::fetch_if_reachable(builder, &cluster.certs, &cluster.endpoints);
+        // The renewal reports an unusable certificate.
+        if *new_key && let Some(owner) = read(&self.path()).ok().and_then(|chain| chain[0].owner()) {
+            let fetch = |builder| {
+                ClusterRevocations::fetch_if_reachable(builder, &cluster.certs, &cluster.endpoints)
+            };
+            // Without a client, nothing can be fetched.
+            let revocations = cluster.builder().map(fetch).unwrap_or_default();
             self.readmission =
                 Some(revocations.date_after(&owner, IssueParams::manual(self.days)?));
         }
@@ -179,7 +177,7 @@ impl Renewal<'_> {
             };
             let Ok(identity) = certificate.identity() else { continue };
             let name = identity.name().to_owned();
-            let days = args.days.0.unwrap_or(certificate.lifetime_days());
+            let days = args.days.or(certificate.chosen_days());
             let mut renewal = Renewal { args, name, is_by_cluster: false, days, readmission: None };
             let shown = file.display();
             if identity.cluster != authority.cluster() || renewal.path() != file {
@@ -187,6 +185,11 @@ impl Renewal<'_> {
                 continue;
             }
             if certificate.is_auto_renewed() {
+                continue;
+            }
+
+            if authority.is_listed(&certificate)? {
+                eprint_line(format_args!("skipping {shown}: crl.pem revokes it"));
                 continue;
             }
 
@@ -239,14 +242,12 @@ impl Renewal<'_> {
 
     /// Renews the certificate with the CA key in the certificate directory.
     fn sign(&self) -> Result {
-        let RenewArgs { all, watch, new_key, cluster, .. } = self.args;
-        let authority = Authority::load(&cluster.certs)?;
-        if let Some(terms) = self.readmission {
-            authority.renew_with(&self.name, terms, true)?;
-        } else if *all || *watch {
-            authority.extend(&self.name, self.days, *new_key)?;
+        let authority = Authority::load(&self.args.cluster.certs)?;
+        let terms = self.readmission.map_or_else(|| IssueParams::manual(self.days), Ok)?;
+        if self.args.new_key && self.readmission.is_none() {
+            authority.replace_key(&self.name, terms)?;
         } else {
-            authority.renew(&self.name, self.days, *new_key)?;
+            authority.renew_with(&self.name, terms, self.args.new_key)?;
         }
         Ok(())
     }
@@ -276,15 +277,9 @@ impl Renewal<'_> {
              node reloads it within seconds, or immediately on SIGHUP."
         ));
         if !self.args.all && !self.args.new_key {
-            let owner = read(&self.path()).ok().and_then(|chain| chain.first()?.owner());
-            eprint_line(if owner.is_some_and(|owner| owner.is_node) {
-                format!(
-                    "The key of {name} stays valid, and is valid again if it was revoked: use \
-                     --new-key to retire it."
-                )
-            } else {
-                format!("If {name} was revoked, it stays revoked: use --new-key to admit it again.")
-            });
+            eprint_line(format_args!(
+                "If {name} was revoked, it stays revoked: use --new-key to admit it again."
+            ));
         }
     }
 
@@ -294,10 +289,10 @@ impl Renewal<'_> {
         if self.is_by_cluster {
             return None;
         }
-        if args.days.0.is_none() && *days < LEAF_DAYS_DEFAULT {
+        if let (None, Some(days @ ..YEAR_DAYS)) = (args.days, days) {
             return Some(format!(
-                "{name}.crt keeps its lifetime of {}. For a year, run `quicraft cert renew \
-                 {name}`.",
+                "{name}.crt keeps its lifetime of {}. To make it last as long as the CA, run \
+                 `quicraft cert renew {name}`.",
                 counted(u64::from(*days), "day")
             ));
         }

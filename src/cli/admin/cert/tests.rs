@@ -38,8 +38,8 @@ fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
     assert!(cert(dir, &["renew", "n1", "--all"]).is_err());
     cert(dir, &["client", "old", "--days", "3000"]).unwrap();
     cert(dir, &["renew", "--all"]).unwrap();
-    let days = |file: &str| read(&dir.join(file)).unwrap()[0].lifetime_days();
-    assert_eq!(["n1.crt", "app.crt", "old.crt"].map(days), [4, 4, 3000]);
+    let days = |file: &str| read(&dir.join(file)).unwrap()[0].chosen_days();
+    assert_eq!(["n1.crt", "app.crt", "old.crt"].map(days), [4, 4, 3000].map(Some));
     fs::remove_file(dir.join("old.crt")).unwrap();
     cert(dir, &["renew", "--all", "--days", "365"]).unwrap();
     let shown = cert(dir, &["show"]).unwrap();
@@ -50,7 +50,7 @@ fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
 }
 
 #[test]
-fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
+fn only_a_new_key_for_a_named_owner_escapes_an_earlier_revocation() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let authority = Authority::create(dir, "demo").unwrap();
@@ -67,7 +67,9 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
         // Without a client certificate, the command cannot read the revocations.
         ("renew --all --name nobody", [true, true]),
         ("renew --all --name nobody --new-key", [true, true]),
-        ("renew n1", [false, true]),
+        ("renew n1", [true, true]),
+        ("renew n1 --days 5", [true, true]),
+        ("renew n1 --new-key", [false, true]),
         ("renew app --new-key", [false, false]),
     ] {
         cert(dir, &Vec::from_iter(line.split(' '))).unwrap();
@@ -75,6 +77,27 @@ fn only_a_named_node_or_a_new_key_escapes_an_earlier_revocation() {
         let [_, app] = load();
         assert!(app.issued_at() > terms.issued_at && !app.is_auto_renewed(), "{line}");
         assert_eq!(app.confined_at(), None);
+    }
+}
+
+#[test]
+fn without_days_a_certificate_lasts_as_long_as_its_ca() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let authority = Authority::create(dir, "demo").unwrap();
+    // The default lifetime of earlier releases.
+    let terms = pki::IssueParams::now(Duration::from_secs(365 * 86_400), false);
+    authority.issue(&Identity::node(authority.cluster(), "old"), &[], terms, false).unwrap();
+    let end = |file: &str| read(&dir.join(file)).unwrap()[0].not_after;
+    for (line, file) in [
+        ("node n1", "n1.crt"),
+        ("client app", "app.crt"),
+        ("renew n1", "n1.crt"),
+        ("renew app --new-key", "app.crt"),
+        ("renew --all", "old.crt"),
+    ] {
+        cert(dir, &Vec::from_iter(line.split(' '))).unwrap();
+        assert_eq!(end(file), end("ca.crt"), "{line}");
     }
 }
 
@@ -110,10 +133,10 @@ fn a_validity_capped_by_the_ca_is_reported() {
     let path = dir.join("n1.crt");
     for days in [1, 3650] {
         cert(dir, &["node", "n1", "--days", &days.to_string(), "--overwrite"]).unwrap();
-        assert_eq!(short_validity_warning(&path, days), None);
+        assert_eq!(short_validity_warning(&path, Some(days)), None);
     }
     let text = "Valid for only 3650 days, not 3652: the CA expires then.";
-    assert_eq!(short_validity_warning(&path, 3652).as_deref(), Some(text));
+    assert_eq!(short_validity_warning(&path, Some(3652)).as_deref(), Some(text));
 }
 
 #[test]
@@ -160,7 +183,8 @@ fn renewal_keeps_the_subject_and_backs_up_the_old_files() {
     crate::pki::Credentials::load(dir, "n1").unwrap();
     cert(dir, &["renew", "alice"]).unwrap();
     let shown = cert(dir, &["show"]).unwrap();
-    assert!(shown.contains("readonly") && shown.contains("364 days left"), "{shown}");
+    assert!(shown.contains("readonly"), "{shown}");
+    assert_eq!(read_one("alice.crt").not_after, read_one("ca.crt").not_after);
     for name in ["ca", "nobody", "../n1"] {
         assert!(cert(dir, &["renew", name]).is_err(), "{name}");
     }

@@ -15,7 +15,7 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, source, write_text};
 use crate::cli::host::restore;
 use crate::config::{Config, MEMORY_BYTES_MIN};
-use crate::pki::{Authority, CA_CERT_FILE, Identity, Issue, IssueParams, Role};
+use crate::pki::{Authority, CA_CERT_FILE, Identity, IssueParams, Role};
 use crate::proto::users::all_nodes_before_ms;
 use crate::server::{Member, Settings};
 use crate::startup::{self, certificate_hosts};
@@ -161,20 +161,28 @@ fn create_certificates(
         )));
     }
     show::line(format_args!("creating certificates in {}", args.certs.display()));
-    let authority = Authority::load_or_create(&args.certs, CLUSTER_NAME)?;
+    let root = Authority::load_or_create(&args.certs, CLUSTER_NAME)?;
+    // Join tokens need an intermediate CA, which must also issue the nodes' certificates.
+    let is_fresh = members.iter().all(|member| missing.contains(&member.name.as_str()));
+    if is_fresh && root.allows_signer() {
+        root.create_signer()?;
+    }
+    let authority = Authority::load(&args.certs)?;
+    let terms = IssueParams::manual(None)?;
     // An interrupted start may have written a key without its certificate.
-    let how = Issue { overwrite: true, ..Default::default() };
+    let overwrite = true;
     for name in missing {
         let Some(member) = members.iter().find(|member| member.name == name) else {
             // The user who runs a local cluster is its administrator.
-            authority.issue_client(name, Role::Admin, how)?;
+            let admin = Identity::client(authority.cluster(), name, Role::Admin);
+            authority.issue(&admin, &[], terms, overwrite)?;
             continue;
         };
         let address = member.client_address.parse::<SocketAddr>();
         let host = address.map_or_else(|_| "localhost".to_owned(), |it| it.ip().to_string());
         let identity = Identity::node(authority.cluster(), name);
-        let terms = IssueParams::manual(how.days)?.not_revoked_at(newest_key_ms);
-        authority.issue(&identity, &certificate_hosts(&host), terms, how.overwrite)?;
+        let terms = terms.not_revoked_at(newest_key_ms);
+        authority.issue(&identity, &certificate_hosts(&host), terms, overwrite)?;
     }
     Ok(())
 }
