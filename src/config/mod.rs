@@ -392,6 +392,5 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-
 #[cfg(test)]
 mod tests;

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use super::message::Request;
 use crate::pki::{
     Authority, CA_CERT_FILE, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Identity,
-    IdentityKind, IssueParams, JoinKind, JoinToken, RENEWAL_PERIOD, check_leaf_name, distrust, has_signer, read,
-    signer_certificate, trust, trusted, use_signer,
+    IdentityKind, IssueParams, JoinKind, JoinToken, RENEWAL_PERIOD, check_leaf_name, distrust,
+    has_signer, read, signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 use crate::proto::users::JoinTokenRecord;

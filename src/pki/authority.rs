@@ -21,15 +21,16 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{
-    BACKDATE, CLOCK_SKEW_MAX, RENEWAL_PERIOD, SERIAL_BYTES, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED,
-    SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
+    BACKDATE, CLOCK_SKEW_MAX, RENEWAL_PERIOD, SERIAL_BYTES, SERIAL_BYTES_CONFINED,
+    SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
 };
 use super::credentials::check_validity;
 use super::files::{check_private, read, read_certificates, replace_file, replace_file_like};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::pem;
 use super::{
-    CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, create_dir, key_date,
+    CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject, create_dir,
+    key_date,
 };
 use crate::proto::address::is_host_name;
 use crate::random;
@@ -280,13 +281,8 @@ impl Authority {
         overwrite: bool,
     ) -> Result<PathBuf, Error> {
         let name = identity.name();
-        check_leaf_name(name)?;
-        let certificate_path = self.dir.join(format!("{name}.crt"));
-        let key_path = self.dir.join(format!("{name}.key"));
-        if !overwrite {
-            let hint = ": choose another name, or replace it with --overwrite";
-            refuse_existing(&[&certificate_path, &key_path], hint)?;
-        }
+        self.check_issuable(name, overwrite)?;
+        let [certificate_path, key_path] = self.files_of(name);
         let terms = match self.read_leaf(name) {
             _ if !identity.is_node() => terms,
             Ok((_, old)) => terms.replacing_key_of(&old),
@@ -294,12 +290,28 @@ impl Authority {
         };
         let key = new_key()?;
         let certificate = self.sign(identity, hosts, terms, &key)?;
-        self.check_trusted()?;
         let write = if overwrite { replace_file } else { create_file };
         write(&key_path, 0o600, key.serialize_pem().as_bytes())?;
         write(&certificate_path, 0o644, certificate.as_bytes())?;
         sync_dir(&self.dir)?;
         Ok(certificate_path)
+    }
+
+    /// Fails if [`Authority::issue`] would reject the name, its existing files, or this CA.
+    pub(crate) fn check_issuable(&self, name: &str, overwrite: bool) -> Result<(), Error> {
+        check_leaf_name(name)?;
+        if !overwrite {
+            let [certificate, key] = self.files_of(name);
+            let hint = ": choose another name, or replace it with --overwrite";
+            refuse_existing(&[&certificate, &key], hint)?;
+        }
+        check_validity(&self.parsed, &self.path)?;
+        self.check_trusted()
+    }
+
+    /// The paths of `NAME.crt` and `NAME.key`.
+    fn files_of(&self, name: &str) -> [PathBuf; 2] {
+        ["crt", "key"].map(|ending| self.dir.join(format!("{name}.{ending}")))
     }
 
     /// Checks that an intermediate CA belongs to a CA in `ca.crt`. After a rotation, a directory
@@ -354,8 +366,7 @@ impl Authority {
         let mut params = params(names, &identity.to_string(), identity.name())?;
         let end = terms.lifetime.map(|lifetime| terms.issued_at + lifetime);
         set_validity(&mut params, end.unwrap_or(self.parsed.not_after).min(self.parsed.not_after));
-        let second = terms.enrolled_ms.or(terms.confined_at.filter(|_| terms.renews));
-        params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second));
+        params.serial_number = Some(serial_number(terms));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
@@ -411,7 +422,7 @@ impl Authority {
         let title = format!("{} signer {}", self.cluster(), random_suffix());
         let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
         set_validity(&mut params, self.parsed.not_after);
-        params.serial_number = Some(serial_number(SystemTime::now(), false, None));
+        params.serial_number = Some(serial_number(IssueParams::now(None, false)));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = AUTHORITY_USAGES.to_vec();
         params.use_authority_key_identifier_extension = true;
@@ -469,7 +480,7 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     let title = format!("{cluster} authority {}", random_suffix());
     let mut params = params(vec![], &authority_uri(cluster), &title)?;
     set_validity(&mut params, SystemTime::now() + days(AUTHORITY_DAYS));
-    params.serial_number = Some(serial_number(SystemTime::now(), false, None));
+    params.serial_number = Some(serial_number(IssueParams::now(None, false)));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = AUTHORITY_USAGES.to_vec();
     let issuer = CertifiedIssuer::self_signed(params, key).map_err(issue_error)?;
@@ -477,15 +488,21 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 }
 
 /// Builds a serial number from the issue time and random bytes, so it is unique even for a renewal.
-fn serial_number(issued_at: SystemTime, renews: bool, second: Option<u64>) -> SerialNumber {
-    let issued_ms = unix_ms(issued_at);
-    let (bytes, times) = match (renews, second) {
-        (true, Some(second)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, second]),
-        (true, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),
-        (false, Some(second)) => (SERIAL_BYTES_EXTENDED, vec![issued_ms, second]),
-        (false, None) => (SERIAL_BYTES, vec![issued_ms]),
+fn serial_number(terms: IssueParams) -> SerialNumber {
+    let issued_ms = unix_ms(terms.issued_at);
+    let (bytes, times) = match (terms.renews, terms.enrolled_ms, terms.confined_at) {
+        (true, Some(second), _) | (true, None, Some(second)) => {
+            (SERIAL_BYTES_RENEWED, vec![issued_ms, second])
+        }
+        (true, None, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),
+        (false, enrolled_ms, Some(revision)) => {
+            let earliest_ms = enrolled_ms.unwrap_or(issued_ms).min(issued_ms);
+            (SERIAL_BYTES_CONFINED, vec![issued_ms, earliest_ms, revision.min(u32::MAX.into())])
+        }
+        (false, Some(enrolled_ms), None) => (SERIAL_BYTES_EXTENDED, vec![issued_ms, enrolled_ms]),
+        (false, None, None) => (SERIAL_BYTES, vec![issued_ms]),
     };
-    let mut serial = random::bytes::<SERIAL_BYTES_RENEWED>();
+    let mut serial = random::bytes::<SERIAL_BYTES_CONFINED>();
     for (index, time) in times.into_iter().map(u64::to_be_bytes).enumerate() {
         let field = &mut serial[index * SERIAL_TIME_BYTES..][..SERIAL_TIME_BYTES];
         field.copy_from_slice(&time[time.len() - SERIAL_TIME_BYTES..]);

@@ -69,7 +69,8 @@ impl Certificate {
     pub(crate) fn issued_at(&self) -> SystemTime {
         let lengths =
             [SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_BYTES_EXTENDED, SERIAL_BYTES_RENEWED];
-        let has_timestamp = lengths.contains(&(self.serial.len() / 2));
+        let has_timestamp = lengths.contains(&(self.serial.len() / 2))
+            || Certificate::manual_confinement_of(&self.serial).is_some();
         let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| has_timestamp);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let issued_at = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
@@ -106,8 +107,11 @@ impl Certificate {
     }
 
     fn inherited_ms(&self) -> Option<u64> {
-        if self.serial.len() / 2 == SERIAL_BYTES_EXTENDED && self.issued_at() != self.not_before {
-            return second_field(&self.serial);
+        let is_extended = self.serial.len() / 2 == SERIAL_BYTES_EXTENDED;
+        if (is_extended && self.issued_at() != self.not_before)
+            || self.manual_confinement().is_some()
+        {
+            return field(&self.serial, 1);
         }
         self.second_serial_field().filter(|_| self.owner().is_some_and(|owner| owner.is_node))
     }
@@ -115,7 +119,21 @@ impl Certificate {
     /// The auth revision at which the certificate was issued, if its client was confined then.
     #[cfg(feature = "server")]
     pub(crate) fn confined_at(&self) -> Option<u64> {
-        self.second_serial_field().filter(|_| self.owner().is_some_and(|owner| !owner.is_node))
+        let revision = self.second_serial_field().or(self.manual_confinement());
+        revision.filter(|_| self.owner().is_some_and(|owner| !owner.is_node))
+    }
+
+    fn manual_confinement(&self) -> Option<u64> {
+        Certificate::manual_confinement_of(&self.serial)
+            .filter(|_| self.issued_at() != self.not_before)
+    }
+
+    /// The auth revision in the serial number of a certificate from `cert client --prefix`.
+    pub(crate) fn manual_confinement_of(serial: &str) -> Option<u64> {
+        let [issued_ms, earliest_ms, revision] = [0, 1, 2].map(|index| field(serial, index));
+        // Other CAs use random serial numbers of this length.
+        let is_plausible = earliest_ms? <= issued_ms? && revision? <= u32::MAX.into();
+        revision.filter(|_| is_plausible && serial.len() / 2 == SERIAL_BYTES_CONFINED)
     }
 
     fn second_serial_field(&self) -> Option<u64> {
@@ -124,7 +142,7 @@ impl Certificate {
 
     /// The second field in the serial number of an automatically renewed certificate.
     pub(crate) fn second_field_of(serial: &str) -> Option<u64> {
-        second_field(serial).filter(|_| serial.len() / 2 == SERIAL_BYTES_RENEWED)
+        field(serial, 1).filter(|_| serial.len() / 2 == SERIAL_BYTES_RENEWED)
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
@@ -246,8 +264,10 @@ impl Certificate {
     }
 }
 
-fn second_field(serial: &str) -> Option<u64> {
-    u64::from_str_radix(serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES)?, 16).ok()
+/// One of the fields with which a serial number starts, given in hex.
+fn field(serial: &str, index: usize) -> Option<u64> {
+    let digits = 2 * SERIAL_TIME_BYTES;
+    u64::from_str_radix(serial.get(index * digits..(index + 1) * digits)?, 16).ok()
 }
 
 fn address(bytes: &[u8]) -> Option<String> {
@@ -273,6 +293,9 @@ pub(super) const SERIAL_BYTES_RENEWED: usize = 2 * SERIAL_TIME_BYTES + 7;
 /// The serial number length of a manually renewed certificate whose second timestamp is the
 /// earliest issue time of its predecessor. Older versions ignore both, and use `not_before`.
 pub(super) const SERIAL_BYTES_EXTENDED: usize = SERIAL_BYTES_RENEWED - 1;
+/// The serial number length of a confined client's manually issued certificate, since feature level
+/// 14. Its fields are the issue time, the earliest issue time, and an auth revision below 2^32.
+pub(super) const SERIAL_BYTES_CONFINED: usize = 3 * SERIAL_TIME_BYTES + 2;
 /// How far certificates are backdated, to tolerate machines whose clocks are behind.
 #[cfg(feature = "server")]
 pub(super) const BACKDATE: Duration = Duration::from_secs(3600);

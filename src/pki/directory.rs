@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn only_a_new_or_empty_directory_is_hidden_from_git() {
         let root = tempfile::tempdir().unwrap();
-        let [new, empty, used, own] = ["a/b", "empty", "used", "own"].map(|it| root.path().join(it));
+        let [new, empty, used, own] =
+            ["a/b", "empty", "used", "own"].map(|it| root.path().join(it));
         [&empty, &used, &own].into_iter().try_for_each(fs::create_dir).unwrap();
         fs::write(used.join("main.go"), "").unwrap();
         fs::write(own.join(".gitignore"), "*.key\n").unwrap();

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
-    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error,
-    new_key, parse_key, sync_dir,
+    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error, new_key,
+    parse_key, sync_dir,
 };
 use super::files::{check_private, read, read_certificates, replace_file};
 use super::rotation::cluster_of;

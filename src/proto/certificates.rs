@@ -56,6 +56,12 @@ pub enum CertificateRequest {
     },
     /// Queries the caller's own key ranges. The reply is as for `Access`.
     OwnRanges,
+    /// Requests the auth revision for the certificate of a confined client (admin only), as a
+    /// report of one file that contains a JSON number, or `null` if the client is not confined.
+    ConfinedAt {
+        /// The name of the client.
+        name: String,
+    },
 }
 
 /// A client whose certificates the cluster has issued or seen in use.

@@ -19,7 +19,8 @@ use crate::config::{Config, ConfigArgs};
 use crate::disk;
 use crate::enrollment::{Listeners, check_node_name};
 use crate::pki::{
-    Authority, CA_KEY_FILE, Credentials, Identity, IssueParams, Role, has_signer, signer_certificate,
+    Authority, CA_KEY_FILE, Credentials, Identity, IssueParams, Role, has_signer,
+    signer_certificate,
 };
 use crate::proto::address::{check_address, host_of};
 use crate::server::{Member, Settings};
@@ -83,7 +84,8 @@ fn check_new(settings: &Settings) -> Result {
     let Settings { certs, data, name, .. } = settings;
     let has_data = preview(data, &Intent::Bootstrap)? != Action::Bootstrap;
     // `quicraft cluster` has an intermediate CA too, but issues its certificates manually.
-    let is_manual = Credentials::load(certs, name).is_ok_and(|it| !it.certificate().is_auto_renewed());
+    let is_manual =
+        Credentials::load(certs, name).is_ok_and(|it| !it.certificate().is_auto_renewed());
     if has_data && (is_manual || !has_signer(certs)) {
         return Err(Error::Invalid(format!(
             "{} already contains a node that was not created with --new: start it with `quicraft \

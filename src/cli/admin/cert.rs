@@ -3,6 +3,7 @@
 //! [`crate::pki`] describes the files. Standard output carries results for scripts: the cluster
 //! name, the path of a new certificate, or the table of `show`. Hints go to standard error.
 
+mod confinement;
 mod reload;
 mod renew;
 mod revocations;
@@ -17,6 +18,7 @@ use std::{env, fs, io};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
+use self::confinement::ConfinementArgs;
 use self::revocations::ClusterRevocations;
 use super::role::{RoleFlag, permissions, role_parser};
 use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
@@ -91,6 +93,9 @@ pub(crate) enum FileCommand {
     /// Issue a client certificate with a role
     ///
     /// Commands use the client named "client" unless --name selects another one.
+    ///
+    /// With --prefix or --read-prefix, the command first confines the client like `quicraft client
+    /// grant`, which requires a running cluster and an admin certificate in the --certs directory.
     #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Client {
         /// Name of the client
@@ -104,6 +109,8 @@ pub(crate) enum FileCommand {
         issue: IssueArgs,
         #[command(flatten)]
         dir: Dir,
+        #[command(flatten)]
+        confinement: ConfinementArgs,
     },
     /// List certificates with their subjects and expiry dates
     #[command(aliases = ["list", "ls"])]
@@ -210,7 +217,7 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             let advice = format!("Copy ca.crt, {name}.crt and {name}.key to the node.");
             (path, advice, issue.days)
         }
-        FileCommand::Client { name, role, issue, dir: Dir { dir } } => {
+        FileCommand::Client { name, role, issue, dir: Dir { dir }, confinement } => {
             let replaced = read(&dir.join(format!("{name}.crt"))).unwrap_or_default();
             let read_only = IdentityKind::Client { name: name.clone(), role: Role::ReadOnly };
             let role = role.resolve(
@@ -218,13 +225,14 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             );
             let authority = Authority::load(&dir)?;
             let identity = Identity::client(authority.cluster(), &name, role);
-            let terms = IssueParams::manual(issue.days)?;
+            authority.check_issuable(&name, issue.overwrite)?;
+            let confined_at = confinement.confine(&dir, &name, role)?;
+            let terms = IssueParams { confined_at, ..IssueParams::manual(issue.days)? };
             let path = authority.issue(&identity, &[], terms, issue.overwrite)?;
-            let advice = format!(
-                "Copy ca.crt, {name}.crt and {name}.key to the client. With the {role} role, it \
-                 {}.",
-                permissions(role)
-            );
+            let mut advice = format!("Copy ca.crt, {name}.crt and {name}.key to the client.");
+            if confined_at.is_none() {
+                advice += &format!(" With the {role} role, it {}.", permissions(role));
+            }
             (path, advice, issue.days)
         }
     };
@@ -259,7 +267,8 @@ fn short_validity_warning(path: &Path, days: Option<u32>) -> Option<String> {
     let left = (left + Duration::from_secs(3600)).as_secs() / 86_400;
     let is_early = left < u64::from(days.unwrap_or(YEAR_DAYS));
     let wanted = days.map(|days| format!(", not {days}")).unwrap_or_default();
-    is_early.then(|| format!("Valid for only {}{wanted}: the CA expires then.", counted(left, "day")))
+    is_early
+        .then(|| format!("Valid for only {}{wanted}: the CA expires then.", counted(left, "day")))
 }
 
 /// Columns of `cert show`, each with a rank: on a narrow terminal, the highest rank is hidden

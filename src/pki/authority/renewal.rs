@@ -101,6 +101,8 @@ impl Authority {
         }
         self.check_trusted()?;
         let hosts = hosts.unwrap_or(&old.hosts);
+        let confined_at = if old.is_auto_renewed() { None } else { old.confined_at() };
+        let terms = IssueParams { confined_at, ..terms };
         let certificate = if with_new_key {
             let terms = if identity.is_node() { terms.replacing_key_of(&old) } else { terms };
             let key = new_key()?;
@@ -323,8 +325,10 @@ mod tests {
     #[test]
     fn files_that_reach_a_running_node_one_at_a_time_retire_only_the_old_key() {
         let orders = [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]];
-        let renewals: [fn(&Authority) -> Result<PathBuf, Error>; 2] =
-            [|ca| ca.renew("n1", 1, true), |ca| ca.replace_key("n1", IssueParams::now(HOUR, false))];
+        let renewals: [fn(&Authority) -> Result<PathBuf, Error>; 2] = [
+            |ca| ca.renew("n1", 1, true),
+            |ca| ca.replace_key("n1", IssueParams::now(HOUR, false)),
+        ];
         let cases = renewals.map(|it| orders.map(|order| (it, order)));
         for (renew, order) in cases.concat() {
             let (dir, authority) = issued_at(SystemTime::now() - HOUR / 2);

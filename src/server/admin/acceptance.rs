@@ -112,8 +112,11 @@ impl<'a> Acceptance<'a> {
         let is_external = record.common_name.is_some();
         let scope =
             if role == Some(Role::Admin) || is_external { Scope::Granted } else { Scope::Any };
-        let confined_at = Certificate::second_field_of(&record.serial)
-            .filter(|_| record.issuer == CertificateIssuer::Cluster);
+        let confined_at = match record.issuer {
+            CertificateIssuer::Cluster => Certificate::second_field_of(&record.serial),
+            CertificateIssuer::Manual => Certificate::manual_confinement_of(&record.serial),
+            CertificateIssuer::External => None,
+        };
         let of_user = |user| metadata.permissions_of(user).cloned().collect();
         let ranges = match RangeSource::of(metadata, &record.name, scope, confined_at) {
             RangeSource::Confined(user) | RangeSource::User(user) => of_user(user),

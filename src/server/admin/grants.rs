@@ -45,6 +45,20 @@ pub(crate) async fn change_access(
     Ok(service.metadata().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
 }
 
+/// The current auth revision, if the client is confined. The caller must already be authorized.
+///
+/// # Errors
+/// If there is no quorum.
+pub(crate) async fn confined_at(
+    service: &Service,
+    caller: &Caller,
+    name: &str,
+) -> Result<Option<u64>, Refusal> {
+    service.catch_up(caller, Instant::now() + TIMEOUT).await?;
+    let metadata = service.metadata().ok_or(Refusal::BUSY)?;
+    Ok(metadata.confinements.contains(name).then_some(metadata.revision))
+}
+
 /// Checks a change against the current permissions, and returns its replicated form.
 pub(super) async fn checked_change(
     service: &Service,

@@ -187,6 +187,7 @@ fn of_certificates(request: &CertificateRequest) -> Action {
         CertificateRequest::ListTokens => Action::query("token.list"),
         CertificateRequest::ListOwners
         | CertificateRequest::ListClients
+        | CertificateRequest::ConfinedAt { .. }
         | CertificateRequest::DefaultRole { .. } => Action::query("client.list"),
         CertificateRequest::RevokeToken { id } => {
             // Anything else may be the token itself.

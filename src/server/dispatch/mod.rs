@@ -26,7 +26,7 @@ use crate::server::admin::certificates::{
 };
 use crate::server::admin::client_list::{default_role, list_clients};
 use crate::server::admin::du::measure_data;
-use crate::server::admin::grants::change_access;
+use crate::server::admin::grants::{change_access, confined_at};
 use crate::server::admin::join_tokens::{
     create_confined_token, create_join_token, list_tokens, revoke_token,
 };
@@ -229,6 +229,9 @@ async fn manage_certificates(
             let name =
                 if caller.is_confined() { caller.identity.name() } else { caller.display_name() };
             json("access.json", &metadata.ranges_of_client(name, false))
+        }
+        CertificateRequest::ConfinedAt { name } => {
+            json("revision.json", &confined_at(service, caller, &name).await?)
         }
         CertificateRequest::ListClients => {
             json("clients.json", &list_clients(service, caller).await?)

@@ -136,7 +136,8 @@ fn issue_certificates(settings: &Settings, revocations: Option<&Revocations>) ->
         if has_signer(certs) { IssueParams::for_node(*certificate_life) } else { terms }.lifetime;
     let node_terms = IssueParams { lifetime, ..terms };
     // The node's new key must also retire a key that a wrong clock has dated in the future.
-    let node_terms = node_terms.not_revoked_at(revocations.map_or(0, |it| all_nodes_before_ms(it, 0)));
+    let node_terms =
+        node_terms.not_revoked_at(revocations.map_or(0, |it| all_nodes_before_ms(it, 0)));
 
     let own = members.iter().filter(|member| member.name == *name);
     let hosts: Vec<_> = own.flat_map(|it| certificate_hosts(host_of(&it.client_address))).collect();

@@ -226,7 +226,9 @@ mod tests {
 
     #[test]
     fn a_revocation_outlasts_its_ca_since_the_level_of_permanent_revocations() {
-        for (level, names) in [(level::FLOOR, &["b"][..]), (level::PERMANENT_REVOCATIONS, &["a", "b"])] {
+        for (level, names) in
+            [(level::FLOOR, &["b"][..]), (level::PERMANENT_REVOCATIONS, &["a", "b"])]
+        {
             let mut metadata = ClusterMetadata::default();
             for (name, before_ms, until_ms) in [("a", 10, 100), ("b", 100, 300)] {
                 let owner = CertificateOwner { is_node: false, name: name.to_owned() };

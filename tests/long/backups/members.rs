@@ -125,7 +125,8 @@ fn a_node_that_a_restore_omits_joins_instead_of_forming_a_second_cluster() {
     for line in attempts {
         assert_contains(&cluster.refused(3, &format!("{line} --data new")), "To add n3");
     }
-    cluster.ok(ADMIN, "quicraft cert renew n3 --new-key && cp certs/n3.crt certs/n3.key ../3/certs");
+    cluster
+        .ok(ADMIN, "quicraft cert renew n3 --new-key && cp certs/n3.crt certs/n3.key ../3/certs");
     cluster.start(3, "quicraft node --join 10.0.0.1:7001 --rejoin");
     cluster.until_healthy(&[1, 2, 3]);
 }

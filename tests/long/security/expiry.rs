@@ -62,10 +62,11 @@ impl Site {
 
     fn assert_serves(&self, native: &str, etcd: &str) {
         // A native client renews its files, so it gets a copy.
+        let copy = "--certs copy --name app";
         let files = "--cacert certs/ca.crt --cert certs/app.crt --key certs/app.key";
         for line in [
             format!("quicraft get key --endpoints https://{etcd} {files}"),
-            format!("cp -rT certs copy && quicraft get key --endpoints {native} --certs copy --name app"),
+            format!("cp -rT certs copy && quicraft get key --endpoints {native} {copy}"),
         ] {
             assert_eq!(self.run(WORKSTATION, &format!("{line} 2>/dev/null")), "value", "{line}");
         }
@@ -80,7 +81,10 @@ impl Site {
     /// Copies the admin certificate of a node that has created it.
     fn fetch_admin(&self) {
         let files = "../1/certs/ca.crt ../1/certs/client.crt ../1/certs/client.key";
-        self.run(WORKSTATION, &format!("mkdir -p certs && cp {files} ../1/certs/client.toml certs"));
+        self.run(
+            WORKSTATION,
+            &format!("mkdir -p certs && cp {files} ../1/certs/client.toml certs"),
+        );
     }
 }
 
@@ -90,7 +94,10 @@ fn a_cluster_from_join_tokens_survives() {
     let mut nodes = vec![site.start(1, "--new --host 10.0.0.1 --name n1")];
     site.fetch_admin();
     for number in [2, 3] {
-        site.run(WORKSTATION, &format!("mkdir -p ../{number}; quicraft token node > ../{number}/token"));
+        site.run(
+            WORKSTATION,
+            &format!("mkdir -p ../{number}; quicraft token node > ../{number}/token"),
+        );
         let join = "--join 10.0.0.1:7001 --token-file token";
         nodes.push(site.start(number, &format!("{join} --host 10.0.0.{number} --name n{number}")));
         site.run(WORKSTATION, &format!("quicraft health --endpoints 10.0.0.{number}:7001"));

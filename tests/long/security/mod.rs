@@ -5,6 +5,7 @@ mod ca_rotation;
 mod certificate_repair;
 mod certificates;
 mod client_certificates;
+mod confined_certificates;
 mod expiry;
 mod http_auth;
 mod pem_formats;

@@ -25,14 +25,11 @@ use tokio::time::sleep;
 use super::reload::ReloadCommand;
 use super::revocations::ClusterRevocations;
 use super::{YEAR_DAYS, certificates_in, read, short_validity_warning};
-use crate::cli::console::{
-    ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime,
-};
+use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams,
-    Problem, Stamp,
+    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams, Problem, Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
@@ -149,7 +146,8 @@ impl Renewal<'_> {
     fn after_revocation(mut self) -> Result<Self> {
         let RenewArgs { new_key, cluster, .. } = self.args;
         // The renewal reports an unusable certificate.
-        if *new_key && let Some(owner) = read(&self.path()).ok().and_then(|chain| chain[0].owner()) {
+        if *new_key && let Some(owner) = read(&self.path()).ok().and_then(|chain| chain[0].owner())
+        {
             let fetch = |builder| {
                 ClusterRevocations::fetch_if_reachable(builder, &cluster.certs, &cluster.endpoints)
             };

@@ -102,6 +102,23 @@ fn without_days_a_certificate_lasts_as_long_as_its_ca() {
 }
 
 #[test]
+fn every_renewal_keeps_a_confinement_and_a_revocation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let authority = Authority::create(dir, "demo").unwrap();
+    let identity = Identity::client(authority.cluster(), "app", Role::ReadWrite);
+    let terms = IssueParams { confined_at: Some(7), ..IssueParams::manual(None).unwrap() };
+    authority.issue(&identity, &[], terms, false).unwrap();
+    let issued_ms = crate::unix_time::unix_ms(terms.issued_at);
+    for line in ["show", "renew app", "renew --all --name x", "renew --all --name x --new-key"] {
+        cert(dir, &Vec::from_iter(line.split(' '))).unwrap();
+        let app = read(&dir.join("app.crt")).unwrap().remove(0);
+        assert_eq!((app.confined_at(), app.earliest_issue_ms()), (Some(7), issued_ms), "{line}");
+        assert!(!app.is_auto_renewed(), "{line}");
+    }
+}
+
+#[test]
 fn an_unexpanded_home_directory_is_rejected() {
     let error = Cli::try_parse_from(["cert", "init", "--certs=~/x"]).err().unwrap();
     assert!(error.to_string().contains("~ is not expanded"), "{error}");
