@@ -102,7 +102,7 @@ async fn create_client_token(
     let role = choose_role(client, flags, name, role).await?;
     let request = if granted.is_empty() {
         if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
-            && ranges_of(client, name).await?.is_none()
+            && limits_of(client, name, role).await?.is_none()
         {
             return Err(Failure::refused(format!(
                 "the unused token {id} confines {name}, but this one would give access to all \
@@ -117,9 +117,11 @@ async fn create_client_token(
     let pass = client.create_join_token(&request).await?;
 
     // The token exists, so a failed lookup must not keep it from being printed.
-    let mut ranges = ranges_of(client, name).await.unwrap_or_default();
-    if ranges.is_none() && !granted.is_empty() {
-        for TokenInfo { id, .. } in unused.iter().filter(|it| !it.confines) {
+    let mut ranges = limits_of(client, name, role).await.unwrap_or_default();
+    for token in unused.iter().filter(|it| !it.confines && !granted.is_empty()) {
+        let its_role = token.role.as_ref().and_then(|role| role.parse().ok()).unwrap_or_default();
+        if limits_of(client, name, its_role).await.unwrap_or_default().is_none() {
+            let id = &token.id;
             eprint_line(format_args!(
                 "warning: the unused token {id} still gives {name} access to all keys: revoke it"
             ));
@@ -131,7 +133,7 @@ async fn create_client_token(
         ranges.push(permission);
     }
     if let Some(ranges) = ranges {
-        let ranges = if role == Role::ReadOnly { Permission::read_only(ranges) } else { ranges };
+        let ranges = if role.can_write() { ranges } else { Permission::read_only(ranges) };
         let advice = if ranges.is_empty() { " (use --prefix to grant some)" } else { "" };
         eprint_line(format_args!(
             "{name} will be confined to: {}{advice}",
@@ -139,6 +141,20 @@ async fn create_client_token(
         ));
     }
     Ok(pass)
+}
+
+/// The ranges to which a certificate with this name and role is limited on the native port.
+async fn limits_of(client: &Client, name: &str, role: Role) -> Result<Option<Vec<Permission>>> {
+    let ranges = ranges_of(client, name).await?;
+    if role != Role::Admin || ranges.is_none() {
+        return Ok(ranges);
+    }
+    // An administrator is limited by its prefixes, but not by its etcd user.
+    let request = CertificateRequest::ConfinedAt { name: name.to_owned() };
+    match client.query_leader::<Option<u64>>(request).await {
+        Ok(None) => Ok(None),
+        Ok(Some(_)) | Err(_) => Ok(ranges),
+    }
 }
 
 /// The join tokens with which the client can still enroll.

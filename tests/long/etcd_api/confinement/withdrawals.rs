@@ -114,6 +114,18 @@ async fn a_second_token_does_not_silently_give_all_keys() {
 }
 
 #[tokio::test]
+async fn authentication_does_not_make_an_admin_token_look_confined() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::EtcdUser).await;
+    for (flags, is_limited) in [("--role admin", false), ("--role readonly", true)] {
+        let output = run_as(&cluster, "client", &format!("token client ops {flags}"));
+        let notes = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(notes.contains("no keys"), is_limited, "{notes}");
+    }
+    succeeds(&cluster, "client", "token client ann --prefix a/");
+    fails(&cluster, "client", "token client ann --role admin", "repeat the prefixes");
+}
+
+#[tokio::test]
 async fn the_leases_of_other_clients_are_out_of_reach() {
     let mut fixture = Fixture::start(Mode::Token).await;
     fixture.admin("Lease/LeaseGrant", "ID: 9 TTL: 3600").await;
