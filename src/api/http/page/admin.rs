@@ -26,8 +26,9 @@ pub(super) fn access(caller: &Caller) -> Response<Body> {
         let each = spans.iter().map(|(from, to)| range(KeyRange::between(from, to.as_deref())));
         each.collect::<Vec<_>>()
     });
+    // The page changes nothing, and `manage` selects the tabs with the clients and the audit log.
     let [monitor, manage] =
-        [Verb::Monitor, Verb::Manage].map(|verb| caller.allows(&[Access::all(verb)]));
+        [Verb::Monitor, Verb::Snapshot].map(|verb| caller.allows(&[Access::all(verb)]));
     as_json(&json!({"monitor": monitor, "manage": manage, "ranges": ranges}))
 }
 
@@ -35,12 +36,14 @@ pub(super) async fn clients(request: &ApiRequest<'_>) -> Result<Response<Body>, 
     let _permit = query_permit()?;
     let list = AdminRequest::Certificates;
     let clients: Vec<ClientInfo> = query(request, list(CertificateRequest::ListClients)).await?;
-    let mut tokens: Vec<TokenInfo> =
-        match query(request, list(CertificateRequest::ListTokens)).await {
+    let mut tokens: Vec<TokenInfo> = Vec::new();
+    if request.caller.allows(&[Access::all(Verb::Operate)]) {
+        tokens = match query(request, list(CertificateRequest::ListTokens)).await {
             // Join tokens require Quicraft's CA.
             Err(Refusal::Invalid { .. }) => Vec::new(),
             listed => listed?,
         };
+    }
     tokens.retain(|token| token.used_by.is_none());
     let metadata = request.service.metadata().ok_or(Refusal::BUSY)?;
     let users = metadata.users.iter().filter(|_| metadata.has_auth).map(|(name, user)| {

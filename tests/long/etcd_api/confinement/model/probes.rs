@@ -57,7 +57,7 @@ Read statistics | top --once --interval 100ms | Maintenance/HashKV maintenance/h
 Compact | compact 1 | KV/Compact kv/compaction revision: 1 |
 Take backups | snapshot save probe.snap | Maintenance/Snapshot maintenance/snapshot 1 |
 Take backups | audit | Auth/UserList auth/user/list | audit
-Take backups | client list | Auth/RoleList auth/role/list |
+Take backups | client list | Auth/RoleList auth/role/list | clients
 Administer | client reset nobody | Auth/RoleDelete auth/role/delete role: 'nobody' |
 ";
 
