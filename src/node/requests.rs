@@ -35,7 +35,7 @@ use crate::proto::size::PlainBytes;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::proto::users::{AlarmKind, MetadataOp};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
-use crate::store::DELETION_BYTES;
+use crate::store::{ClusterMetadata, DELETION_BYTES};
 use crate::wal::{Batch, BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
 
 /// A client's write that is in the log and not yet applied.
@@ -601,7 +601,7 @@ impl Node {
     /// that share, so that an operator can still grant access to a full store.
     fn check_account_size(&self, op: &MetadataOp) -> Result<(), Refusal> {
         let metadata = self.store.metadata();
-        let bytes_max = (self.settings.store_bytes_max / ACCOUNT_SHARE).max(ACCOUNT_BYTES_MIN);
+        let bytes_max = ClusterMetadata::account_bytes_max(self.settings.store_bytes_max);
         let growth = metadata.account_growth(op);
         if growth > 0 && metadata.account_bytes() + growth > bytes_max {
             return Err(invalid(
@@ -707,11 +707,6 @@ impl Node {
         Refusal::NotLeader { leader: self.raft.leader().map(|NodeId(id)| id) }
     }
 }
-
-/// The users and roles may need `store_max` divided by this number.
-const ACCOUNT_SHARE: u64 = 8;
-/// The memory that the users and roles may need even in a very small store.
-const ACCOUNT_BYTES_MIN: u64 = 1 << 20;
 
 fn check_key(key: &[u8]) -> Result<(), Refusal> {
     match key {

@@ -15,18 +15,23 @@ use crate::proto::command::Level;
 use crate::proto::level::BACKUP_ROLE;
 use crate::proto::users::{CertificateOwner, revocation_of};
 use crate::raft::{EntryKind, Index};
+use crate::server::Settings;
 use crate::store::ClusterMetadata;
 use crate::unix_time::unix_ms;
 use crate::{datadir, node, text, wal};
 
-/// Returns a warning for each client of the node in `data` that needs an upgrade step.
-pub fn upgrade_warnings(data: &Path) -> Vec<String> {
+/// Returns a warning for each upgrade step that the node's clients need.
+pub fn upgrade_warnings(settings: &Settings) -> Vec<String> {
+    let data = &settings.data;
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     if !datadir::has_wal(&*disk, data).unwrap_or(false) {
         return Vec::new();
     }
     match read_metadata(&disk, data) {
-        Ok(Some(metadata)) => warnings(&metadata),
+        Ok(Some(metadata)) => {
+            let size = size_warning(&metadata, settings.store_bytes_max);
+            client_warnings(&metadata).into_iter().chain(size).collect()
+        }
         Ok(None) => Vec::new(),
         Err(error) => vec![format!("cannot check the permissions of the clients: {error}")],
     }
@@ -57,7 +62,18 @@ fn read_metadata(
     Ok((replay.level < BACKUP_ROLE).then_some(replay.metadata))
 }
 
-fn warnings(metadata: &ClusterMetadata) -> Vec<String> {
+fn size_warning(metadata: &ClusterMetadata, store_bytes_max: u64) -> Option<String> {
+    let bytes = metadata.account_bytes();
+    (bytes > ClusterMetadata::account_bytes_max(store_bytes_max)).then(|| {
+        format!(
+            "after the upgrade, the users and permissions count as {} MiB, which exceeds 1/8 of \
+             store_max, so that none can be added: raise store_max, or delete some",
+            bytes.div_ceil(1 << 20)
+        )
+    })
+}
+
+fn client_warnings(metadata: &ClusterMetadata) -> BTreeSet<String> {
     let now_ms = unix_ms(SystemTime::now());
     let is_valid = |record: &&CertificateRecord| {
         let owner = CertificateOwner { is_node: false, name: record.name.clone() };
@@ -82,11 +98,15 @@ fn warnings(metadata: &ClusterMetadata) -> Vec<String> {
             ));
         }
         if backup_jobs.contains(record.client()) {
+            let advice = match record.common_name {
+                Some(_) => "Run `quicraft backup enable TARGET`, or set etcd_role to admin",
+                None => "Issue another with `quicraft cert client NAME --role backup`",
+            };
             warnings.insert(format!(
                 "{name} has taken backups, which its {role} certificate cannot do after the \
-                 upgrade. Issue another with `quicraft cert client NAME --role backup`"
+                 upgrade. {advice}"
             ));
         }
     }
-    warnings.into_iter().collect()
+    warnings
 }

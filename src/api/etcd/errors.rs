@@ -191,7 +191,8 @@ pub(super) fn of_snapshot(refusal: Refusal) -> Status {
     let Some(Denial::Role(role)) = refusal.denial() else { return of_read(refusal) };
     Status::permission_denied(format!(
         "etcdserver: permission denied: the {role} role cannot take backups. Issue a certificate \
-         with `quicraft cert client NAME --role backup`"
+         with `quicraft cert client NAME --role backup`. If this port trusts etcd_ca, use that \
+         certificate on the native port, schedule backups, or set etcd_role to admin"
     ))
 }
 

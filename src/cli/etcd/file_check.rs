@@ -23,7 +23,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result {
 
     let settings = &config.settings;
     let issuers = settings.unusable_issuers();
-    let clients = startup::upgrade_warnings(&settings.data);
+    let clients = startup::upgrade_warnings(settings);
     let warnings = [values.warnings, translation.warnings, config.warnings, issuers, clients];
     for warning in warnings.concat() {
         eprint_line(format_args!("warning: {warning}"));

@@ -358,7 +358,7 @@ fn prepare_data<'a>(
 
 /// Implements `--check`: prints the result of each startup check.
 fn check(config: &Config, intent: &Intent) -> Result {
-    startup::upgrade_warnings(&config.settings.data).iter().for_each(|it| print_warning(it));
+    startup::upgrade_warnings(&config.settings).iter().for_each(|it| print_warning(it));
     let mut is_ok = !config.is_isolated();
     if !is_ok {
         let listen = config.settings.peer_listen;

@@ -32,6 +32,11 @@ impl std::fmt::Debug for AccountSize {
 }
 
 impl ClusterMetadata {
+    /// The limit of [`ClusterMetadata::account_bytes`]: 1/8 of the store, and at least 1 MiB.
+    pub fn account_bytes_max(store_bytes_max: u64) -> u64 {
+        (store_bytes_max / 8).max(1 << 20)
+    }
+
     /// An estimate of the memory that the users and roles need, including their temporary copies.
     pub fn account_bytes(&self) -> u64 {
         let mut cached = self.account_size.0.lock();
