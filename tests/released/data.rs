@@ -92,7 +92,9 @@ fn add_clients(node: &Node, group: &str) {
 /// Checks that the enrolled clients of a release are still accepted, and the revoked ones are not.
 pub(crate) fn check_clients(node: &Node) {
     for group in latest_or_all(vec!["one", "two"]) {
-        node.run(&format!("get one/ann --name app-{group}"));
+        // The samples have authentication, and no etcd user for these clients.
+        node.run(&format!("member list --name app-{group}"));
+        assert_denied(node, &format!("get one/ann --name app-{group}"));
         let output = node.cluster.cli(&["get", "one/ann", "--name", &format!("revoked-{group}")]);
         let message = String::from_utf8_lossy(&output.stderr).replace("revoked-", "");
         assert!(!output.status.success() && message.contains("revoked"), "{message}");

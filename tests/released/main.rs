@@ -91,6 +91,24 @@ fn needs_restore(release: &Path) -> bool {
 }
 
 #[tokio::test]
+async fn the_check_names_the_clients_that_need_an_etcd_user_until_the_upgrade_is_complete() {
+    let mut node = prepare_with_data(&Path::new(ROOT).join("0.1.2"));
+    let warnings = |node: &Node| {
+        let checked = node.cluster.node_command(0).arg("--check").output().unwrap();
+        String::from_utf8(checked.stderr).unwrap()
+    };
+    let before = warnings(&node);
+    assert!(before.contains("`quicraft client grant app-two --prefix PREFIX`"), "{before}");
+    assert!(!before.contains("revoked-two") && !before.contains("confined-two"), "{before}");
+
+    node.start().await;
+    node.run("client grant app-two --prefix one/");
+    node.run("get one/ann --name app-two");
+    let is_complete = || !warnings(&node).contains("after the upgrade");
+    harness::until("the new feature level", async || is_complete().then_some(())).await;
+}
+
+#[tokio::test]
 async fn the_data_of_each_release_can_be_upgraded() {
     // The quick size replays the data of every release, but starts a node only on the latest.
     let started = latest_or_all(releases("data"));
