@@ -48,7 +48,7 @@ fn read_metadata(
             let newest = snapshots.preview(path)?;
             MetadataReplay::new(&newest.metadata, newest.level, newest.index, 0)
         }
-        None => MetadataReplay::new(&ClusterMetadata::default(), Level::FIRST, Index(0), 0),
+        None => MetadataReplay::new(&ClusterMetadata::default(), Level::default(), Index(0), 0),
     };
     if replay.level < BACKUP_ROLE {
         let covered = replay.index;

@@ -98,6 +98,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "wal",
             "datadir",
             "store",
+            "backup",
             "migration",
             "tls",
             "quic",

@@ -1,4 +1,6 @@
 //! A node does not bootstrap an empty cluster beside the backups of its CA's cluster.
+//!
+//! Modes: native only, because a cluster with etcd's flags has no CA of its own.
 
 use std::fs;
 
