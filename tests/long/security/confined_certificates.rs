@@ -21,7 +21,7 @@ async fn a_certificate_with_prefixes_is_never_unconfined() {
     fails(&cluster, &format!("{issue} --role admin"), "cannot be confined");
     run_until(&dir, issue, |output| output.contains("app is confined to"));
     succeeds(&cluster, "quicraft put app/key value --name app");
-    fails(&cluster, "quicraft put shared/key value --name app", "shared/key");
+    fails(&cluster, "quicraft put shared/key value --name app", "denied");
     // A command that cannot write its certificate grants nothing.
     fails(&cluster, "quicraft cert client app --prefix secret", "already exists");
     fails(&cluster, "quicraft get secret --name app", "denied");
