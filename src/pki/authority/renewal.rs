@@ -20,7 +20,7 @@ use super::{
     parse_key, sync_dir,
 };
 use crate::pki::files::{REVOCATION_LISTS, read, read_certificates, replace_file};
-use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date, pem, serial_bytes};
+use crate::pki::{CA_CERT_FILE, Certificate, Error, Problem, key_date, pem};
 use crate::unix_time::{unix_ms, unix_time};
 
 impl Authority {
@@ -137,12 +137,12 @@ impl Authority {
         if matches!(path.try_exists(), Ok(false)) {
             return Ok(false);
         }
-        let serial = serial_bytes(&certificate.serial);
         let content = read(&path, "the file was deleted while in use")?;
         for der in pem::revocation_lists(&path, &content)? {
             let corrupt = |_| Error::Pem { path: path.clone(), what: "revocation list" };
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(corrupt)?;
-            if list.iter_revoked_certificates().any(|it| it.raw_serial() == serial) {
+            let serials = list.iter_revoked_certificates().map(|it| it.raw_serial_as_string());
+            if serials.map(|it| it.replace(':', "")).any(|it| it == certificate.serial) {
                 return Ok(true);
             }
         }
@@ -168,17 +168,25 @@ impl Authority {
 }
 
 impl Certificate {
-    /// The lifetime that the operator chose, in days. `None` if the certificate lasts until its CA
+    /// The lifetime that the operator chose, in days. `None` if the certificate lasts until a CA
     /// expires, or has the default lifetime of the releases up to 0.1.4.
-    pub(crate) fn chosen_days(&self) -> Option<u32> {
+    pub(crate) fn chosen_days(&self, authorities: &[Certificate]) -> Option<u32> {
         const DAY_S: u64 = 86_400;
+        const YEAR_S: u64 = 365 * DAY_S;
         let [start_s, end_s] = [self.issued_at(), self.not_after].map(|it| unix_time(it).as_secs());
         let lifetime_s = end_s.saturating_sub(start_s);
-        // A chosen year is a second shorter than that default: see `IssueParams::manual`.
-        let is_whole_days = matches!(lifetime_s % DAY_S, 0 | 86_399) && lifetime_s != 365 * DAY_S;
+        // A chosen year is a second shorter: see `IssueParams::manual`.
+        let is_former_default = lifetime_s == YEAR_S;
+        let is_whole_days =
+            lifetime_s.is_multiple_of(DAY_S) || (lifetime_s + 1).is_multiple_of(DAY_S);
         let is_external = self.issued_at() == self.not_before;
-        let rounded = ((lifetime_s + DAY_S / 2) / DAY_S).clamp(1, AUTHORITY_DAYS.into());
-        (is_whole_days || is_external).then_some(rounded as u32)
+        // The CA may have been dropped, and then only the odd lifetime shows that it set the end.
+        let ends_with_ca = authorities.iter().any(|ca| ca.not_after == self.not_after)
+            || (lifetime_s > YEAR_S && !is_whole_days && !is_external);
+        if is_former_default || ends_with_ca {
+            return None;
+        }
+        Some(((lifetime_s + DAY_S / 2) / DAY_S).clamp(1, AUTHORITY_DAYS.into()) as u32)
     }
 }
 
@@ -267,19 +275,23 @@ mod tests {
             (IssueParams::manual(Some(1)).unwrap(), Some(1)),
             (IssueParams::manual(Some(365)).unwrap(), Some(365)),
             (IssueParams::now(days(90), false), Some(90)),
+            (IssueParams::now(days(10) + HOUR, false), Some(10)),
             (IssueParams::now(days(365), false), None),
             (IssueParams::manual(None).unwrap(), None),
         ] {
             let terms = IssueParams { issued_at: terms.issued_at + HOUR, ..terms };
             authority.issue(&identity, &[], terms, true).unwrap();
-            assert_eq!(authority.read_leaf("n1").unwrap().1.chosen_days(), chosen, "{terms:?}");
+            let (_, issued) = authority.read_leaf("n1").unwrap();
+            assert_eq!(issued.chosen_days(&[]), chosen, "{terms:?}");
+            assert_eq!(issued.chosen_days(std::slice::from_ref(&issued)), None, "{terms:?}");
         }
     }
 
     #[test]
     fn a_certificate_in_a_revocation_list_is_renewed_only_with_a_new_key() {
         let (dir, authority) = issued_at(SystemTime::now());
-        let serial = serial_bytes(&authority.read_leaf("n1").unwrap().1.serial);
+        let (der, _) = authority.read_leaf("n1").unwrap();
+        let serial = X509Certificate::from_der(&der).unwrap().1.raw_serial().to_vec();
         let list = rcgen::CertificateRevocationListParams {
             this_update: SystemTime::now().into(),
             next_update: (SystemTime::now() + HOUR).into(),

@@ -359,7 +359,7 @@ mod tests {
         signer.renew_with("n1", at(now + HOUR), false).unwrap();
         assert_eq!(load().earliest_issue_ms(), enrolled.earliest_issue_ms());
         signer.renew("n1", 90, false).unwrap();
-        assert!(load().earliest_issue_ms() > enrolled.earliest_issue_ms(), "a manual renewal");
+        assert_eq!(load().earliest_issue_ms(), enrolled.earliest_issue_ms(), "a manual renewal");
     }
 
     #[test]

@@ -29,7 +29,8 @@ use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_
 use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, IssueParams, Problem, Stamp,
+    self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, CA_KEY_FILE, Credentials, IssueParams, Problem,
+    Stamp,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::client::Denial;
@@ -165,6 +166,8 @@ impl Renewal<'_> {
         let dir = &args.cluster.certs;
         let files = certificates_in(dir)?;
         let authority = Authority::load(dir)?;
+        // `ca.crt` may also hold the certificates of an external CA, which cannot be parsed.
+        let authorities = read(&dir.join(CA_CERT_FILE)).unwrap_or_default();
         let revocations = LazyCell::new(|| fetch_revocations(&args.cluster));
         let mut all = Vec::new();
         for file in files {
@@ -175,7 +178,7 @@ impl Renewal<'_> {
             };
             let Ok(identity) = certificate.identity() else { continue };
             let name = identity.name().to_owned();
-            let days = args.days.or(certificate.chosen_days());
+            let days = args.days.or(certificate.chosen_days(&authorities));
             let mut renewal = Renewal { args, name, is_by_cluster: false, days, readmission: None };
             let shown = file.display();
             if identity.cluster != authority.cluster() || renewal.path() != file {

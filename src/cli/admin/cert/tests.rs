@@ -38,7 +38,7 @@ fn renew_all_renews_only_the_manual_certificates_of_this_ca() {
     assert!(cert(dir, &["renew", "n1", "--all"]).is_err());
     cert(dir, &["client", "old", "--days", "3000"]).unwrap();
     cert(dir, &["renew", "--all"]).unwrap();
-    let days = |file: &str| read(&dir.join(file)).unwrap()[0].chosen_days();
+    let days = |file: &str| read(&dir.join(file)).unwrap()[0].chosen_days(&[]);
     assert_eq!(["n1.crt", "app.crt", "old.crt"].map(days), [4, 4, 3000].map(Some));
     fs::remove_file(dir.join("old.crt")).unwrap();
     cert(dir, &["renew", "--all", "--days", "365"]).unwrap();
