@@ -167,6 +167,15 @@ pub(crate) async fn grant_role(
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse> {
     let pb::AuthUserGrantRoleRequest { user, role } = request;
+    if role == ROOT {
+        call.authorize(Verb::Manage)?;
+        if call.metadata().await?.confinements.contains(&user) {
+            return Err(Status::failed_precondition(format!(
+                "etcdserver: the root role would end the confinement of the client {user}: run \
+                 `quicraft client reset {user}` first"
+            )));
+        }
+    }
     call.change_users(MetadataOp::GrantRole { user, role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.current_header()) })
 }

@@ -81,7 +81,8 @@ impl Step {
     /// Whether the step succeeds in this state.
     fn is_possible(self, client: &Client, has_auth: bool) -> bool {
         match self {
-            Step::Grant { .. } | Step::GrantRoot => !client.is_root,
+            Step::Grant { .. } => !client.is_root,
+            Step::GrantRoot => !client.is_root && !client.is_confined,
             Step::Deny { prefix } => {
                 let is_limited = (client.is_confined || has_auth) && !client.is_root;
                 is_limited && client.has_role && client.ranges.contains_key(prefix)

@@ -83,6 +83,14 @@ async fn the_user_of_a_confined_client_can_be_given_a_password() {
 }
 
 #[tokio::test]
+async fn the_root_role_does_not_end_a_confinement() {
+    let mut fixture = Fixture::start(Mode::Token).await;
+    let response = call(&mut fixture.admin, "Auth/UserGrantRole", "user: 'app' role: 'root'").await;
+    assert!(response.contains("`quicraft client reset app`"), "{response}");
+    fails(&fixture.cluster, "app", "get out/secret", DENIED);
+}
+
+#[tokio::test]
 async fn permissions_count_toward_the_memory_of_the_store() {
     let mut fixture = Fixture::start(Mode::Token).await;
     fixture.cluster.kill9(0);

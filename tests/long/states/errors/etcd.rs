@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 
 use harness::etcd_dir::EtcdDir;
-use harness::{Bootstrap, until, web};
+use harness::rpc::call_when_available;
+use harness::{Bootstrap, Cluster, until, web};
 
 use super::{empty_machine, suggested, until_key_on, with_a_key};
 
@@ -58,4 +59,19 @@ async fn the_data_of_etcd_is_taken_over() {
         content-length: 14\r\n\r\n{\"key\":\"YQ==\"}";
     let response = until(get, async || web::send(address, get).filter(|it| it.code == 200)).await;
     assert!(response.body.contains("\"kvs\""), "{response:?}");
+
+    let refusal = deployment.error_of(0, "quicraft migrate check --data-dir data");
+    deployment.run_on(0, &format!("{} --data-dir data", suggested(&refusal, "etcd --check")));
+}
+
+#[tokio::test]
+async fn the_root_role_is_granted_after_the_reset_of_a_confined_client() {
+    let address = web::free_address();
+    let settings = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n");
+    let deployment = Cluster::builder().settings(&settings).deploy().await;
+    deployment.until_succeeds(0, "quicraft client grant app --prefix a/").await;
+    let grant = || call_when_available(address, "Auth/UserGrantRole", "user: 'app' role: 'root'");
+    deployment.until_succeeds(0, &suggested(&grant().await, "client reset")).await;
+    call_when_available(address, "Auth/UserAdd", "name: 'app' options: {no_password: true}").await;
+    assert!(!grant().await.starts_with("error"));
 }
