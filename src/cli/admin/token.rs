@@ -98,11 +98,14 @@ async fn create_client_token(
     if !granted.is_empty() && role.0 == Some(Role::Admin) {
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
+    if !granted.is_empty() && role.0 == Some(Role::Backup) {
+        return Err(Failure::usage("a backup contains all keys: omit the prefixes, or --role"));
+    }
     let unused = unused_tokens(client, name).await?;
     let role = choose_role(client, flags, name, role).await?;
     let request = if granted.is_empty() {
         if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
-            && limits_of(client, name, role).await?.is_none()
+            && prefixes_of(client, name).await?.is_none()
         {
             return Err(Failure::refused(format!(
                 "the unused token {id} confines {name}, but this one would give access to all \
@@ -117,15 +120,22 @@ async fn create_client_token(
     let pass = client.create_join_token(&request).await?;
 
     // The token exists, so a failed lookup must not keep it from being printed.
-    let mut ranges = limits_of(client, name, role).await.unwrap_or_default();
-    for token in unused.iter().filter(|it| !it.confines && !granted.is_empty()) {
-        let its_role = token.role.as_ref().and_then(|role| role.parse().ok()).unwrap_or_default();
-        if limits_of(client, name, its_role).await.unwrap_or_default().is_none() {
-            let id = &token.id;
+    let mut ranges = prefixes_of(client, name).await.unwrap_or_default();
+    if ranges.is_none() && !granted.is_empty() {
+        for TokenInfo { id, .. } in unused.iter().filter(|it| !it.confines) {
             eprint_line(format_args!(
                 "warning: the unused token {id} still gives {name} access to all keys: revoke it"
             ));
         }
+    } else if ranges.is_none()
+        && role != Role::Admin
+        && let Ok(Some(of_user)) = ranges_of(client, name).await
+    {
+        eprint_line(format_args!(
+            "Authentication is enabled, and the etcd user {name} may access: {}. To grant more, \
+             see `quicraft manual security.md#etcd-users-and-permissions`.",
+            describe(Some(&of_user))
+        ));
     }
     for permission in granted {
         let ranges = ranges.get_or_insert_default();
@@ -143,13 +153,13 @@ async fn create_client_token(
     Ok(pass)
 }
 
-/// The ranges to which a certificate with this name and role is limited on the native port.
-async fn limits_of(client: &Client, name: &str, role: Role) -> Result<Option<Vec<Permission>>> {
+/// The prefixes of a client, if it is confined rather than only limited by its etcd user.
+async fn prefixes_of(client: &Client, name: &str) -> Result<Option<Vec<Permission>>> {
     let ranges = ranges_of(client, name).await?;
-    if role != Role::Admin || ranges.is_none() {
-        return Ok(ranges);
+    if ranges.is_none() {
+        return Ok(None);
     }
-    // An administrator is limited by its prefixes, but not by its etcd user.
+    // 0.1.4 rejects this request, and reports no ranges for a client without a user.
     let request = CertificateRequest::ConfinedAt { name: name.to_owned() };
     match client.query_leader::<Option<u64>>(request).await {
         Ok(None) => Ok(None),

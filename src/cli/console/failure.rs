@@ -445,9 +445,10 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
             ),
             Denial::Role(_) => format!("{error}: {}", role_advice(role)),
             Denial::User => format!(
-                "{error}: ask an administrator to run `quicraft client grant NAME --prefix PREFIX` \
-                 or `etcdctl user grant-role NAME ROLE`. NAME is the name in your certificate, \
-                 unless you select another user with --user"
+                "{error}: ask an administrator to run `quicraft client grant NAME --prefix \
+                 PREFIX`. Backups and statistics need the root role instead: `etcdctl user add \
+                 NAME --no-password`, and `etcdctl user grant-role NAME root`. NAME is the name in \
+                 your certificate, unless you select another user with --user"
             ),
             Denial::Anonymous | Denial::Unauthenticated => error.to_string(),
         },
@@ -535,11 +536,14 @@ fn rows_text(rows: u64, error: &Error, mode: Mode) -> String {
 
 /// How to get more permissions than a certificate with this role has.
 fn role_advice(role: &str) -> String {
-    const FOR_BACKUPS: &str = "; for a backup, use --role backup instead";
     let (more, note) = match role {
-        "node" => ("readwrite", "; managing the cluster requires --role admin instead"),
-        "readonly" => ("readwrite", FOR_BACKUPS),
-        "readwrite" => ("admin", FOR_BACKUPS),
+        "node" | "backup" => ("readwrite", "; managing the cluster requires --role admin instead"),
+        "readonly" => (
+            "readwrite",
+            "; backups and the audit log require --role backup instead, and managing the cluster \
+             --role admin",
+        ),
+        "readwrite" => ("admin", "; for backups and the audit log, --role backup is sufficient"),
         _ => ("admin", ""),
     };
     format!(

@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
 use crate::node::ReadView;
-use crate::pki::{CA_CERT_FILE, JoinToken, token_digest};
+use crate::pki::{CA_CERT_FILE, JoinToken, Role, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
 use crate::proto::command::Revision;
@@ -21,6 +21,7 @@ use crate::proto::inspect::{AdminRequest, CheckResult, LogLevel, RelayFailure, R
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
+use crate::proto::users::Permission;
 use crate::server::admin::certificates::{
     change_authority, issue_ui_token, known_owners, renew_certificate, revoke_certificates,
 };
@@ -228,7 +229,11 @@ async fn manage_certificates(
             let metadata = service.metadata().ok_or(Refusal::BUSY)?;
             let name =
                 if caller.is_confined() { caller.identity.name() } else { caller.display_name() };
-            json("access.json", &metadata.ranges_of_client(name, false))
+            let mut ranges = metadata.ranges_of_client(name, false);
+            if !caller.client().role.is_some_and(Role::can_write) {
+                ranges = ranges.map(Permission::read_only);
+            }
+            json("access.json", &ranges)
         }
         CertificateRequest::ConfinedAt { name } => {
             json("revision.json", &confined_at(service, caller, &name).await?)
