@@ -337,7 +337,8 @@ mod tests {
     #[test]
     fn files_that_reach_a_running_node_one_at_a_time_retire_only_the_old_key() {
         let orders = [["n1.key", "n1.crt"], ["n1.crt", "n1.key"]];
-        let renewals: [fn(&Authority) -> Result<PathBuf, Error>; 2] = [
+        type Renew = fn(&Authority) -> Result<PathBuf, Error>;
+        let renewals: [Renew; 2] = [
             |ca| ca.renew("n1", 1, true),
             |ca| ca.replace_key("n1", IssueParams::now(HOUR, false)),
         ];

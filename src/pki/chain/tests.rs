@@ -18,7 +18,7 @@ fn verify(trusted: &[Vec<u8>], chain: &[Vec<u8>], side: Side) -> Result<usize, C
 fn defect([root, intermediate, leaf]: [&Template; 3]) -> Option<ChainError> {
     let chain = [leaf.signed_by(intermediate), intermediate.signed_by(root)];
     let error = verify(&[root.self_signed()], &chain, Side::Client).err()?;
-    Some(ChainError::of(&error).unwrap())
+    Some(ChainError::of(&error).expect("the error is a defect of the chain"))
 }
 
 #[test]

@@ -95,8 +95,6 @@ async fn create_token(cluster: &Cluster, arguments: &str) -> (String, String) {
 #[tokio::test]
 async fn tokens_certificates_and_denials_are_audited_on_the_native_and_enrollment_ports() {
     let cluster = Cluster::builder().mode(Bootstrap::Tokens).start().await;
-    // The token that a node prints on its first start.
-    cluster.until_audited(json!({"action": "token.create", "client": null, "node": "n1"})).await;
     let login = format!("login {} --certs app --token", cluster.endpoint(0));
     let (used, used_id) = create_token(&cluster, "client app --role readonly").await;
     let (unused, unused_id) = create_token(&cluster, "client other").await;

@@ -62,7 +62,9 @@ Administer | client reset nobody | Auth/RoleDelete auth/role/delete role: 'nobod
 ";
 
 /// The errors of requests that are allowed, but have nothing to do.
-const HARMLESS: [&str; 3] = ["compacted", "role name not found", "not found"];
+const HARMLESS: [&str; 2] = ["compacted", "role name not found"];
+/// How etcd denies an administrative request to a certificate that has no user.
+const NO_USER: &str = "user name not found";
 
 impl Probe {
     pub(super) fn all() -> impl Iterator<Item = Probe> {
@@ -81,7 +83,7 @@ impl Probe {
 
 /// Whether a request was allowed. Any error other than a denial must be a harmless one.
 fn is_allowed(has_succeeded: bool, response: &str) -> bool {
-    let is_denied = response.contains(DENIED);
+    let is_denied = response.contains(DENIED) || response.contains(NO_USER);
     let is_harmless = HARMLESS.iter().any(|text| response.contains(text));
     assert!(has_succeeded || is_denied || is_harmless, "{response}");
     !is_denied
