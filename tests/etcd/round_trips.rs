@@ -53,7 +53,7 @@ const CALLS: &str = r#"
 0 0 Health/List
 0 0 Health/Watch 1
 1 2 Auth/UserAdd name: "root" password: "p"
-1 2 Auth/UserGrantRole user: "root" role: "root"
+2 3 Auth/UserGrantRole user: "root" role: "root"
 1 2 Auth/UserAdd name: "app" password: "old"
 1 2 Auth/UserChangePassword name: "app" password: "p"
 1 2 Auth/RoleAdd name: "app"
