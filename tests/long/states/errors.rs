@@ -87,7 +87,12 @@ async fn a_removed_node_is_added_again(bootstrap: Bootstrap) {
     fs::remove_dir_all(deployment.node_dir(2).join("data")).unwrap();
     let join = suggested(&deployment.error_of(2, "quicraft node"), "node --join");
     let join = join.replace("HOST:PORT", &deployment.cluster.endpoint(0));
-    let add = suggested(&deployment.error_of(2, &join), "member add --peer");
+    let error = deployment.error_of(2, &join);
+    if bootstrap == Bootstrap::Tokens {
+        deployment.start_node_with(2, &deployment.printed_by(&suggested(&error, "token node")));
+        return until_key_on(&deployment, 2).await;
+    }
+    let add = suggested(&error, "member add --peer");
     let add = add.replace("HOST:PORT", &deployment.cluster.peer_endpoint(2));
     deployment.run_on(0, &add);
     deployment.start_node_with(2, &join);

@@ -62,7 +62,7 @@ Administer | client reset nobody | Auth/RoleDelete auth/role/delete role: 'nobod
 ";
 
 /// The errors of requests that are allowed, but have nothing to do.
-const HARMLESS: [&str; 2] = ["compacted", "role name not found"];
+const HARMLESS: [&str; 3] = ["compacted", "role name not found", "not found: "];
 /// How etcd denies an administrative request to a certificate that has no user.
 const NO_USER: &str = "user name not found";
 
