@@ -63,10 +63,11 @@ enum Command {
     /// Create the token with `quicraft token client`. The certificate and the node addresses are
     /// saved in a new context, or else in the --certs directory.
     ///
-    /// Without --certs, the first login also becomes the user's default in other directories. After
-    /// a login to another cluster, there is no default until `quicraft context use` selects one.
+    /// Without --certs, the first login also becomes a context, and the user's default in other
+    /// directories. After a login to another cluster, there is no default until `quicraft context
+    /// use` selects one.
     Login(admin::login::LoginArgs),
-    /// List, select, add and remove named clusters
+    /// List, select and edit named clusters
     ///
     /// A context has the settings with which commands connect to one cluster. Use one with
     /// --context NAME or QUICRAFT_CONTEXT, or select it as the default. `quicraft login --context
@@ -188,7 +189,7 @@ pub fn main() -> ExitCode {
         Command::Node(args) => return host::node::run(*args),
         Command::Etcd(args) => return etcd::run(&args.flags),
         Command::Cert(command) => admin::cert::run(command),
-        Command::Login(args) => admin::login::run(&args, innermost(&matches)),
+        Command::Login(args) => admin::login::run(&args),
         Command::Context(args) => admin::context::run(args),
         Command::Client(command) => match run_client_command(command, &matches) {
             Ok(code) => return ExitCode::from(code),

@@ -197,6 +197,11 @@ impl Config {
         self.origins.contains_key(key)
     }
 
+    /// Whether this key was set by a flag.
+    pub fn is_flag(&self, key: &str) -> bool {
+        matches!(self.origin(key), Origin::Flag(_))
+    }
+
     /// Generates a node's initial `node.toml` from `keys`, the keys set by flags, and `members`.
     pub fn initial_file(&self, keys: &[(&str, String)], members: &[Member]) -> String {
         let mut text =
@@ -204,7 +209,7 @@ impl Config {
                 .to_owned();
         for key in &KEYS {
             let own = keys.iter().find(|(name, _)| *name == key.name).map(|(_, own)| own.clone());
-            let is_flag = matches!(self.origin(key.name), Origin::Flag(_));
+            let is_flag = self.is_flag(key.name);
             if let Some(value) = own.or_else(|| is_flag.then(|| key.field.show(self))) {
                 text.push_str(&format!("{} = {}\n", key.name, toml(&value)));
             }

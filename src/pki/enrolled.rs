@@ -34,6 +34,8 @@ pub struct Enrolled {
 pub struct NewKey {
     path: PathBuf,
     pem: String,
+    /// The outermost path that this process has created for the key, if it has generated the key.
+    created: Option<PathBuf>,
     /// The DER-encoded public key.
     pub public: Vec<u8>,
 }
@@ -46,6 +48,8 @@ impl NewKey {
     /// [`Error`] if the key file cannot be read or written.
     pub fn load_or_generate(dir: &Path) -> Result<NewKey, Error> {
         let path = dir.join("new.ca.key");
+        let is_missing = |it: &&Path| !it.as_os_str().is_empty() && it.symlink_metadata().is_err();
+        let created = path.ancestors().take_while(is_missing).last().map(Path::to_owned);
         create_dir(dir)?;
         let hint = "the file was deleted while in use";
         let key = match path.symlink_metadata() {
@@ -60,7 +64,8 @@ impl NewKey {
                 key
             }
         };
-        Ok(NewKey { path, pem: key.serialize_pem(), public: key.subject_public_key_info() })
+        let (pem, public) = (key.serialize_pem(), key.subject_public_key_info());
+        Ok(NewKey { path, pem, created, public })
     }
 
     /// Generates a key that has no file, for a request that obtains no certificate.
@@ -70,7 +75,7 @@ impl NewKey {
     pub fn in_memory() -> Result<NewKey, Error> {
         let key = new_key()?;
         let public = key.subject_public_key_info();
-        Ok(NewKey { path: PathBuf::new(), pem: key.serialize_pem(), public })
+        Ok(NewKey { path: PathBuf::new(), pem: key.serialize_pem(), created: None, public })
     }
 
     /// Signs a message with the private key.
@@ -79,6 +84,19 @@ impl NewKey {
     /// [`Error`] if signing fails.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         parse_key(&self.path, self.pem.as_bytes())?.sign(message).map_err(issue_error)
+    }
+
+    /// Deletes the key and its new directories after a refusal. The key of an earlier attempt
+    /// stays, because a token may have been redeemed for it.
+    pub fn discard(&self) {
+        let Some(created) = &self.created else { return };
+        // The refusal is the error to report, and a directory that is in use by now must stay.
+        let _ = fs::remove_file(&self.path);
+        if *created != self.path {
+            let _ = fs::remove_file(self.path.with_file_name(".gitignore"));
+        }
+        let dirs = self.path.ancestors().skip(1).take_while(|dir| dir.starts_with(created));
+        dirs.for_each(|dir| _ = fs::remove_dir(dir));
     }
 
     /// Deletes the temporary key file once enrollment is complete.

@@ -114,13 +114,17 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
     }
     enrollment.key = NewKey::load_or_generate(certs)?;
     enrollment.request.request.public_key.clone_from(&enrollment.key.public);
-    listeners::check_free(&given.settings, &[])?;
-    let has_fixed_data = exists || given.is_given("data");
-    let model = enrollment.check(has_fixed_data).await?.listeners;
-    if !exists {
-        // The adopted listeners may conflict with the flags.
-        Config::parse(&file, &render(name, &host, &model)?)?;
-    }
+    let checked = async {
+        listeners::check_free(&given.settings, &[])?;
+        let has_fixed_data = exists || given.is_given("data");
+        let model = enrollment.check(has_fixed_data).await?.listeners;
+        if !exists {
+            // The adopted listeners may conflict with the flags.
+            Config::parse(&file, &render(name, &host, &model)?)?;
+        }
+        Ok::<_, Error>(model)
+    };
+    let model = checked.await.inspect_err(|_| enrollment.key.discard())?;
     let name = enrollment.redeem().await?;
     if !exists {
         write_config(&file, &render(&name, &host, &model)?)?;
@@ -242,6 +246,7 @@ impl Enrollment<'_> {
         let Enrollment { key, request, settings, .. } = self;
         let reply = with_retries(self.warn, async || self.send(Step::Redeem).await).await?;
         let NodeResponse::Enrolled(enrolled) = reply.response else {
+            key.discard();
             return Err(refusal(reply.response));
         };
         enrolled.files.write(&settings.certs, key)?;
@@ -305,6 +310,15 @@ fn local_address(via: &str) -> Result<String> {
     let to = via.to_socket_addrs().map_err(bad)?.next();
     let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
     Ok(listeners::source_ip(to).map_err(bad)?.to_string())
+}
+
+/// Verifies that the node at `address` belongs to the token's cluster, and returns its name.
+pub async fn cluster_of_token(
+    address: &str,
+    token: &JoinToken,
+    warn: fn(String),
+) -> Result<String> {
+    with_retries(warn, async || enrollment::cluster_name(address, token).await).await
 }
 
 /// Sends an enrollment request to a node, retrying transient failures until a timeout.

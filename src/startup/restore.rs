@@ -22,7 +22,8 @@ use super::error::{Error, Result};
 use super::first_start::{self, write_first_files};
 use super::plan::{Action, Intent, Obstacle};
 use super::successor::{OldNodes, plan_successor};
-use crate::config::ConfigArgs;
+use crate::client::directory::client_file;
+use crate::config::{Config, ConfigArgs};
 use crate::datadir::{self, Joined};
 use crate::disk::OsDisk;
 use crate::migration::ImportSummary;
@@ -145,6 +146,9 @@ impl NodeRestore {
             }
             return Ok(None);
         }
+        if new_config.is_some() {
+            check_certs_unused(&settings, &flags.load_without_file()?)?;
+        }
         let old_ca = certificates::find_ca(&settings, ca_from, is_interrupted(&settings.data)?)?;
         Ok(Some(NodeRestore { settings, limits, new_config, command, old_ca }))
     }
@@ -183,6 +187,19 @@ impl NodeRestore {
         }
         Ok(restored)
     }
+}
+
+/// Fails if the certificate directory of a new node leads to an existing cluster. The restore would
+/// replace its keys and its endpoints, which only `--certs` may request.
+fn check_certs_unused(Settings { certs, .. }: &Settings, given: &Config) -> Result {
+    if client_file::exists(certs) && !given.is_flag("certs") {
+        return Err(Error::Invalid(format!(
+            "{dir} belongs to an existing cluster, and the restore would replace its keys: specify \
+             an empty directory with --certs. If that cluster is gone, pass --certs {dir}",
+            dir = certs.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Performs [`Intent::InitFromBackup`] with a backup from `file`. Returns the first revision.

@@ -13,17 +13,19 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use std::{env, fs, io};
+use std::{fs, io};
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::PathBufValueParser;
 use clap::{Args, Subcommand};
 
 use self::confinement::ConfinementArgs;
 use self::revocations::ClusterRevocations;
 use super::role::{RoleFlag, permissions, role_parser};
-use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
+use crate::cli::console::choice::{Given, LOCAL_CERTS, Need, choose};
+use crate::cli::console::contexts::Context;
+use crate::cli::console::flags::is_etcdctl_configured;
 use crate::cli::console::{
-    Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
+    Column, Explicit, ExplicitParser, Failure, Result, eprint_line, parent, print_line, table, terminal_text, terminal_width,
 };
 use crate::client::Client;
 use crate::config::{count, unexpanded_prefix};
@@ -78,7 +80,6 @@ pub(crate) enum FileCommand {
         dir: Dir,
     },
     /// Issue a node certificate
-    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Node {
         /// Name of the node, as in node.toml
         name: String,
@@ -96,7 +97,6 @@ pub(crate) enum FileCommand {
     ///
     /// With --prefix or --read-prefix, the command first confines the client like `quicraft client
     /// grant`, which requires a running cluster and an admin certificate in the --certs directory.
-    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Client {
         /// Name of the client
         #[arg(default_value = "client")]
@@ -114,7 +114,6 @@ pub(crate) enum FileCommand {
     },
     /// List certificates with their subjects and expiry dates
     #[command(aliases = ["list", "ls"])]
-    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Show {
         /// Certificates to show [default: all *.crt in the directory]
         files: Vec<PathBuf>,
@@ -123,25 +122,39 @@ pub(crate) enum FileCommand {
     },
 }
 
-/// The `--certs` flag. `cert init` and `login` write `ca.crt`, so they never default to a packaged
-/// node's directory.
+/// The `--certs` flag of the commands that work on certificate files.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Dir {
     /// Certificate directory
-    #[arg(
-        long = "certs",
-        env = "QUICRAFT_CERTS",
-        default_value = "certs",
-        value_name = "DIR",
-        value_parser = PathBufValueParser::new().try_map(check_expanded)
-    )]
-    pub dir: PathBuf,
+    #[arg(long = "certs", env = parent::CERTS, default_value = LOCAL_CERTS, value_name = "DIR")]
+    #[arg(value_parser = ExplicitParser(PathBufValueParser::new()))]
+    pub dir: Explicit<PathBuf>,
+}
+
+impl Dir {
+    /// The directory for a new `ca.crt`, which is never a default outside the working directory.
+    pub(super) fn for_new_files(&self) -> Result<PathBuf> {
+        let named = self.dir.0.clone().or_else(|| parent::variable(parent::CERTS).map(Into::into));
+        check_expanded(named.unwrap_or_else(|| LOCAL_CERTS.into()))
+    }
+
+    /// The directory of the chosen cluster, and the settings for connecting to that cluster.
+    fn choose(self) -> Result<(PathBuf, Context)> {
+        let choice = choose(&Given { certs: self.dir.0, need: Need::Files, ..Given::default() })?;
+        let Some(dir) = choice.context.certs.clone() else {
+            return Err(Failure::usage(format!(
+                "{choice}, and has no certificate directory: specify one with --certs"
+            )));
+        };
+        Ok((check_expanded(dir)?, choice.context))
+    }
 }
 
 /// Rejects a path that the shell has not expanded, as in `--certs=~/x`.
-fn check_expanded(path: PathBuf) -> std::result::Result<PathBuf, String> {
+fn check_expanded(path: PathBuf) -> Result<PathBuf> {
     if let Some(first) = path.to_str().and_then(unexpanded_prefix) {
-        return Err(format!("{first} is not expanded; use the full path"));
+        let path = path.display();
+        return Err(Failure::usage(format!("{path}: {first} is not expanded; use the full path")));
     }
     Ok(path)
 }
@@ -192,11 +205,12 @@ pub(crate) fn run(command: CertCommand) -> Result {
 /// Executes a subcommand on local files. `width` is the terminal width, if there is a terminal.
 fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
     let (path, advice, days) = match command {
-        FileCommand::Show { files, dir: Dir { dir } } => {
-            let files = if files.is_empty() { certificates_in(&dir)? } else { files };
+        FileCommand::Show { files, dir } => {
+            let files = if files.is_empty() { certificates_in(&dir.choose()?.0)? } else { files };
             return Ok(show(&files, width));
         }
-        FileCommand::Init { cluster, dir: Dir { dir } } => {
+        FileCommand::Init { cluster, dir } => {
+            let dir = dir.for_new_files()?;
             let authority = Authority::create(&dir, &cluster)?;
             let cluster = authority.cluster();
             let dir = dir.display();
@@ -212,12 +226,14 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
                 errors: Vec::new(),
             });
         }
-        FileCommand::Node { name, hosts, issue, dir: Dir { dir } } => {
-            let path = issue_node(&dir, &name, &hosts, issue)?;
+        FileCommand::Node { name, hosts, issue, dir } => {
+            let (dir, context) = dir.choose()?;
+            let path = issue_node(&dir, &context.endpoints, &name, &hosts, issue)?;
             let advice = format!("Copy ca.crt, {name}.crt and {name}.key to the node.");
             (path, advice, issue.days)
         }
-        FileCommand::Client { name, role, issue, dir: Dir { dir }, confinement } => {
+        FileCommand::Client { name, role, issue, dir, confinement } => {
+            let (dir, context) = dir.choose()?;
             let replaced = read(&dir.join(format!("{name}.crt"))).unwrap_or_default();
             let read_only = IdentityKind::Client { name: name.clone(), role: Role::ReadOnly };
             let role = role.resolve(
@@ -226,7 +242,7 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             let authority = Authority::load(&dir)?;
             let identity = Identity::client(authority.cluster(), &name, role);
             authority.check_issuable(&name, issue.overwrite)?;
-            let confined_at = confinement.confine(&dir, &name, role)?;
+            let confined_at = confinement.confine(&dir, &context, &name, role)?;
             let terms = IssueParams { confined_at, ..IssueParams::manual(issue.days)? };
             let path = authority.issue(&identity, &[], terms, issue.overwrite)?;
             let mut advice = format!("Copy ca.crt, {name}.crt and {name}.key to the client.");
@@ -241,15 +257,13 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
 }
 
 /// Issues a node's certificate. A replacement is dated after the revocation of its predecessors.
-fn issue_node(dir: &Path, name: &str, hosts: &[String], issue: IssueArgs) -> Result<PathBuf> {
+fn issue_node(dir: &Path, endpoints: &[String], name: &str, hosts: &[String], issue: IssueArgs) -> Result<PathBuf> {
     let authority = Authority::load(dir)?;
     let identity = Identity::node(authority.cluster(), name);
     let mut terms = IssueParams::manual(issue.days)?;
     if issue.overwrite {
-        let listed = env::var("QUICRAFT_ENDPOINTS").unwrap_or_default();
-        let endpoints: Vec<String> = listed.split_terminator(',').map(str::to_owned).collect();
         let builder = Client::builder().directory(dir);
-        let revocations = ClusterRevocations::fetch_if_reachable(builder, dir, &endpoints);
+        let revocations = ClusterRevocations::fetch_if_reachable(builder, dir, endpoints);
         terms = revocations.date_after(&identity.owner(), terms);
     }
     Ok(authority.issue(&identity, hosts, terms, issue.overwrite)?)

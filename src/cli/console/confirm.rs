@@ -1,4 +1,4 @@
-//! Confirmation prompt for bulk changes.
+//! Confirmation prompt for bulk changes and for the deletion of private keys.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
@@ -13,7 +13,11 @@ use crate::task;
 /// Asks the user to confirm an action such as `delete 2 keys` in the cluster of `client`. Without a
 /// terminal, fails with a message that suggests `--yes`.
 pub(crate) async fn prompt(action: &str, client: &Client, flags: &ClientFlags) -> Result<bool> {
-    let action = format!("{action} in {}", flags.describe_cluster(client).await);
+    ask(&format!("{action} in {}", flags.describe_cluster(client).await)).await
+}
+
+/// Like [`prompt`], for an action that involves no cluster.
+pub(crate) async fn ask(action: &str) -> Result<bool> {
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(Failure::usage(format!("add --yes to {action}")));
     }

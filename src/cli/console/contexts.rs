@@ -5,10 +5,10 @@
 //! | `contexts/NAME/context.toml` | A [`Context`] |
 //! | `contexts/NAME/certs` | The certificate directory of `login --context NAME` |
 //! | `current-context` | The name of the context that the user has selected |
-//! | `certs` | A link to the certificate directory of the first login |
+//! | `first-login` | The name of the context that is the default until the user selects one |
 //!
-//! The link is a default that the user has not chosen, so it is removed as soon as there is a
-//! second cluster. It is not a copy, so that a renewal has only one certificate to replace.
+//! The user has not chosen the first login, so it stops being a default as soon as there is a
+//! second cluster. Release 0.1.4 stored it as the link `certs`, which is converted when it is found.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
@@ -20,12 +20,16 @@ use serde::{Deserialize, Serialize};
 
 use super::failure::{Failure, Result};
 use super::target::write_text;
-use crate::pki::{CA_CERT_FILE, Certificate, Subject};
+use crate::client::directory::client_file;
+use crate::pki::{self, Certificate, Subject};
 use crate::text_input::read_settings;
 
 /// The certificate directory inside the directory of a context.
 pub(crate) const OWN_CERTS: &str = "certs";
 const CONTEXT_FILE: &str = "context.toml";
+const SELECTION_FILE: &str = "current-context";
+const FIRST_LOGIN_FILE: &str = "first-login";
+const FORMER_LINK: &str = "certs";
 const NAME_CHARS_MAX: usize = 100;
 
 /// How to connect to one cluster. It never contains a password.
@@ -73,9 +77,20 @@ impl Context {
         arguments
     }
 
-    /// The name of the cluster, if the certificate directory shows it.
+    /// The name of the cluster, if its certificates show it.
     pub(crate) fn cluster(&self) -> Option<String> {
-        cluster_of(self.certs.as_ref()?)
+        match &self.certs {
+            Some(certs) => cluster_of(certs),
+            None => cluster_in_file(self.cacert.as_ref()?),
+        }
+    }
+
+    /// The endpoints to which a command connects.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        match &self.certs {
+            Some(dir) if self.endpoints.is_empty() => client_file::read(dir).unwrap_or_default(),
+            _ => self.endpoints.clone(),
+        }
     }
 
     /// Whether the context uses the certificate directory `dir`, by any path.
@@ -83,14 +98,39 @@ impl Context {
         let own = self.certs.as_ref().and_then(|certs| certs.canonicalize().ok());
         own.is_some() && own == dir.canonicalize().ok()
     }
+
+    /// Whether any file of the context is in or below `dir`, by any path.
+    pub(crate) fn uses_files_in(&self, dir: &Path) -> bool {
+        self.clone().paths().any(|path| below(path, dir).is_some())
+    }
+
+    fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let Context { certs, cacert, cert, key, .. } = self;
+        [certs, cacert, cert, key].into_iter().flatten()
+    }
 }
 
-/// The name of the cluster whose CA certificate is in a certificate directory.
+/// The rest of `path` after `dir`, if it leads into that directory.
+fn below(path: &Path, dir: &Path) -> Option<PathBuf> {
+    Some(path.canonicalize().ok()?.strip_prefix(dir.canonicalize().ok()?).ok()?.to_owned())
+}
+
+/// The name of the cluster to which a certificate directory belongs. The certificate of an external
+/// CA lacks the name, but the certificates that it has issued have it.
 pub(crate) fn cluster_of(certs: &Path) -> Option<String> {
-    let authority = crate::pki::read_certificates(&certs.join(CA_CERT_FILE), "").ok()?.remove(0);
-    match Certificate::parse(&authority).ok()?.subject {
+    pki::cluster_in(certs).or_else(|| {
+        let files = fs::read_dir(certs).ok()?.flatten().map(|entry| entry.path());
+        let mut files = files.filter(|path| path.extension().is_some_and(|it| it == "crt"));
+        files.find_map(|path| cluster_in_file(&path))
+    })
+}
+
+fn cluster_in_file(path: &Path) -> Option<String> {
+    // Reading a pipe would consume it.
+    let chain = path.is_file().then(|| pki::read_certificates(path, "").ok())??;
+    match Certificate::parse(&chain[0]).ok()?.subject {
         Subject::Authority { cluster } => Some(cluster),
-        Subject::Leaf(_) => None,
+        Subject::Leaf(identity) => Some(identity.cluster),
     }
 }
 
@@ -124,17 +164,8 @@ impl Contexts {
         Contexts::find().ok_or_else(|| Failure::usage(text))
     }
 
-    /// The link to the first login.
-    pub(crate) fn link(&self) -> PathBuf {
-        self.0.join("certs")
-    }
-
     pub(crate) fn dir(&self, name: &str) -> PathBuf {
         self.0.join("contexts").join(name)
-    }
-
-    fn selection_file(&self) -> PathBuf {
-        self.0.join("current-context")
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
@@ -175,20 +206,22 @@ impl Contexts {
         let path = dir.join(CONTEXT_FILE);
         let text = File::open(&path).and_then(read_settings).map_err(Failure::io("read", &path))?;
         let invalid = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
-        let mut context: Context = toml::from_str(&text).map_err(|it| invalid(it.message()))?;
+        let mut context: Context = toml::from_str(&text).map_err(|error| {
+            let line = error.span().map_or(0, |it| text[..it.start].matches('\n').count()) + 1;
+            invalid(&format!("line {line}: {}", error.message()))
+        })?;
         if context.uses_etcd_port() && context.endpoints.iter().all(|it| it.trim().is_empty()) {
             return Err(invalid("a context needs `certs` or `endpoints`"));
         }
 
-        let Context { certs, cacert, cert, key, .. } = &mut context;
-        for file in [certs, cacert, cert, key].into_iter().flatten() {
+        for file in context.paths() {
             *file = dir.join(&file);
         }
         Ok(context)
     }
 
     /// Creates the directory of a context, which only the user can read.
-    pub(crate) fn create_dir(&self, name: &str) -> Result<PathBuf> {
+    fn create_dir(&self, name: &str) -> Result<PathBuf> {
         let dir = self.dir(name);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         created.map_err(Failure::io("create the directory", &dir))?;
@@ -218,9 +251,47 @@ impl Contexts {
         Ok(name)
     }
 
+    /// Gives a context another name, and updates the contexts that use its files.
+    pub(crate) fn rename(&self, old: &str, new: &str) -> Result {
+        let (from, to) = (self.dir(old), self.dir(new));
+        let mut users = self.readable();
+        users.retain(|(_, context)| context.uses_files_in(&from));
+        for (name, context) in &mut users {
+            let base = if name == old { Path::new("") } else { &to };
+            for path in context.paths() {
+                *path = below(path, &from).map_or_else(|| path.clone(), |rest| base.join(rest));
+            }
+        }
+
+        fs::rename(&from, &to).map_err(Failure::io("rename", &from))?;
+        for (name, context) in &users {
+            self.save(if name == old { new } else { name }, context)?;
+        }
+        for file in [SELECTION_FILE, FIRST_LOGIN_FILE] {
+            if self.name_in(file)?.as_deref() == Some(old) {
+                write_text(&self.0.join(file), &format!("{new}\n"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a context with all files in its directory.
+    pub(crate) fn remove(&self, name: &str) -> Result {
+        for file in [SELECTION_FILE, FIRST_LOGIN_FILE] {
+            if self.name_in(file)?.as_deref() == Some(name) {
+                remove_file(&self.0.join(file))?;
+            }
+        }
+        fs::remove_dir_all(self.dir(name)).map_err(Failure::io("remove", &self.dir(name)))
+    }
+
     /// The name of the context that the user has selected.
     pub(crate) fn selected(&self) -> Result<Option<String>> {
-        let path = self.selection_file();
+        self.name_in(SELECTION_FILE)
+    }
+
+    fn name_in(&self, file: &str) -> Result<Option<String>> {
+        let path = self.0.join(file);
         match File::open(&path).and_then(read_settings) {
             Ok(name) => Ok(Some(name.trim().to_owned())),
             // Under `sudo` and in containers, the directory may be another user's.
@@ -230,22 +301,37 @@ impl Contexts {
     }
 
     pub(crate) fn select(&self, name: &str) -> Result {
-        write_text(&self.selection_file(), &format!("{name}\n"))?;
-        self.remove_link()
+        write_text(&self.0.join(SELECTION_FILE), &format!("{name}\n"))?;
+        remove_file(&self.0.join(FIRST_LOGIN_FILE))
     }
 
+    /// Leaves no default: neither a selected context nor the first login.
     pub(crate) fn deselect(&self) -> Result {
-        remove_file(&self.selection_file())
+        [SELECTION_FILE, FIRST_LOGIN_FILE].iter().try_for_each(|it| remove_file(&self.0.join(it)))
     }
 
-    /// Removes the link to the first login, which remains available as a context.
-    pub(crate) fn remove_link(&self) -> Result {
-        let link = self.link();
+    /// The name and the settings of the first login, for as long as it is a default.
+    pub(crate) fn first_login(&self) -> Result<Option<(Option<String>, Context)>> {
+        if self.convert_link().is_err() {
+            // The directory is read-only.
+            return Ok(Some((None, Context::of_directory(self.0.join(FORMER_LINK)))));
+        }
+        let name = self.name_in(FIRST_LOGIN_FILE)?.filter(|name| self.contains(name));
+        name.map(|name| Ok((Some(name.clone()), self.load(&name)?))).transpose()
+    }
+
+    pub(crate) fn set_first_login(&self, name: &str) -> Result {
+        write_text(&self.0.join(FIRST_LOGIN_FILE), &format!("{name}\n"))
+    }
+
+    /// Turns the link of release 0.1.4 into a context. It precedes every change to the contexts.
+    pub(crate) fn convert_link(&self) -> Result {
+        let link = self.0.join(FORMER_LINK);
         if !link.is_symlink() {
             return Ok(());
         }
         if let Some(cluster) = cluster_of(&link) {
-            self.adopt(&link, &cluster)?;
+            self.set_first_login(&self.adopt(&link, &cluster)?)?;
         }
         remove_file(&link)
     }

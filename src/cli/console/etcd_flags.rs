@@ -74,7 +74,7 @@ impl EtcdFlags {
     }
 
     /// Completes the flags with the settings of a context for the etcd port.
-    pub(super) fn with_context(&self, context: &Context) -> EtcdFlags {
+    pub(crate) fn with_context(&self, context: &Context) -> EtcdFlags {
         let own = self.clone();
         EtcdFlags {
             cacert: own.cacert.or_else(|| context.cacert.clone()),

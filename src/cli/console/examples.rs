@@ -106,6 +106,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft context unset",
     "quicraft context add production --certs /srv/production/certs",
     "quicraft context add legacy --endpoints https://10.0.0.1:2379 --cacert ca.crt --user root",
+    "quicraft context set staging --endpoints 10.0.1.4:7001",
+    "quicraft context rename staging testing",
     "quicraft context remove staging",
     "quicraft transfer n2",
     "quicraft ca status",

@@ -1,4 +1,5 @@
-//! Flags whose default appears in the help, but differs in effect from the same explicit value.
+//! Flags whose default or variable appears in the help, but differs in effect from the same value
+//! on the command line.
 
 use std::ffi::OsStr;
 
@@ -6,7 +7,7 @@ use clap::builder::{PossibleValue, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
 
-/// The value that was given for a flag; `None` for its default.
+/// The value of a flag on the command line; `None` for its default or its variable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Explicit<T>(pub(crate) Option<T>);
 
@@ -34,8 +35,8 @@ impl<P: TypedValueParser> TypedValueParser for ExplicitParser<P> {
         source: ValueSource,
     ) -> Result<Self::Value, clap::Error> {
         match source {
-            ValueSource::DefaultValue => Ok(Explicit(None)),
-            _ => self.parse_ref(command, arg, value),
+            ValueSource::CommandLine => self.parse_ref(command, arg, value),
+            _ => Ok(Explicit(None)),
         }
     }
 

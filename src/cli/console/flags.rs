@@ -1,6 +1,6 @@
 //! The connection and output flags shared by all commands that connect to a cluster.
 //!
-//! `given` selects the cluster. Unless it has endpoints, they come from `<certs>/client.toml`, or
+//! `choice` chooses the cluster. Unless it has endpoints, they come from `<certs>/client.toml`, or
 //! are the default local address. A command uses the etcd port if its flags or its context ask for
 //! that, or if Quicraft is not configured but `etcdctl` is. Otherwise an `https://` URL can refer
 //! to either port, so both are tried.
@@ -8,40 +8,37 @@
 mod given;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Once;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 use self::given::GivenFlags;
-pub(crate) use super::certs::default_certs;
-use super::certs::{self, LOCAL_CERTS};
+use super::choice::Source;
 use super::contexts::{Context, Contexts};
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output, terminal_text};
-use super::parent::Parent;
+use super::parent::{Parent, Variables};
 use super::tasks::runtime;
 use super::{permissions, stderr};
 use crate::client::directory::client_name;
 use crate::client::{Builder, Client, Credentials, EtcdCredentials};
-use crate::pki::{CA_CERT_FILE, Certificate};
+use crate::pki::CA_CERT_FILE;
 use crate::proto::mode::Mode;
 use crate::task::LocalBoxed;
 
 /// The connection and output settings of a command, from its flags, variables and context.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientFlags {
+    source: Source,
     /// The name of the context that has selected the cluster.
     pub(crate) context: Option<String>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) certs: PathBuf,
-    /// Whether a flag, a variable, a context or a parent has supplied `certs`.
-    has_named_certs: bool,
     /// Whether `certs` is a default, and so may be unrelated to `endpoints`.
     has_default_certs: bool,
     /// The name of the certificate, unless it is the default.
@@ -66,7 +63,7 @@ impl Args for ClientFlags {
 /// Parsing selects the cluster, so that no command can use the flags without their context.
 impl FromArgMatches for ClientFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
-        GivenFlags::from_arg_matches(matches)?.resolve(matches).map_err(|failure| {
+        GivenFlags::from_arg_matches(matches)?.resolve().map_err(|failure| {
             let text = terminal_text(failure.to_string().as_bytes());
             clap::Error::raw(ErrorKind::ValueValidation, format!("{text}\n"))
         })
@@ -176,30 +173,28 @@ impl ClientFlags {
     }
 
     fn etcd_endpoints(&self) -> Vec<String> {
-        let given = self.explicit_endpoints().collect::<Vec<_>>().join(",");
-        let list = Some(given).filter(|it| !it.is_empty()).or_else(|| variable("ENDPOINTS"));
-        let endpoints = list.as_deref().unwrap_or("127.0.0.1:2379").split(',').map(str::trim);
-        endpoints.filter(|it| !it.is_empty()).map(str::to_owned).collect()
+        if !self.endpoints.is_empty() {
+            return self.endpoints.clone();
+        }
+        let list = variable("ENDPOINTS").unwrap_or_else(|| "127.0.0.1:2379".to_owned());
+        list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
     }
 
     /// The environment with which a user's command reaches the same cluster from any directory.
-    pub(crate) fn child_variables(&self) -> Vec<(&'static str, Option<OsString>)> {
+    pub(crate) fn child_variables(&self, client: &Client) -> Result<Variables> {
         let context = if self.uses_etcd_port() {
             self.etcd.with_variables().to_context(self.etcd_endpoints())
         } else {
             let certs = std::path::absolute(&self.certs).unwrap_or_else(|_| self.certs.clone());
-            // The link to the first login can be removed or replaced while the command runs.
-            let certs = match certs.canonicalize() {
-                Ok(target) if certs::is_login(&certs) => target,
-                _ => certs,
-            };
             Context {
                 client: self.name.clone(),
-                endpoints: self.explicit_endpoints().map(str::to_owned).collect(),
+                endpoints: self.endpoints.clone(),
                 ..Context::of_directory(certs)
             }
         };
-        Parent::new(self.context.clone(), context, self.has_default_certs).export()
+        let members = client.members().into_iter().map(|member| member.client_address).collect();
+        let (name, has_default_certs) = (self.context.clone(), self.has_default_certs);
+        Parent { name, context, has_default_certs, members }.export()
     }
 
     /// The flags, with their values, that give another command the connection of `client`. They
@@ -213,9 +208,10 @@ impl ClientFlags {
             own.user = self.etcd.to_context(Vec::new()).user;
         }
         if !self.uses_etcd_port() {
-            own.endpoints = self.explicit_endpoints().map(str::to_owned).collect();
+            own.endpoints.clone_from(&self.endpoints);
             own.client.clone_from(&self.name);
-            if self.has_named_certs && named.is_none() {
+            let is_implied = matches!(self.source, Source::Directory | Source::Package);
+            if !is_implied && named.is_none() {
                 own.certs = Some(self.certs.clone());
             }
         }
@@ -262,22 +258,14 @@ impl ClientFlags {
         if self.etcd.are_set() || ["http://", "unix://", "unixs://"].into_iter().any(has_scheme) {
             return true;
         }
-        (has_scheme("https://") || is_etcdctl_configured()) && !self.is_configured()
+        // `--name` selects a certificate for the native port.
+        self.name.is_none()
+            && (self.source == Source::EtcdVariables
+                || (self.source == Source::Nothing && has_scheme("https://")))
     }
 
     fn has_scheme(&self, scheme: &str) -> bool {
-        self.explicit_endpoints().any(|it| it.starts_with(scheme))
-    }
-
-    /// Whether there is a configuration for the native port. The default directory may instead
-    /// contain the certificates of an etcd cluster.
-    fn is_configured(&self) -> bool {
-        // An unusable file is reported when the credentials are loaded.
-        let is_ours = || match crate::pki::read_certificates(&self.certs.join(CA_CERT_FILE), "") {
-            Ok(found) => Certificate::parse(&found[0]).is_ok(),
-            Err(error) => matches!(error, crate::pki::Error::Format { .. }),
-        };
-        self.certs != Path::new(LOCAL_CERTS) || self.name.is_some() || is_ours()
+        self.endpoints.iter().any(|it| it.starts_with(scheme))
     }
 
     /// Fails if the command would connect through the etcd port.
@@ -299,14 +287,19 @@ impl ClientFlags {
         let dir = self.certs.display();
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if is_missing(CA_CERT_FILE) {
-            if let Some(text) = certs::missing_selection(&self.certs) {
-                return Err(Failure::usage(text));
-            }
-            let elsewhere = certs::other_places(&self.certs);
-            return Err(Failure::usage(format!(
-                "{dir}/ca.crt not found{elsewhere}: specify the cluster's certificate directory \
-                 with --certs or QUICRAFT_CERTS, or its etcd port with --endpoints URL"
-            )));
+            let names = Contexts::find().map(|contexts| contexts.names()).unwrap_or_default();
+            return Err(Failure::usage(if self.source == Source::Nothing && !names.is_empty() {
+                format!(
+                    "no cluster is selected, and certs/ca.crt was not found: pass --context NAME, \
+                     or run `quicraft context use NAME`. The contexts are {}",
+                    names.join(", ")
+                )
+            } else {
+                format!(
+                    "{dir}/ca.crt not found: specify the cluster's certificate directory with \
+                     --certs or QUICRAFT_CERTS, or its etcd port with --endpoints URL"
+                )
+            }));
         }
         if is_missing(&format!("{name}.crt")) {
             return Err(Failure::usage(format!(
@@ -317,29 +310,13 @@ impl ClientFlags {
         Ok(())
     }
 
-    /// The endpoints given on the command line or in the environment.
-    fn explicit_endpoints(&self) -> impl Iterator<Item = &str> {
-        self.endpoints.iter().map(|one| one.trim()).filter(|one| !one.is_empty())
-    }
-
     fn native_builder(&self) -> Builder {
-        let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
-        if given.is_empty() && variable("ENDPOINTS").is_some() {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                stderr::eprint_line(format_args!(
-                    "warning: ignoring ETCDCTL_ENDPOINTS, because the certificate directory {} \
-                     selects the cluster: to use an etcd port, specify --endpoints URL",
-                    self.certs.display()
-                ));
-            });
-        }
         let mut builder =
             Client::builder().directory(&self.certs).timeout(self.timeout).with_shortcut();
         if self.is_brief {
             builder = builder.with_minimum_mtu();
         }
-        if given.is_empty() { builder } else { builder.endpoints(given) }
+        if self.endpoints.is_empty() { builder } else { builder.endpoints(self.endpoints.clone()) }
     }
 }
 
@@ -394,7 +371,7 @@ mod tests {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
             context: None,
-            has_named_certs: true,
+            source: Source::Flag,
             has_default_certs: false,
             name: Some("alice".into()),
             timeout: Duration::from_secs(1),

@@ -1,6 +1,6 @@
 //! Input and output shared by all commands: flags, files, formatting, signals and child processes.
 
-pub(super) mod certs;
+pub(super) mod choice;
 pub(super) mod command;
 pub(super) mod confirm;
 pub(super) mod contexts;

@@ -138,7 +138,7 @@ impl Campaign<'_> {
             };
             let Some(lock) = acquired else { return Err(self.refusal(&client).await) };
 
-            let done = self.hold(&lock, signals, output).await;
+            let done = self.hold(&client, &lock, signals, output).await;
             if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
                 eprint_line(format_args!(
                     "cannot release the lock, so it stays held until its TTL expires: {error}"
@@ -178,7 +178,7 @@ impl Campaign<'_> {
     }
 
     /// Holds the lock until the user's job has ended or, without a command, until a signal arrives.
-    async fn hold(&self, lock: &Lock, mut signals: Signals, output: &Output) -> Result<u8> {
+    async fn hold(&self, client: &Client, lock: &Lock, mut signals: Signals, output: &Output) -> Result<u8> {
         let revision = lock.fencing_revision();
         if !self.args.command.is_empty() {
             if !self.args.quiet {
@@ -186,7 +186,7 @@ impl Campaign<'_> {
                 eprint_line(format_args!("{name}: fencing revision {revision}"));
             }
             let forwarder = Forwarder::new(signals.with_user_signals()?).quiet(self.args.quiet);
-            return self.run_job(lock, forwarder).await;
+            return self.run_job(client, lock, forwarder).await;
         }
         let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
         output.line(|| revision.to_string(), json)?;
@@ -198,8 +198,8 @@ impl Campaign<'_> {
 
     /// Runs the user's command under the lock. If the lock is lost, the result is a failure
     /// regardless of the command's exit code.
-    async fn run_job(&self, lock: &Lock, mut forwarder: Forwarder) -> Result<u8> {
-        let mut variables = self.flags.child_variables();
+    async fn run_job(&self, client: &Client, lock: &Lock, mut forwarder: Forwarder) -> Result<u8> {
+        let mut variables = self.flags.child_variables(client)?;
         variables.extend([
             ("LOCK_NAME", Some(self.name.clone())),
             ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),

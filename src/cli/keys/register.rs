@@ -65,7 +65,7 @@ pub(crate) fn run(args: RegisterArgs, flags: &ClientFlags) -> Result<u8> {
             registration = entry.register(client) => registration?,
             () = signals.next() => return Err(Failure::interrupted()),
         };
-        let job = run_job(&args.command, registration.revision, signals, flags, output);
+        let job = run_job(&args.command, registration.revision, signals, client, flags, output);
         let done = tokio::select! {
             done = job => done,
             never = entry.maintain(client, &mut registration) => match never {},
@@ -84,6 +84,7 @@ async fn run_job(
     command: &[OsString],
     revision: Revision,
     mut signals: Signals,
+    client: &Client,
     flags: &ClientFlags,
     output: &Output,
 ) -> Result<u8> {
@@ -93,7 +94,7 @@ async fn run_job(
         return Ok(0);
     }
     let mut forwarder = Forwarder::new(signals.with_user_signals()?);
-    let running = ChildCommand::start_job(command, &flags.child_variables(), None)?;
+    let running = ChildCommand::start_job(command, &flags.child_variables(client)?, None)?;
     forwarder.wait(&running).await;
     Ok(running.exit_code()?)
 }

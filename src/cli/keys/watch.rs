@@ -96,7 +96,7 @@ pub(crate) async fn run(
     }
 
     let mut forwarder = Forwarder::new(signals);
-    let cluster = flags.child_variables();
+    let cluster = flags.child_variables(client)?;
     let piped = Output { terminal: false, ..*output };
     let mut has_current_values = args.present;
     while !Forwarder::is_stopping() {

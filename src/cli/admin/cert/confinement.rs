@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::admin::client::{Prefixes, change, describe};
+use crate::cli::console::contexts::Context;
 use crate::cli::console::{Failure, Result, eprint_line, runtime};
 use crate::client::{Builder, Client};
 use crate::config::TIMEOUT;
@@ -41,7 +42,7 @@ pub(crate) struct ConfinementArgs {
 impl ConfinementArgs {
     /// Grants the prefixes, and returns the auth revision for the certificate. Without prefixes, it
     /// returns `None` and needs no cluster.
-    pub(super) fn confine(&self, dir: &Path, name: &str, role: Role) -> Result<Option<u64>> {
+    pub(super) fn confine(&self, dir: &Path, context: &Context, name: &str, role: Role) -> Result<Option<u64>> {
         let granted = self.prefixes.permissions()?;
         if granted.is_empty() {
             return Ok(None);
@@ -52,7 +53,7 @@ impl ConfinementArgs {
         }
 
         let (ranges, revision) = runtime()?.block_on(async {
-            let client = Client::open(self.builder(dir)).await.inspect_err(|_| {
+            let client = Client::open(self.builder(dir, context)).await.inspect_err(|_| {
                 eprint_line("No certificate was issued, because prefixes need a running cluster.");
             })?;
             let result = grant(&client, name, granted).await;
@@ -64,12 +65,13 @@ impl ConfinementArgs {
         Ok(Some(revision))
     }
 
-    fn builder(&self, dir: &Path) -> Builder {
+    fn builder(&self, dir: &Path, context: &Context) -> Builder {
         let mut builder = Client::builder().directory(dir).timeout(self.timeout);
-        if let Some(admin) = self.admin.as_ref().filter(|it| !it.is_empty()) {
+        if let Some(admin) = self.admin.iter().chain(&context.client).find(|it| !it.is_empty()) {
             builder = builder.name(admin);
         }
-        let endpoints = self.endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
+        let endpoints = if self.endpoints.is_empty() { &context.endpoints } else { &self.endpoints };
+        let endpoints = endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let endpoints: Vec<&str> = endpoints.collect();
         if endpoints.is_empty() { builder } else { builder.endpoints(endpoints) }
     }

@@ -19,6 +19,9 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// A log file larger than this is rotated to `NAME.log.1` when its node starts.
 const LOG_BYTES_MAX: u64 = 64 << 20;
 
+/// Takes the result of a control request.
+pub(super) type Reply = SyncSender<Result<String, String>>;
+
 /// An event that a helper thread sends to the supervisor's loop.
 pub(super) enum Event {
     /// A node logged a line. `missed` earlier lines were dropped because the channel was full.
@@ -26,7 +29,7 @@ pub(super) enum Event {
     /// A node exited, as detected by its standard error closing. `last` is its last log line.
     Exited { index: usize, run: u64, last: String },
     /// A request from the control socket, such as `quicraft cluster kill`.
-    Request { verb: String, node: String, reply: SyncSender<Result<String, String>> },
+    Request { verb: String, node: String, reply: Reply },
     /// The cluster accepts writes for the first time, or the error prevents finding that out.
     Writable(Result<(), String>),
     /// The supervisor received SIGINT, SIGTERM or SIGHUP.

@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const PATH_BYTES_MAX: usize = 103;
 const REQUEST_BYTES_MAX: u64 = 256;
 /// A control connection that sends no request is closed after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The listening control socket. Dropping it removes the socket file.
 pub(super) struct Control {
@@ -60,7 +60,11 @@ impl Control {
         thread::spawn(move || {
             for stream in listener.incoming() {
                 match stream {
-                    Ok(stream) => drop(handle(stream, &events)),
+                    // A start takes a while, during which other requests must be served.
+                    Ok(stream) => {
+                        let events = events.clone();
+                        drop(thread::Builder::new().spawn(move || handle(stream, &events)));
+                    }
                     Err(_) => thread::sleep(Duration::from_millis(100)), // out of file descriptors
                 }
             }
@@ -90,7 +94,10 @@ fn handle(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result
     match replied.recv_timeout(REPLY_TIMEOUT) {
         Ok(Ok(text)) => writeln!(stream, "ok {text}"),
         Ok(Err(text)) => writeln!(stream, "no {text}"),
-        Err(_) => writeln!(stream, "no the cluster is stopping"),
+        Err(RecvTimeoutError::Timeout) => {
+            writeln!(stream, "no {node} is running, but is not ready yet: see its log")
+        }
+        Err(RecvTimeoutError::Disconnected) => writeln!(stream, "no the cluster is stopping"),
     }
 }
 

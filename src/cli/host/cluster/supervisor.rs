@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::child::{self, Event};
+use super::child::{self, Event, Reply};
 use super::control::Control;
 use super::files::Plan;
 use super::readiness;
@@ -50,6 +50,17 @@ struct NodeProcess {
     stop_requested: bool,
     /// The line with which the node has reported that it listens, until the cluster accepts writes.
     ready_line: Option<String>,
+    /// The `quicraft cluster start` that waits for that line, or for the node's exit.
+    starter: Option<Reply>,
+}
+
+impl NodeProcess {
+    fn end_start(&mut self, result: Result<String, String>) {
+        if let Some(reply) = self.starter.take() {
+            // Ignore the error: the requester may have disconnected.
+            let _ = reply.try_send(result);
+        }
+    }
 }
 
 struct Supervisor {
@@ -174,15 +185,21 @@ impl Supervisor {
             Event::Writable(result) => self.on_writable(result),
             Event::Exited { index, run, last } => self.on_exit(index, run, &last),
             Event::Request { verb, node, reply } => {
-                // Ignore the error: the requester may have disconnected.
-                let _ = reply.try_send(self.on_request(&verb, &node));
+                if let Some(result) = self.on_request(&verb, &node, &reply).transpose() {
+                    // Ignore the error: the requester may have disconnected.
+                    let _ = reply.try_send(result);
+                }
             }
             Event::Stop => {}
         }
     }
 
     fn on_line(&mut self, index: usize, text: String) {
-        if self.is_starting && text.starts_with("ready: ") {
+        let is_ready = text.starts_with("ready: ");
+        if is_ready {
+            self.nodes[index].end_start(Ok(format!("{} started", self.plan.nodes[index].name)));
+        }
+        if self.is_starting && is_ready {
             self.nodes[index].ready_line = Some(text);
         } else {
             self.event(index, &text);
@@ -210,15 +227,17 @@ impl Supervisor {
         let Some(process) = node.process.take() else { return };
         let requested = node.stop_requested;
         let status = child::wait(process);
+        let last = format_log_line(last).unwrap_or_default();
+        node.end_start(Err(format!("{} exited ({status}): {last}", self.plan.nodes[index].name)));
         if requested {
             self.event(index, &format!("stopped ({status})"));
         } else {
-            let last = format_log_line(last).unwrap_or_default();
             self.event(index, &format!("exited unexpectedly ({status}); last log line: {last}"));
         }
     }
 
-    fn on_request(&mut self, verb: &str, name: &str) -> Result<String, String> {
+    /// Returns `None` if `reply` gets its result later.
+    fn on_request(&mut self, verb: &str, name: &str, reply: &Reply) -> Result<Option<String>, String> {
         let Some(index) = self.plan.nodes.iter().position(|node| node.name == name) else {
             let names: Vec<_> = self.plan.nodes.iter().map(|node| &*node.name).collect();
             return Err(format!("unknown node {name}; the nodes are {}", names.join(", ")));
@@ -228,7 +247,8 @@ impl Supervisor {
                 self.nodes[index].stop_requested = true;
                 let status = child::kill(process);
                 self.event(index, &format!("down ({status})"));
-                Ok(format!("{name} killed"))
+                self.nodes[index].end_start(Err(format!("{name} was killed")));
+                Ok(Some(format!("{name} killed")))
             }
             ("kill", None) => Err(format!("{name} is not running")),
             ("start", None) if self.has_lost_data(name) => Err(format!(
@@ -241,7 +261,8 @@ impl Supervisor {
                 self.start(index, verb == "rejoin").map_err(|error| error.to_string())?;
                 let pid = self.nodes[index].process.as_ref().map_or(0, Child::id);
                 self.event(index, &format!("restarted (process {pid})"));
-                Ok(format!("{name} started"))
+                self.nodes[index].starter = Some(reply.clone());
+                Ok(None)
             }
             (verb, process) => {
                 self.nodes[index].process = process;
