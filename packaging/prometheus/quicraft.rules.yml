@@ -92,7 +92,7 @@ groups:
           runbook: docs/alerts/Lag.md
 
       - alert: StoreNearlyFull
-        expr: quicraft_store_bytes / quicraft_store_max_bytes > 0.85
+        expr: (quicraft_store_bytes - quicraft_store_discardable_bytes) / quicraft_store_max_bytes > 0.85
         for: 10m
         labels:
           severity: warning

@@ -118,7 +118,9 @@ tests:
     interval: 1m
     input_series:
       - series: quicraft_store_bytes{job="quicraft", instance="n1"}
-        values: "80x5 90x20"
+        values: "95x25"
+      - series: quicraft_store_discardable_bytes{job="quicraft", instance="n1"}
+        values: "15x5 5x20"
       - series: quicraft_store_max_bytes{job="quicraft", instance="n1"}
         values: "100x25"
       - series: quicraft_disk_free_bytes{job="quicraft", instance="n1"}

@@ -71,9 +71,10 @@ pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
 pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     Access::all(match request {
         LeaseRequest::KeepAlive { .. } => Verb::Session,
-        LeaseRequest::Show { .. } | LeaseRequest::RevisionAt { .. } | LeaseRequest::Ago { .. } => {
-            Verb::Status
-        }
+        LeaseRequest::Show { .. }
+        | LeaseRequest::RevisionAt { .. }
+        | LeaseRequest::Ago { .. }
+        | LeaseRequest::Fates { .. } => Verb::Status,
         LeaseRequest::Keys { .. } | LeaseRequest::List { .. } => Verb::List,
     })
 }

@@ -170,7 +170,7 @@ impl Config {
                 snapshot_log_bytes: Settings::SNAPSHOT_LOG_BYTES,
                 snapshot_copies: None,
                 history_revisions: Some(1_000_000),
-                history_age: Some(Duration::from_secs(3600)),
+                history_age: Some(Duration::from_hours(7 * 24)),
                 history_interval: Duration::ZERO,
                 transfer_rate: 256 << 20,
                 backup_target: None,

@@ -34,6 +34,7 @@ impl Node {
             is_sole_voter: self.raft.membership().voters.iter().all(|id| *id == self.raft.id()),
             is_snapshot_requested: !self.waiters.snapshots.is_empty(),
             member_needs_snapshot: self.limits.needs_snapshot,
+            is_limited_by_member: self.store_limited_by().is_some(),
             awaits_member_compaction: self.awaits_member_compaction(),
         }
     }
@@ -101,7 +102,8 @@ impl Node {
                 output.checkpoint = self.start_checkpoint(is_for_growth);
                 return;
             };
-            let Some(mut compaction) = self.select(selection, since, usage.is_full()) else {
+            let needs_memory = self.maintenance.needs_memory(&usage);
+            let Some(mut compaction) = self.select(selection, since, needs_memory) else {
                 self.maintenance.end_compactions();
                 continue;
             };
@@ -119,13 +121,13 @@ impl Node {
         is_awaited || self.maintenance.is_urgent(self.store.unevicted_bytes())
     }
 
-    fn select(&self, selection: Selection, since: u64, is_full: bool) -> Option<Compaction> {
+    fn select(&self, selection: Selection, since: u64, needs_memory: bool) -> Option<Compaction> {
         let store = &self.store;
         let repair = self.maintenance.is_corrupt().then(|| store.next_repair_compaction(since));
         repair.flatten().or_else(|| match selection {
             Selection::Profitable => store.next_profitable_compaction(since),
             Selection::Thorough { is_aggressive } => {
-                store.next_compaction(is_full, is_aggressive, since)
+                store.next_compaction(needs_memory, is_aggressive, since)
             }
             Selection::Reclaim { space_is_needed } => {
                 store.next_reclaiming_compaction(space_is_needed, since)
@@ -187,7 +189,7 @@ impl Node {
             self.waiters.on_defragmented(&Err(Refusal::BUSY));
             return self.maintenance.on_compaction_failed();
         };
-        compacted.force |= self.usage().is_full();
+        compacted.force |= self.maintenance.needs_memory(&self.usage());
         let (freed, copy) = (compacted.freed_bytes(), compacted.copy_report());
         match self.store.adopt(compacted) {
             Adoption::Adopted => self.maintenance.on_compacted(copy, Some(freed)),

@@ -23,7 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLE_TICKS, THROTTLED};
+use super::maintenance::{DISK_BYTES_PER_BYTE, THROTTLE_TICKS, THROTTLED, Usage};
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::mode::Mode;
@@ -215,6 +215,18 @@ impl Node {
         self.limits.store.map(|limit| limit.member)
     }
 
+    /// Whether a learner is waiting to be promoted until the store fits within its `store_max`.
+    pub(super) fn is_store_limited_by_learner(&self) -> bool {
+        self.store_limited_by().is_some_and(|id| !self.raft.membership().is_voter(id))
+    }
+
+    /// The least disk headroom of the other running voters.
+    pub(super) fn least_voter_headroom(&self) -> u64 {
+        let voters = self.raft.membership().voters.iter().copied();
+        let others = voters.filter(|&id| id != self.raft.id() && self.is_running(id));
+        others.map(|id| self.headroom(id)).min().unwrap_or(u64::MAX)
+    }
+
     /// Whether the store is limited by a member that is as large as this node but holds much more,
     /// probably because it has yet to make the memory compaction that this node has made.
     pub(super) fn awaits_member_compaction(&self) -> bool {
@@ -248,13 +260,17 @@ impl Node {
     }
 
     /// Checks that the members have space for a write of `bytes` after the pending writes.
-    pub(super) fn check_cluster_limits(&self, bytes: u64) -> Result<(), Refusal> {
+    pub(super) fn check_cluster_limits(
+        &mut self,
+        usage: &Usage,
+        bytes: u64,
+    ) -> Result<(), Refusal> {
         if self.limits.is_throttled || self.maintenance.disk.headroom.bytes() == THROTTLED {
             return Err(Refusal::BUSY);
         }
         let is_too_large = self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom);
         if is_too_large || self.disks_limited_by().is_some() {
-            return Err(self.maintenance.disk_refusal(&self.usage()));
+            return Err(self.maintenance.lack_disk_space(usage, bytes));
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);

@@ -67,7 +67,8 @@ pub struct Input {
     pub snapshots_sent: Vec<(NodeId, SendResult)>,
     /// Whether the newest snapshot was found corrupt while it was being read.
     pub snapshot_is_corrupt: bool,
-    /// Whether the data directory was deleted, moved or replaced, so that no write is durable.
+    /// Whether the data directory was deleted, moved or replaced, so that no write is durable. The
+    /// node then withdraws from its cluster for good.
     pub is_displaced: bool,
     /// The state of the snapshot directory after `checkpoints`, if it was measured.
     pub remainder: Option<Remainder>,

@@ -24,7 +24,10 @@ use crate::auth::Verb;
 use crate::batch_size::LEASE_PAGE_ITEMS;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
-use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest, next_page};
+use crate::proto::lease::{
+    FATES_MAX, LeaseFate, LeaseId, LeaseInfo, LeaseReply, LeaseRequest, next_page,
+};
+use crate::proto::limits::LEASE_CHECKPOINT_MS;
 use crate::raft::{Index, RoleKind};
 use crate::store::{Lease, Store};
 
@@ -304,7 +307,7 @@ impl Timer {
 
     /// When the lease expires or its next TTL checkpoint is due, whichever comes first.
     fn next_check(&self) -> u64 {
-        self.expires_ms.saturating_add(1).min(self.known_ms.saturating_add(CHECKPOINT_EVERY_MS))
+        self.expires_ms.saturating_add(1).min(self.known_ms.saturating_add(LEASE_CHECKPOINT_MS))
     }
 }
 
@@ -351,6 +354,10 @@ impl Node {
                 Err(refusal) => return responder.refuse(refusal),
             },
             LeaseRequest::Ago { ms } => self.revision_ago(ms),
+            LeaseRequest::Fates { ids } => {
+                let ids = ids.into_iter().take(FATES_MAX);
+                LeaseReply::Fates(ids.map(|id| self.lease_fate(id, access)).collect())
+            }
         };
         responses.push(responder, Response::Lease(reply));
     }
@@ -396,18 +403,16 @@ impl Node {
         LeaseReply::Lease(info)
     }
 
-    /// The revision that was current `ms` ago in log time, if the history reaches back that far.
-    fn revision_ago(&self, ms: u64) -> LeaseReply {
-        let now_ms = self.log_time.now();
-        let start_ms = self.store.history_start_ms();
-        let then_ms = now_ms.saturating_sub(ms);
-        let is_readable = start_ms.is_some_and(|start_ms| then_ms >= start_ms);
-
-        LeaseReply::Then {
-            revision: if is_readable { Some(self.store.revision_at(then_ms).0) } else { None },
-            oldest: self.store.oldest().0,
-            oldest_ago_ms: now_ms.saturating_sub(start_ms.unwrap_or(now_ms)),
-            now_ms,
+    fn lease_fate(&self, id: LeaseId, access: Option<&LeaseAccess>) -> LeaseFate {
+        if let Some(lease) = self.store.lease(id) {
+            let is_allowed = access.is_none_or(|it| it.authorize(Verb::Write, lease).is_ok());
+            let is_usable = is_allowed && self.lessor.left_ms(id, lease).is_some();
+            return if is_usable { LeaseFate::Alive } else { LeaseFate::Ended };
+        }
+        let expires_ms = self.store.deleted_lease_expires_ms(id).unwrap_or(0);
+        match expires_ms.saturating_sub(self.log_time.now()) {
+            0 => LeaseFate::Ended,
+            left_ms => LeaseFate::Deleted { left_ms },
         }
     }
 
@@ -433,9 +438,6 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
     LeaseReply::Keys { keys: next_page(&mut rest), more: rest.peek().is_some() }
 }
 
-/// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
-/// extends a lease by at most this much.
-const CHECKPOINT_EVERY_MS: u64 = 60_000;
 const CHECKS_PER_TURN_MAX: usize = 10_000;
 /// Maximum number of leases in one log entry.
 const BATCH_LEASES_MAX: usize = 1000;

@@ -10,8 +10,8 @@
 //! makes the leader propose [`Node::internal_commands`] on its own. Only log entries change the
 //! replicated state, so all replicas discard the same data at the same index.
 
-use super::Node;
 use super::maintenance::Usage;
+use super::{Input, Node};
 use crate::proto::command::{Command, Revision};
 use crate::raft::RoleKind;
 use crate::wal::DiskSpace;
@@ -26,19 +26,20 @@ pub(super) struct LogTime {
     known_at_ms: Option<u64>,
     /// The current monotonic time.
     now_ms: u64,
-    /// The revision of the last compaction that this node proposed in order to free memory.
-    early_compaction: Option<Revision>,
+    /// The current wall-clock time, in Unix milliseconds.
+    pub(super) wall_ms: u64,
 }
 
 impl LogTime {
     /// Starts from the log time of a newly opened store.
     pub(super) fn opened(entry_ms: u64) -> LogTime {
-        LogTime { entry_ms, known_at_ms: None, now_ms: 0, early_compaction: None }
+        LogTime { entry_ms, known_at_ms: None, now_ms: 0, wall_ms: 0 }
     }
 
-    /// Sets the monotonic time at the start of an event-loop iteration.
-    pub(super) fn set_now(&mut self, now_ms: u64) {
-        self.now_ms = self.now_ms.max(now_ms);
+    /// Sets both clocks at the start of an event-loop iteration.
+    pub(super) fn set_now(&mut self, input: &Input) {
+        self.wall_ms = input.now_ms;
+        self.now_ms = self.now_ms.max(input.clock_ms);
         self.known_at_ms.get_or_insert(self.now_ms);
     }
 
@@ -85,10 +86,13 @@ impl Node {
     pub(super) fn is_maintenance_due(&self, usage: &Usage) -> bool {
         let elapsed = self.log_time.elapsed();
         let is_leader = self.raft.role() == RoleKind::Leader;
-        if !is_leader
-            || elapsed < CLOCK_EVERY_MS
-            || self.maintenance.disk.space() == DiskSpace::Exhausted
-        {
+        if !is_leader || self.maintenance.disk.space() == DiskSpace::Exhausted {
+            return false;
+        }
+        if self.discard_floor().is_some() {
+            return true;
+        }
+        if elapsed < CLOCK_EVERY_MS {
             return false;
         }
         // A full store does not wait for the idle interval, since any expiry frees space.
@@ -107,36 +111,17 @@ impl Node {
         if !self.has_applied_earlier_terms() {
             return Vec::new();
         }
-        let Some(now_ms) = self.log_time.next(wall_ms) else { return Vec::new() };
-        let below = self.retention_floor(now_ms);
-        let compact = (below > self.store.oldest()).then_some(Command::Compact { below: below.0 });
-        std::iter::once(Command::Clock { now_ms }).chain(compact).collect()
+        let now_ms = self.log_time.next(wall_ms);
+        let floor = now_ms.map(|now_ms| self.retention_floor(now_ms)).max(self.discard_floor());
+        let floor = floor.filter(|below| *below > self.store.oldest());
+        let clock = now_ms.map(|now_ms| Command::Clock { now_ms });
+        clock.into_iter().chain(floor.map(|below| Command::Compact { below: below.0 })).collect()
     }
 
-    fn compacts_early(&self) -> bool {
-        !self.settings.retention.is_strict() && self.maintenance.is_under_pressure(&self.usage())
-    }
-
-    /// Notes that a compaction from [`Node::internal_commands`] was appended to the log.
-    pub(super) fn on_compaction_proposed(&mut self, below: u64) {
-        if self.compacts_early() {
-            self.log_time.early_compaction = Some(Revision(below));
-        }
-    }
-
-    /// The revision below which this node, as the leader, last discarded history to free memory.
-    pub fn early_compaction(&self) -> Option<Revision> {
-        self.log_time.early_compaction.filter(|below| *below <= self.store.oldest())
-    }
-
-    /// The oldest revision to retain, by count and by age. Under memory pressure only the current
-    /// revision is retained, unless the retention is strict.
+    /// The oldest revision to retain, by count and by age.
     fn retention_floor(&self, now_ms: u64) -> Revision {
         let newest = self.store.revision();
         let retention = self.settings.retention;
-        if self.compacts_early() {
-            return newest;
-        }
         if self.store.metadata().is_migrating() {
             // The source decides when history is compacted.
             return self.store.oldest();

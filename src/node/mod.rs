@@ -28,6 +28,7 @@ mod commit_index;
 mod delayed_writes;
 mod divergence;
 mod error;
+mod history_walk;
 mod io;
 mod layout;
 mod lessor;
@@ -104,8 +105,10 @@ use cluster_limits::ClusterLimits;
 use commit_index::{CommitDemand, CommitHints};
 use delayed_writes::DelayedWrites;
 use divergence::StateComparison;
+use history_walk::HistoryWalk;
 use lessor::Lessor;
 use log_time::LogTime;
+pub use maintenance::Shortage;
 use maintenance::{Growth, Maintenance};
 use members::{LeaderTransfer, WaitingChange};
 use reads::Reads;
@@ -150,6 +153,9 @@ pub struct Node {
     waiters: Waiters,
     comparison: StateComparison,
     log_time: LogTime,
+    history_walk: Option<HistoryWalk>,
+    /// The last compaction that this node proposed in order to free space.
+    early_compaction: Option<(crate::proto::command::Revision, Shortage)>,
     lessor: Lessor,
     /// Lease keep-alives that must be proposed to the log in the next event-loop iteration.
     renewals: Vec<(Responder, LeaseId)>,
@@ -165,11 +171,14 @@ impl Node {
     /// The first half of an event-loop iteration: turns input into WAL writes and messages.
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
-        self.log_time.set_now(input.clock_ms);
+        self.log_time.set_now(input);
         let unapplied = self.store.applied_index().next()..=self.raft.last_index();
         self.lessor.set_now(input.clock_ms, unapplied);
         self.commit_demand.advance(input);
-        self.is_displaced = input.is_displaced;
+        if input.is_displaced && !self.is_displaced {
+            self.is_displaced = true;
+            self.step(Event::Withdraw, None, output);
+        }
 
         // Idle ticks precede all other input, so they never shorten a timeout that it restarts.
         let idle_ticks = std::mem::take(&mut input.idle_ticks);

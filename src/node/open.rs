@@ -379,6 +379,8 @@ fn assemble(
         raft,
         log,
         log_time: LogTime::opened(store.time_ms()),
+        history_walk: None,
+        early_compaction: None,
         lessor: Lessor::default(),
         renewals: Vec::new(),
         store,

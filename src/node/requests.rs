@@ -25,10 +25,10 @@ use super::{
 use crate::auth::{Access, Verb, accesses};
 use crate::proto;
 use crate::proto::client::Refusal;
-use crate::proto::command::{Command, Op, Principal};
+use crate::proto::command::{Command, Op, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{
-    KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, SHORT_KEY_BYTES_MAX, key_is_valid,
+    KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, key_is_valid, limited_bytes,
 };
 use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::size::PlainBytes;
@@ -154,6 +154,7 @@ impl Node {
             self.refuse_writes(std::mem::take(&mut writes), &Refusal::BUSY);
         }
 
+        self.walk_history(usage);
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due(usage)
             || self.raise_level_command().is_some()
@@ -184,11 +185,6 @@ impl Node {
                 if let Some(write) = self.admit_write(usage, write, Stage::New) {
                     writes.push(write);
                 }
-            }
-            RequestBody::Manage { .. } | RequestBody::ManageAnywhere { .. }
-                if self.is_displaced =>
-            {
-                responder.refuse(invalid(DISPLACED));
             }
             RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                 self.manage(responder, manage, output);
@@ -225,7 +221,6 @@ impl Node {
             RequestBody::Read => read(responder, ReadKind::ReadView),
             RequestBody::Probe => read(responder, ReadKind::Probe),
             RequestBody::LeaseKeys(id) => read(responder, ReadKind::LeaseKeys(id)),
-            RequestBody::Snapshot if self.is_displaced => responder.refuse(self.snapshot_refusal()),
             RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
 
             RequestBody::Defragment => self.defragment(responder),
@@ -388,7 +383,7 @@ impl Node {
         for command in &own {
             match *command {
                 Command::Clock { now_ms } => self.log_time.set(now_ms),
-                Command::Compact { below } => self.on_compaction_proposed(below),
+                Command::Compact { below } => self.on_compaction_proposed(Revision(below)),
                 Command::RaiseLevel { to } => self.raised = Some((term, to)),
                 _ => self.lessor.proposed(command, true),
             }
@@ -486,13 +481,6 @@ impl Node {
         };
         self.authorize_leases(client, op)?;
 
-        // To save the data, an operator must be able to log in, and the download is audited.
-        let is_for_saving =
-            matches!(op, Op::Users(MetadataOp::AddToken { .. } | MetadataOp::Audit(_)));
-        if self.is_displaced && !is_for_saving {
-            return Err(invalid(DISPLACED));
-        }
-
         // Another node may not have applied the end of the migration yet.
         if self.store.metadata().is_migrating()
             && op.conflicts_with_migration()
@@ -526,6 +514,10 @@ impl Node {
             return Ok(Verdict::ReadValues);
         }
 
+        // The leader decides whether the write fits, because only it can make room.
+        if self.raft.role() != RoleKind::Leader {
+            return Ok(Verdict::Admit(Growth::default(), leases));
+        }
         let growth = self.check_capacity(usage, need)?;
         // The memory that the entries of earlier terms need is unknown until they are applied.
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
@@ -639,9 +631,7 @@ impl Node {
         check_key(key)?;
         let (kept, added) = (!value.replaces(), value.plain_bytes());
         let before = if kept { self.store.value_bytes(key) } else { 0 };
-        // The key and its value must fit in one frame.
-        let long_key = if key.len() > SHORT_KEY_BYTES_MAX { key.len() } else { 0 };
-        if long_key + before + added > self.settings.value_bytes_max {
+        if limited_bytes(key, before + added) > self.settings.value_bytes_max {
             return Err(Refusal::TooLarge { limit: self.settings.value_bytes_max as u64 });
         }
         // Worst case: all pending proposals append to the same key.
@@ -664,39 +654,35 @@ impl Node {
 
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn check_capacity(
-        &self,
+        &mut self,
         usage: &Usage,
         RequiredCapacity { growth, adds, .. }: RequiredCapacity,
     ) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
-        let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
+        let stays_leader = self.raft.transferee().is_none();
         let space = self.maintenance.disk.space();
         let is_full = space != DiskSpace::Available && stays_leader;
         if is_full && self.expects_successor() && (adds || space == DiskSpace::Exhausted) {
             return Err(Refusal::BUSY);
         }
         if is_full && space == DiskSpace::Exhausted {
-            return Err(self.maintenance.disk_refusal(usage));
+            // Not even a compaction can be logged.
+            return Err(self.maintenance.exhausted_refusal(usage));
         }
         if !adds {
             return Ok(growth);
         }
+
+        let disk_bytes = growth.value_bytes.stored(growth.saved_bytes).0;
         if is_full {
-            return Err(self.maintenance.disk_refusal(usage));
-        }
-        if usage.is_full() {
-            return Err(if self.maintenance.will_free_space(usage) {
-                Refusal::BUSY
-            } else {
-                Refusal::NoSpace
-            });
-        }
-        if stays_leader {
-            self.check_cluster_limits(growth.value_bytes.stored(growth.saved_bytes).0)?;
+            return Err(self.maintenance.lack_disk_space(usage, disk_bytes));
         }
         let capacity = self.store.capacity();
-        if self.store.bytes() + growth.store_bytes > capacity {
-            return Err(Refusal::NoSpace);
+        if usage.is_full() || self.store.bytes() + growth.store_bytes > capacity {
+            return Err(self.maintenance.lack_memory(usage, usage.lacking_bytes(0)));
+        }
+        if stays_leader {
+            self.check_cluster_limits(usage, disk_bytes)?;
         }
         let store_bytes = self.store.bytes() + self.growth.store_bytes + growth.store_bytes;
         if store_bytes > capacity { Err(Refusal::BUSY) } else { Ok(growth) }
@@ -732,5 +718,3 @@ fn invalid(reason: &str) -> Refusal {
 
 /// The space to reserve in a batch for the stamp of each entry.
 const STAMP_BYTES_ESTIMATE: usize = 32;
-const DISPLACED: &str = "writes are rejected, because the node's data directory was deleted, moved \
-    or replaced: see `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`";

@@ -49,6 +49,28 @@ impl Node {
             }),
         }
     }
+
+    /// The revision that was current `ms` ago, if the history reaches back that far. Where the
+    /// stamps do not determine it, it is estimated by log time.
+    pub(super) fn revision_ago(&self, ms: u64) -> LeaseReply {
+        let (wall_ms, now_ms) = (self.log_time.wall_ms, self.log_time.now());
+        let start_ms = self.store.history_start_ms();
+        let oldest_ago_ms = now_ms.saturating_sub(start_ms.unwrap_or(now_ms));
+        let (revision, oldest_ago_ms) = match self
+            .store
+            .revision_by_stamps(wall_ms.saturating_sub(ms))
+        {
+            RevisionAtTime::Exact(revision) => (Some(revision), oldest_ago_ms),
+            RevisionAtTime::Compacted { oldest_ms } => (None, wall_ms.saturating_sub(oldest_ms)),
+            RevisionAtTime::Unknown | RevisionAtTime::Ambiguous(..) => {
+                let then_ms = now_ms.saturating_sub(ms);
+                let is_readable = start_ms.is_some_and(|start_ms| then_ms >= start_ms);
+                (is_readable.then(|| self.store.revision_at(then_ms)), oldest_ago_ms)
+            }
+        };
+        let oldest = self.store.oldest().0;
+        LeaseReply::Then { revision: revision.map(|it| it.0), oldest, oldest_ago_ms, now_ms }
+    }
 }
 
 impl<'a> Stamper<'a> {

@@ -3,6 +3,7 @@
 
 use super::{Node, ReaderEviction, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
+use crate::proto::report::UndoObstacle;
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::raft::{NodeId, RoleKind};
 use crate::store::{DictionarySet, OperationCounts};
@@ -40,6 +41,9 @@ pub struct Stats {
     pub store_available_bytes: StoredBytes,
     /// An upper bound on how much of its history the store has space to write again.
     pub restorable_bytes: PlainBytes,
+    /// An estimate of the history in the store's size that gives way to new data.
+    pub discardable_bytes: u64,
+    pub undo_obstacle: Option<UndoObstacle>,
     /// The dictionaries that the store's values use.
     pub dictionaries: DictionarySet,
     /// Whether the disk is full, so that writes that add data are rejected.
@@ -92,6 +96,8 @@ impl Node {
                 + self.store.uncached_bytes().saturating_sub(usage.store.known_garbage),
             store_available_bytes: self.maintenance.store_available_bytes(usage),
             restorable_bytes: self.maintenance.restorable_bytes(usage),
+            discardable_bytes: self.maintenance.discardable_bytes(usage),
+            undo_obstacle: self.undo_obstacle(usage),
             dictionaries: self.store.used_dictionaries(),
             is_disk_full: self.maintenance.disk.space() != DiskSpace::Available,
             lacks_headroom: !self.maintenance.disk.has_headroom(),

@@ -487,6 +487,17 @@ pub enum Reply<'a> {
     LastRestore(Option<u64>),
 }
 
+/// The snapshot that a client requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotKind {
+    #[default]
+    Complete,
+    /// Lost values are marked instead of causing a failure.
+    Partial,
+    /// The state of a node that has lost its files, in etcd's format. It needs no quorum.
+    InMemory,
+}
+
 /// Why a request was rejected. The variant determines how the client should react.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {

@@ -42,8 +42,8 @@ pub enum FrameKind {
     WriteAnywhere = 7,
     /// [`super::client::Manage`].
     Manage = 8,
-    /// Requests a current snapshot, with an empty body on its own stream. Many [`FrameKind::Reply`]
-    /// frames follow.
+    /// Requests a current snapshot on its own stream. The body is empty, or a
+    /// [`SnapshotKind`](super::client::SnapshotKind). Many [`FrameKind::Reply`] frames follow.
     GetSnapshot = 9,
     /// A [`super::command::Command`] with a transaction. The reply is
     /// [`Transacted`](super::client::Reply::Transacted) with the results.

@@ -74,6 +74,28 @@ pub enum LeaseRequest {
         /// Milliseconds before now.
         ms: u64,
     },
+    /// Requests what has become of the leases of deleted keys. Needs feature level 14.
+    Fates {
+        /// At most [`FATES_MAX`] leases.
+        ids: Vec<LeaseId>,
+    },
+}
+
+/// The most leases in one [`LeaseRequest::Fates`].
+pub const FATES_MAX: usize = 1024;
+
+/// What has become of the lease of a deleted key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseFate {
+    /// The lease exists, and the client may attach keys to it.
+    Alive,
+    /// The lease was dedicated to the key, and was removed with it.
+    Deleted {
+        /// The time after which the key would have expired, in milliseconds.
+        left_ms: u64,
+    },
+    /// The lease has expired or was revoked, or the client may not use it.
+    Ended,
 }
 
 /// The reply to a [`LeaseRequest`].
@@ -113,6 +135,8 @@ pub enum LeaseReply {
         /// cluster has been down.
         now_ms: u64,
     },
+    /// The reply to [`LeaseRequest::Fates`], in the order of the request.
+    Fates(Vec<LeaseFate>),
 }
 
 /// The state of a lease on the leader.

@@ -77,6 +77,12 @@ pub const SIGNER_KEYS: Level = Level(14);
 /// The first level at which a revocation is never dropped. A later CA can renew a revoked
 /// certificate offline, and the renewal outlives the CAs that the cluster had at the revocation.
 pub const PERMANENT_REVOCATIONS: Level = Level(14);
+/// The first level that records when the keys with a TTL expire, also after they are deleted.
+pub const KEY_EXPIRIES: Level = Level(14);
+
+/// The first level at which every member's placeholder for etcd's database is unreadable.
+pub const UNREADABLE_PLACEHOLDER: Level = Level(14);
+
 /// The first level at which a manually issued certificate can state that it is confined.
 pub const CONFINED_CERTIFICATES: Level = Level(14);
 

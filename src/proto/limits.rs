@@ -72,6 +72,9 @@ pub const LEASES_MAX: usize = 1 << 20;
 pub const LEASE_TTL_S_MIN: u64 = 2;
 /// Maximum lease TTL in seconds, about 285 years.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
+/// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
+/// extends a lease by at most this much.
+pub const LEASE_CHECKPOINT_MS: u64 = 60_000;
 /// Maximum size of a batch of a live migration, and so of one revision of its source.
 pub const MIGRATION_BATCH_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of etcd users.
@@ -109,4 +112,9 @@ pub const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30 * 86
 /// Whether the length of `key` is within the allowed range.
 pub fn key_is_valid(key: &[u8]) -> bool {
     (1..=KEY_BYTES_MAX).contains(&key.len())
+}
+
+/// The size of a put that counts against `value_max`. A long key shares a frame with its value.
+pub fn limited_bytes(key: &[u8], value_bytes: usize) -> usize {
+    if key.len() > SHORT_KEY_BYTES_MAX { key.len() + value_bytes } else { value_bytes }
 }

@@ -35,6 +35,11 @@ pub struct Report {
     pub store_available_bytes: Option<StoredBytes>,
     /// An upper bound on how much of its history the store has space to write again.
     pub restorable_bytes: Option<PlainBytes>,
+    /// An estimate of the history in the store's size that gives way to new data.
+    pub discardable_bytes: u64,
+    /// Why a range could not be restored if it were deleted now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_obstacle: Option<UndoObstacle>,
     /// Set by a confined client, which gets only the status, without its statistics.
     #[serde(skip)]
     pub is_withheld: bool,
@@ -121,8 +126,20 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
+/// A reason for which a delete cannot be undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UndoObstacle {
+    /// The retention keeps no revision but the newest.
+    NoHistory,
+    /// The next writes need the memory of the deleted values.
+    StoreFull,
+    /// The next writes need the disk space of the deleted values.
+    DiskFull,
+}
+
 impl Report {
-    /// The entry in `file_errors` of a sole voter that rejects all writes, because it has lost its
+    /// The entry in `file_errors` of a node that has withdrawn from Raft, because it has lost its
     /// data directory. Nodes of other versions compare this text, so it must not change.
     pub const DISPLACED: &str = "the data directory was deleted, moved or replaced";
 

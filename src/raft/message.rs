@@ -216,6 +216,8 @@ pub enum Event {
     RequestNotices(bool),
     /// The caller rejected writes because too many are waiting for this node's own disk.
     DiskBlocking,
+    /// This node's log is no longer durable. It never leads, votes or acknowledges again.
+    Withdraw,
     /// Replaces the restrictions on members.
     Restrict(BTreeMap<NodeId, Restriction>),
     /// Transfers leadership to this voter, or to the most up-to-date one.

@@ -135,6 +135,8 @@ pub struct Raft {
     election_timeout: u32,
     backoff: ElectionBackoff,
     suspicion: Option<Suspicion>,
+    /// See [`Event::Withdraw`].
+    is_withdrawn: bool,
     restrictions: BTreeMap<NodeId, Restriction>,
     random_state: u64,
 }
@@ -197,6 +199,7 @@ impl Raft {
             election_timeout: 0,
             backoff: ElectionBackoff::default(),
             suspicion: None,
+            is_withdrawn: false,
             restrictions: BTreeMap::new(),
             random_state,
         };
@@ -491,6 +494,18 @@ impl Raft {
 
     fn dispatch(&mut self, event: Event) {
         match event {
+            // A follower without a leader rejects the requests of its own caller.
+            Event::Tick
+            | Event::Receive(_)
+            | Event::Persisted(_)
+            | Event::ExitHint(_)
+            | Event::SnapshotReceived { .. }
+                if self.is_withdrawn => {}
+            Event::Withdraw => {
+                self.is_withdrawn = true;
+                self.become_follower(self.hard.term, None);
+            }
+
             Event::Tick => self.on_tick(),
             Event::Receive(message) => self.receive(message),
             Event::Propose(bytes) => self.on_propose(&bytes),

@@ -48,7 +48,7 @@ pub use self::image::snapshot::rebase::Rebase;
 pub use self::image::transfer::incoming::Incoming;
 pub use self::image::transfer::outgoing::Outgoing;
 use self::keys::arena::Arena;
-pub use self::keys::changes::{Change, Changes};
+pub use self::keys::changes::{Change, Changes, ReplacedBytes};
 pub use self::keys::dictionaries::{Dictionaries, DictionarySet};
 pub use self::keys::extents::ValueBytes;
 pub use self::keys::key_history::HistoryCursor;
@@ -270,6 +270,7 @@ impl Store {
             counts: &mut self.operations,
             stamp: self.last_stamp.resolve(stamp),
             level: self.level,
+            time_ms: self.sessions.time_ms(),
             owner,
             prepared,
             progress,
@@ -284,8 +285,7 @@ impl Store {
                 Outcome::Done
             }
             Command::Compact { below } => {
-                self.history.compact(self.revision, Revision(below));
-                self.space.set_oldest(self.history.oldest());
+                writing.discard_history(Revision(below))?;
                 Outcome::Done
             }
             Command::RaiseLevel { to } => {
@@ -480,6 +480,12 @@ impl Store {
 
     pub fn lease(&self, id: LeaseId) -> Option<&Lease> {
         self.leases.get(id)
+    }
+
+    /// The log time at which an implicit lease would have expired, if a delete in the retained
+    /// history has removed it.
+    pub fn deleted_lease_expires_ms(&self, id: LeaseId) -> Option<u64> {
+        self.leases.deleted.expires_ms(id)
     }
 
     /// Iterates over the leases with IDs greater than `id`, in ID order.

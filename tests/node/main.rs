@@ -25,6 +25,7 @@ mod sessions;
 mod snapshots;
 mod traffic;
 mod truncation;
+mod undo;
 mod value_reads;
 
 use cluster::Cluster;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quicraft::node::{self, Mailbox, ReadView, Request, RequestBody};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::Outcome;
+use quicraft::proto::lease::{LeaseFate, LeaseReply};
 
 /// A response, or the value read with its read view.
 #[derive(Clone, Debug, PartialEq)]
@@ -15,6 +16,7 @@ pub(crate) enum Response {
     NotFound,
     /// The number of a lease's keys, if the lease exists.
     LeaseKeys(Option<usize>),
+    Fates(Vec<LeaseFate>),
     Refused(Refusal),
     Other,
 }
@@ -57,6 +59,7 @@ impl Responses {
                     self.read(number, &view)
                 }
                 node::Response::LeaseKeys(_, keys) => Response::LeaseKeys(keys.map(|it| it.len())),
+                node::Response::Lease(LeaseReply::Fates(fates)) => Response::Fates(fates),
                 _ => Response::Other,
             };
             let doubled = self.given.insert(number, response);

@@ -192,6 +192,7 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_store_keys", status.keys);
     families.set("quicraft_store_bytes", status.store_bytes);
     families.set("quicraft_store_dead_bytes", numbers.dead_bytes);
+    families.set("quicraft_store_discardable_bytes", numbers.discardable_bytes);
     families.set("quicraft_store_read_cache_bytes", numbers.read_cache_bytes);
     let size = service.store_size();
     families.set("quicraft_store_max_bytes", size.stored_bytes_max.0);

@@ -46,7 +46,7 @@ impl Client {
         }
     }
 
-    /// Returns the revision that was current `ago` in the past, not counting cluster downtime.
+    /// Returns the revision that was current `ago` in the past, by the leader's clock.
     ///
     /// ```no_run
     /// # use quicraft::client::{Client, Error};
@@ -259,6 +259,19 @@ impl Leases<'_> {
     pub async fn revoke_unused(&self, id: LeaseId) -> Result<bool, Error> {
         let op = Op::RevokeUnused { id };
         Ok(self.client.apply(&op, FrameKind::Write, Response::written).await?.existed)
+    }
+
+    /// What has become of the leases of deleted keys, of which there are at most `FATES_MAX`.
+    #[cfg(feature = "server")]
+    pub(crate) async fn fates(
+        &self,
+        ids: &[LeaseId],
+    ) -> Result<Vec<crate::proto::lease::LeaseFate>, Error> {
+        let fates = |reply| match reply {
+            LeaseReply::Fates(fates) if fates.len() == ids.len() => Some(fates),
+            _ => None,
+        };
+        self.query(LeaseRequest::Fates { ids: ids.to_vec() }, fates).await
     }
 
     async fn query<T>(

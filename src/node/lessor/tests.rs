@@ -188,7 +188,7 @@ fn leases_expire_neither_early_nor_late_across_leader_changes() {
         if below(200) == 0 {
             let gap_ms = below(3000);
             cluster.elect(gap_ms);
-            holders.values_mut().for_each(|it| it.late_ms += CHECKPOINT_EVERY_MS + gap_ms + 1500);
+            holders.values_mut().for_each(|it| it.late_ms += LEASE_CHECKPOINT_MS + gap_ms + 1500);
         }
         let id = round;
         let now_ms = cluster.now_ms;

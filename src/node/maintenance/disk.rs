@@ -196,10 +196,15 @@ impl Maintenance {
             && (self.disk.release_ticks > 0 || self.is_reclaiming(usage))
     }
 
-    /// The response to a write for which the disks have no space at present.
-    pub(crate) fn disk_refusal(&self, usage: &Usage) -> Refusal {
+    /// Whether the disks are likely to have space soon without discarding history.
+    pub(super) fn expects_disk_space(&self, usage: &Usage) -> bool {
         let has_recovered = self.disk.has_headroom() && self.disk.grace_ticks > 0;
-        if has_recovered || self.is_reclaiming(usage) { Refusal::BUSY } else { Refusal::NoSpace }
+        has_recovered || self.is_reclaiming(usage)
+    }
+
+    /// The response to any write while not even the reserve is left.
+    pub(crate) fn exhausted_refusal(&self, usage: &Usage) -> Refusal {
+        if self.is_reclaiming(usage) { Refusal::BUSY } else { Refusal::NoSpace }
     }
 
     /// `snapshot_log_bytes` scales with the disk, so a small disk is not full from the start.

@@ -12,7 +12,7 @@
 //!   store that is above its limit with nothing to reclaim therefore opens, and applies deletions.
 //! - A leader never pauses applying the entries of its own term for lack of memory.
 
-use super::{Maintenance, Usage};
+use super::{Maintenance, Shortage, Usage};
 use crate::proto::client::Refusal;
 use crate::proto::size::{PlainBytes, StoredBytes};
 
@@ -61,7 +61,7 @@ impl Maintenance {
     /// Checks that a write fits in memory and in the quota, after all pending proposals. It adds
     /// `own_bytes`, and would add `saved_bytes` more without compression.
     pub(crate) fn check_memory(
-        &self,
+        &mut self,
         usage: &Usage,
         pending: Growth,
         own_bytes: u64,
@@ -75,8 +75,8 @@ impl Maintenance {
         let plain_bytes = StoredBytes(bytes + own_bytes).plain(saved_before + saved_bytes);
         let is_too_large = bytes + own_bytes > max.saturating_add(excess_max)
             || usage.shard_quota().is_some_and(|it| plain_bytes > it + PlainBytes(excess_max));
-        if is_too_large && pending.is_none() && !self.will_free_space(usage) {
-            return Err(Refusal::NoSpace);
+        if is_too_large && pending.is_none() {
+            return Err(self.lack_memory(usage, usage.lacking_bytes(own_bytes)));
         }
         let is_busy = is_too_large || bytes > max || self.is_pinned(usage);
         if is_busy { Err(Refusal::BUSY) } else { Ok(()) }
@@ -100,7 +100,7 @@ impl Maintenance {
     /// Checks that the tombstones of this many keys fit in memory. They always do in a store within
     /// `store_max`, but the store may have been filled with a higher limit.
     pub(crate) fn check_deletion(
-        &self,
+        &mut self,
         usage: &Usage,
         pending: Growth,
         keys: u64,
@@ -119,7 +119,14 @@ impl Maintenance {
             );
             return Err(Refusal::Invalid { reason });
         }
-        if self.will_free_space(usage) || !pending.is_none() { Err(Refusal::BUSY) } else { Ok(()) }
+        if self.will_free_space(usage) || !pending.is_none() {
+            return Err(Refusal::BUSY);
+        }
+        // Earlier deletes free their memory only when their history is discarded.
+        match self.make_room(usage, Shortage::Store, needed - free) {
+            Refusal::NoSpace => Ok(()),
+            busy => Err(busy),
+        }
     }
 
     /// The size of the shards above which this event-loop iteration stops applying entries, or

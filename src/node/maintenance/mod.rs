@@ -5,6 +5,7 @@
 //! a snapshot if one is needed. `triggers` has every [`Reason`] for a round.
 
 mod disk;
+mod history;
 mod memory;
 mod readers;
 mod reclaim;
@@ -15,6 +16,9 @@ mod triggers;
 mod usage;
 
 pub(super) use self::disk::{DISK_BYTES_PER_BYTE, DiskUsage, THROTTLE_TICKS, THROTTLED};
+pub(super) use self::history::Discard;
+use self::history::HistoryDiscards;
+pub use self::history::Shortage;
 use self::memory::Backpressure;
 pub(super) use self::memory::Growth;
 use self::readers::Pins;
@@ -59,6 +63,7 @@ pub(super) struct Maintenance {
     backpressure: Backpressure,
     pins: Pins,
     reclaim: Reclaim,
+    history: HistoryDiscards,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
     /// The store at that time, and its size one checkpoint earlier. The files of both are retained.
@@ -101,6 +106,8 @@ struct Round {
     reason: Reason,
     /// Whether heavy writes triggered this round, so that another is likely to follow.
     is_for_growth: bool,
+    /// Whether history was discarded for this round, which must therefore free all that it can.
+    follows_discard: bool,
     needs_file: bool,
     selection: Selection,
     /// Whether the round's last job was a compaction, so that a snapshot cannot starve the round.
@@ -167,6 +174,7 @@ impl Maintenance {
             backpressure: Backpressure::default(),
             pins: Pins::default(),
             reclaim: Reclaim::default(),
+            history: HistoryDiscards::new(store),
             log_bytes,
             base: *store,
             previous_base_bytes: 0,
@@ -234,6 +242,7 @@ impl Maintenance {
         Some(Round {
             reason,
             is_for_growth,
+            follows_discard: self.has_discarded_for_store(usage),
             needs_file: snapshot.is_some(),
             selection,
             has_compacted: false,
@@ -241,6 +250,11 @@ impl Maintenance {
             left: 2 * usage.store.shards - 1,
             compactions: usage.store.compactions,
         })
+    }
+
+    /// Whether a memory compaction is worthwhile however little it frees.
+    pub(super) fn needs_memory(&self, usage: &Usage) -> bool {
+        usage.is_full() || self.round.is_some_and(|round| round.follows_discard)
     }
 
     /// Skips the remaining compactions of the round.

@@ -249,7 +249,7 @@ fn an_installed_snapshot_does_not_prolong_the_wait_for_released_space() {
 
 #[test]
 fn a_write_that_fits_in_the_store_waits_for_the_memory_that_readers_hold() {
-    let (planner, mut usage) = settled();
+    let (mut planner, mut usage) = settled();
     for (retired, expected) in [(500 * MIB, Ok(())), (1000 * MIB, Err(Refusal::BUSY))] {
         usage.store.retired = retired;
         assert_eq!(planner.check_memory(&usage, Growth::default(), 100, 0), expected);

@@ -1,6 +1,7 @@
 //! The reasons for a round of maintenance.
 
-use super::{Maintenance, Selection, Usage};
+use super::history::GAIN_DIVISOR;
+use super::{Maintenance, Selection, Shortage, Usage};
 use crate::proto::command::Revision;
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::raft::Index;
@@ -31,7 +32,10 @@ impl Maintenance {
     pub(super) fn compaction_reason(&self, usage: &Usage) -> Option<Reason> {
         let may_compact = usage.is_full() || usage.store.is_worth_compacting;
         let has_garbage = self.has_garbage(usage);
+        let follows_discard = self.has_discarded_for_store(usage)
+            && (!usage.is_full() || self.may_compact_aggressively(usage));
         let reason = first([
+            (Reason::Memory, follows_discard),
             (Reason::Garbage, has_garbage && self.wants_disk_space()),
             (Reason::Memory, self.must_compact(usage) || may_compact && self.should_compact(usage)),
             // Resharding would slow the remaining slices. It waits for at most one read of the log.
@@ -169,31 +173,39 @@ impl Maintenance {
         let max = usage.bytes_max();
         let before = self.last_round.store_bytes;
         usage.store.bytes >= before + (max.saturating_sub(before) / 2).max(max / 64)
-            || self.is_under_pressure(usage)
-            || self.may_compact_aggressively(usage)
+            || self.has_expired_history(usage)
+            || (self.may_compact_aggressively(usage) && !self.would_discard(usage))
     }
 
-    /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
-    /// small amount is enough. The leader then compacts history early, and each node compacts its
-    /// memory.
-    pub(crate) fn is_under_pressure(&self, usage: &Usage) -> bool {
+    /// Whether the next write to this full store makes it discard history. A round before that may
+    /// free nothing, and would only delay the write.
+    fn would_discard(&self, usage: &Usage) -> bool {
+        usage.is_leader && self.can_make_room(usage, Shortage::Store, usage.lacking_bytes(0))
+    }
+
+    /// Whether compacted revisions occupy memory that new data will soon need. The fuller the store
+    /// is, the less is enough.
+    pub(super) fn has_expired_history(&self, usage: &Usage) -> bool {
         let max = usage.bytes_max();
-        usage.is_nearly_full()
-            && self.discardable(usage, usage.store.cheap_superseded.min(usage.history_bytes()))
-                > max / 16
-            || self.may_compact_aggressively(usage)
-                && self.discardable(usage, usage.history_bytes()) > max / FULL_STORE_GAIN_DIVISOR
+        let expired = self.expired(usage, usage.history_bytes());
+        let cheap = self.expired(usage, usage.store.cheap_superseded).min(expired);
+        (usage.is_nearly_full() && cheap > max / 16)
+            || (usage.is_almost_full() && cheap > max / 128)
+            || (self.may_compact_aggressively(usage) && expired > max / GAIN_DIVISOR)
     }
 
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
     pub(crate) fn will_free_space(&self, usage: &Usage) -> bool {
         let has_compacted = usage.store.oldest > self.last_round.oldest;
-        let has_new_revisions = usage.store.revision > self.last_round.oldest;
+        let may_compact = usage.is_full() || usage.store.is_worth_compacting;
+        let has_history = self.settings.retention.is_strict()
+            || usage.history_bytes() > usage.bytes_max() / GAIN_DIVISOR;
         let round = self.round.filter(|it| matches!(it.reason, Reason::Memory | Reason::Garbage));
         self.compaction_bytes_max.is_some()
             || round.is_some_and(|it| it.left > 0)
-            || has_new_revisions && self.is_under_pressure(usage)
-            || self.settings.retention.is_strict() && usage.is_full() && has_compacted
+            || self.is_discarding()
+            || (has_compacted && usage.is_full() && has_history && !self.would_discard(usage))
+            || (may_compact && self.has_expired_history(usage))
             || usage.awaits_member_compaction
             || self.has_known_garbage(usage)
     }
@@ -201,7 +213,16 @@ impl Maintenance {
     /// Whether to report a full store. A loaded store has not yet counted its compacted values.
     pub(crate) fn is_known_full(&self, usage: &Usage) -> bool {
         let is_counted = usage.store.compactions >= usage.store.shards as u64;
-        usage.is_full() && (is_counted || usage.quota.is_none() || !self.will_free_space(usage))
+        usage.is_full()
+            && !self.is_discarding()
+            && !self.can_make_room(usage, Shortage::Store, usage.lacking_bytes(0))
+            && (is_counted || usage.quota.is_none() || !self.will_free_space(usage))
+    }
+
+    /// Estimates how much of the store's counted size is history that gives way to new data.
+    pub(crate) fn discardable_bytes(&self, usage: &Usage) -> u64 {
+        let history = u128::from(self.discardable(usage, usage.history_bytes()));
+        (history * u128::from(usage.store.memory) / u128::from(usage.store.bytes.max(1))) as u64
     }
 
     /// Estimates how much the store can grow if it discards as much history as it may.
@@ -225,12 +246,14 @@ impl Maintenance {
         memory.saturating_sub(kept).plain(saved + exempt).min(quota)
     }
 
-    /// Estimates how much of `history_bytes` may be freed. With a strict retention, that is the
-    /// share of the revisions that were compacted since the last memory compaction.
+    /// Estimates how much of `history_bytes` may be freed.
     fn discardable(&self, usage: &Usage, history_bytes: u64) -> u64 {
-        if !self.settings.retention.is_strict() {
-            return history_bytes;
-        }
+        let is_strict = self.settings.retention.is_strict();
+        if is_strict { self.expired(usage, history_bytes) } else { history_bytes }
+    }
+
+    /// The share of `history_bytes` whose revisions were compacted since the last round.
+    fn expired(&self, usage: &Usage, history_bytes: u64) -> u64 {
         let since = |revision: Revision| revision.0.saturating_sub(self.last_round.oldest.0);
         let compacted = u128::from(history_bytes) * u128::from(since(usage.store.oldest));
         (compacted / u128::from(since(usage.store.revision).max(1))) as u64
@@ -266,8 +289,6 @@ const CHANGE_BYTES: u64 = 256;
 /// The least number of deleted keys that triggers a compaction, at most once per 30 seconds.
 const TOMBSTONES_MIN: u64 = 10_000;
 const TOMBSTONE_TICKS: u64 = 3000;
-/// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
-const FULL_STORE_GAIN_DIVISOR: u64 = 4096;
 /// A full store is compacted again if dead values still exceed 1/256 of its size limit.
 const KNOWN_GARBAGE_DIVISOR: u64 = 256;
 /// Limits how often a full store is compacted: a one-second pause for each 64 MiB of keys.

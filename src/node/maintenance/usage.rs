@@ -1,5 +1,6 @@
 //! The planner's view of a node, and the limits of the store that follow from it alone.
 
+use super::Shortage;
 use crate::proto::size::{CompressionRatio, PlainBytes, StoredBytes};
 use crate::raft::Index;
 use crate::store::Measures;
@@ -25,6 +26,8 @@ pub(crate) struct Usage {
     pub(crate) is_sole_voter: bool,
     pub(crate) is_snapshot_requested: bool,
     pub(crate) member_needs_snapshot: bool,
+    /// Whether `store_bytes_max` is the limit of another member.
+    pub(crate) is_limited_by_member: bool,
     pub(crate) awaits_member_compaction: bool,
 }
 
@@ -37,6 +40,31 @@ impl Usage {
 
     pub(super) fn is_nearly_full(&self) -> bool {
         self.store.bytes > self.bytes_max() / 4 * 3
+    }
+
+    pub(super) fn is_almost_full(&self) -> bool {
+        self.store.bytes > self.bytes_max() / 32 * 31
+    }
+
+    /// By how much the store would exceed its limit after growing by `bytes`.
+    pub(crate) fn lacking_bytes(&self, bytes: u64) -> u64 {
+        let max = self.bytes_max_at(self.store.compression_savings).min(self.store.capacity);
+        (self.store.bytes + bytes).saturating_sub(max)
+    }
+
+    /// The size in relation to which history is discarded for a shortage.
+    pub(super) fn size_for(&self, shortage: Shortage) -> u64 {
+        match shortage {
+            Shortage::Store => self.memory_max().min(self.bytes_max()).min(self.store.capacity),
+            Shortage::Disk => self.store.bytes,
+        }
+    }
+
+    pub(super) fn history_bytes_for(&self, shortage: Shortage) -> u64 {
+        match shortage {
+            Shortage::Store => self.history_bytes(),
+            Shortage::Disk => self.store.superseded,
+        }
     }
 
     /// The size limit of the shards. The quota is converted at the store's compression ratio, and

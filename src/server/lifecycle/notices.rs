@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::metrics::LOG_LINES_LOST;
-use crate::node::Node;
+use crate::node::{Node, Shortage};
 use crate::proto::command::Revision;
 use crate::proto::mode::Mode;
 use crate::raft::Index;
@@ -71,18 +71,23 @@ impl Notices {
 
     /// Logs and audits that history was discarded before the end of its retention.
     fn report_early_compaction(&mut self, node: &Node, auditor: &Auditor) {
-        let Some(below) = node.early_compaction() else { return };
+        let Some((below, shortage)) = node.early_compaction() else { return };
         let is_due = |(last, at): (Revision, Instant)| {
             below > last && at.elapsed() >= EARLY_COMPACTION_INTERVAL
         };
         if self.early_compaction.is_none_or(is_due) {
             self.early_compaction = Some((below, Instant::now()));
+            let (subject, remedy) = match shortage {
+                Shortage::Store => {
+                    ("the store", format!("raise {}", self.mode.setting("store_max")))
+                }
+                Shortage::Disk => ("a disk", "add disk space".to_owned()),
+            };
             tracing::warn!(
-                "compacted the history before revision {below} early, because the store is nearly \
-                 full: raise {} or delete keys",
-                self.mode.setting("store_max")
+                "compacted the history before revision {below} early, because {subject} is nearly \
+                 full: to keep more history, {remedy} or delete keys"
             );
-            let target = format!("{below}, early because the store is nearly full");
+            let target = format!("{below}, early because {subject} is nearly full");
             auditor.record_own(&Action::compaction(target), None);
         }
     }

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use super::change_log::{ChangeId, Cursor, Entry};
 use super::reader::{Reader, Versioned};
 use super::records::Node;
+use super::shard_writer::{CHANGE_BYTES, NODE_BYTES_MIN};
 use super::shards::Shard;
 use super::versions::Version;
 use crate::proto::command::Revision;
@@ -21,6 +22,21 @@ pub struct Change<'a> {
     version: Version<'a>,
     /// The oldest readable revision; values from before it are not reported.
     oldest: u64,
+}
+
+/// The space that a memory compaction frees once a change has left the history.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplacedBytes {
+    pub in_arena: u64,
+    /// Long values, which may be in files only.
+    pub in_extent: u64,
+}
+
+impl ReplacedBytes {
+    pub fn add(&mut self, other: ReplacedBytes) {
+        self.in_arena += other.in_arena;
+        self.in_extent += other.in_extent;
+    }
 }
 
 /// An iterator over changes, oldest first, up to a revision that is fixed when it is created.
@@ -151,6 +167,20 @@ impl<'a> Change<'a> {
         let is_readable = self.version.revision() > self.oldest;
         let before = self.version.before().filter(|before| is_readable && !before.is_tombstone());
         before.map(Versioned::of)
+    }
+
+    /// Estimates the size of the version that the change has replaced, and of a deleted key.
+    pub fn replaced_bytes(&self) -> ReplacedBytes {
+        let mut bytes = ReplacedBytes { in_arena: CHANGE_BYTES, in_extent: 0 };
+        if let Some(before) = self.version.before().filter(|before| !before.is_tombstone()) {
+            bytes.in_arena += before.arena_bytes() as u64;
+            bytes.in_extent = before.value_at().map_or(0, |_| before.value_bytes() as u64);
+        }
+        if self.version.is_tombstone() {
+            bytes.in_arena +=
+                (self.version.arena_bytes() + self.key().len()) as u64 + NODE_BYTES_MIN;
+        }
+        bytes
     }
 }
 

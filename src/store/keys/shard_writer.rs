@@ -558,7 +558,7 @@ const LONG_BYTES_MIN: usize = if cfg!(test) { 16 } else { 96 };
 /// hash index entry.
 const KEY_OVERHEAD_BYTES: u64 = 96;
 /// The size of a change-log slot.
-const CHANGE_BYTES: u64 = 8;
+pub(super) const CHANGE_BYTES: u64 = 8;
 /// The minimum overhead of a version record. `NODE_BYTES_MIN` is the same for a skiplist node.
 const VERSION_BYTES_MIN: u64 = 16;
-const NODE_BYTES_MIN: u64 = 24;
+pub(super) const NODE_BYTES_MIN: u64 = 24;

@@ -222,6 +222,12 @@ impl<'a> Version<'a> {
         self.layout().value_bytes()
     }
 
+    /// The bytes of the arena that the version occupies, with its value if that is short.
+    pub(crate) fn arena_bytes(self) -> usize {
+        let payload = if self.value_at().is_some() { UNIT_BYTES } else { self.value_bytes() };
+        self.layout().words() * UNIT_BYTES + payload
+    }
+
     /// The bytes of the arena that the value occupies, if any.
     pub(crate) fn short_value_range(self) -> Option<std::ops::Range<u64>> {
         let start = (self.at.bytes() + self.layout().words() * UNIT_BYTES) as u64;

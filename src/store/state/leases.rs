@@ -14,12 +14,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::expiries::DeletedLeases;
 use super::lease_keys::Keys;
 use super::slice::{Slice, Unfinished};
-use crate::proto::command::{Level, Outcome, Principal};
+use crate::proto::command::{Level, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::level::leases_max;
-use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
+use crate::proto::limits::{LEASE_CHECKPOINT_MS, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
@@ -31,6 +32,7 @@ pub(crate) struct Leases {
     changed: Vec<LeaseId>,
     /// Leases created by a put that lost their last key in the current command, pending removal.
     abandoned: Vec<LeaseId>,
+    pub(crate) deleted: DeletedLeases,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +50,10 @@ pub struct Lease {
     /// The client that created the lease. Snapshots list the owners in a separate section.
     #[serde(skip)]
     owner: Option<NonZeroU64>,
+    /// The log time at which an implicit lease expires unless it is renewed; 0 if unknown.
+    /// Snapshots list the times in a separate section.
+    #[serde(skip)]
+    expires_ms: u64,
 }
 
 impl Lease {
@@ -72,7 +78,7 @@ impl Leases {
         level: Level,
     ) -> Outcome {
         match self.check_new(id, level) {
-            Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false, owner) },
+            Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false, owner).ttl_s },
             Err(refused) => refused,
         }
     }
@@ -89,9 +95,30 @@ impl Leases {
 
     /// Creates the lease for a put with a TTL, unless an earlier step of the transaction already
     /// did. The lease limit is checked before the first step, so one transaction may exceed it.
-    pub(crate) fn grant_implicit(&mut self, id: LeaseId, ttl_s: u64, owner: Option<Principal>) {
+    /// `now_ms` is `None` below the feature level that records expiries.
+    pub(crate) fn grant_implicit(
+        &mut self,
+        id: LeaseId,
+        ttl_s: u64,
+        owner: Option<Principal>,
+        now_ms: Option<u64>,
+    ) {
         if !self.all.contains_key(&id) {
-            self.insert(id, ttl_s, true, owner);
+            let lease = self.insert(id, ttl_s, true, owner);
+            lease.expires_ms = now_ms.map_or(0, |now_ms| now_ms + lease.ttl_s * 1000);
+        }
+    }
+
+    /// Keeps the expiry of an implicit lease whose last key has just been deleted at `revision`.
+    pub(crate) fn on_key_deleted(&mut self, id: LeaseId, revision: Revision, now_ms: u64) {
+        let Some(lease) = self.all.get(&id).filter(|_| self.abandoned.last() == Some(&id)) else {
+            return;
+        };
+        // Most keep-alives are not logged, but the remaining time is, at regular intervals.
+        let renewed_ms = (now_ms + lease.left_ms()).saturating_sub(LEASE_CHECKPOINT_MS);
+        let expires_ms = lease.expires_ms.max(renewed_ms);
+        if expires_ms > now_ms {
+            self.deleted.insert(id, revision, expires_ms);
         }
     }
 
@@ -101,13 +128,13 @@ impl Leases {
         ttl_s: u64,
         is_implicit: bool,
         owner: Option<Principal>,
-    ) -> u64 {
+    ) -> &mut Lease {
         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
         let owner = owner.and_then(|owner| NonZeroU64::new(owner.0));
-        let lease = Lease { ttl_s, left_ms: None, keys: Keys::default(), is_implicit, owner };
-        self.all.insert(id, Arc::new(lease));
+        let keys = Keys::default();
+        let lease = Lease { ttl_s, left_ms: None, keys, is_implicit, owner, expires_ms: 0 };
         self.changed.push(id);
-        ttl_s
+        Arc::make_mut(self.all.entry(id).insert_entry(Arc::new(lease)).into_mut())
     }
 
     /// Creates a lease, or replaces the TTL of an existing one and makes it explicit.
@@ -225,7 +252,8 @@ impl Leases {
 
     /// An upper bound on the memory used by the lease table.
     pub(crate) fn bytes(&self) -> u64 {
-        self.all.len() as u64 * LEASE_BYTES + self.keys * KEY_BYTES + self.key_bytes
+        let keys = self.keys * KEY_BYTES + self.key_bytes;
+        self.all.len() as u64 * LEASE_BYTES + keys + self.deleted.bytes()
     }
 
     /// Returns the leases that were granted, renewed or removed since the last call.
@@ -261,6 +289,25 @@ impl Leases {
             Arc::make_mut(lease).owner = *owner;
         }
         (owners.len() == self.all.len()).then_some(())
+    }
+
+    /// Encodes the expiry of each lease, in ID order, and the deleted leases; `None` if no expiry
+    /// is known.
+    pub(crate) fn encode_expiries(&self) -> Option<Vec<u8>> {
+        let expiries: Vec<u64> = self.all.values().map(|lease| lease.expires_ms).collect();
+        let has_any = !self.deleted.is_empty() || expiries.iter().any(|time_ms| *time_ms > 0);
+        let both = (expiries, &self.deleted);
+        has_any.then(|| postcard::to_vec(&both).expect("serializing to memory cannot fail"))
+    }
+
+    /// Loads the output of [`Leases::encode_expiries`]. Returns `None` if it is invalid.
+    pub(crate) fn decode_expiries(&mut self, bytes: &[u8]) -> Option<()> {
+        let (expiries, deleted): (Vec<u64>, _) = crate::proto::decode(bytes, "expiries").ok()?;
+        for (lease, expires_ms) in self.all.values_mut().zip(&expiries) {
+            Arc::make_mut(lease).expires_ms = *expires_ms;
+        }
+        self.deleted = deleted;
+        (expiries.len() == self.all.len()).then_some(())
     }
 
     /// Decodes the output of [`Leases::encode`] and [`Leases::encode_implicit`]. Returns `None` if

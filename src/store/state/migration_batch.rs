@@ -159,7 +159,7 @@ impl WriteContext<'_> {
         match *record {
             Record::Put { key, value, create_revision, version, lease } => {
                 if lease.is_some() {
-                    self.leases.grant_implicit(lease, UNKNOWN_LEASE_TTL_S, None);
+                    self.leases.grant_implicit(lease, UNKNOWN_LEASE_TTL_S, None, None);
                 }
                 let header = VersionHeader {
                     revision,

@@ -12,6 +12,7 @@ pub(super) mod authorities;
 pub(super) mod authors;
 pub(super) mod certificates;
 pub(super) mod enrollment;
+mod expiries;
 pub(super) mod history;
 pub(super) mod import;
 pub(super) mod lease_keys;

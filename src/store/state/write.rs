@@ -53,6 +53,8 @@ pub(crate) struct WriteContext<'s> {
     /// The author and time of the entry.
     pub(crate) stamp: RawStamp<'s>,
     pub(crate) level: Level,
+    /// The log time of the last clock entry.
+    pub(crate) time_ms: u64,
     /// The sender of the command.
     pub(crate) owner: Principal,
     pub(crate) prepared: Option<&'s mut PreparedWrite>,
@@ -104,7 +106,7 @@ impl WriteContext<'_> {
                 self.finish();
                 self.written(true)
             }
-            Op::Compact { revision } => self.compact(Revision(revision)),
+            Op::Compact { revision } => self.compact(Revision(revision))?,
             Op::Migrate { runner, ref op } => self.migrate(runner, op)?,
             Op::Users(ref op) => Arc::make_mut(self.metadata).apply_at(self.level, op),
         })
@@ -127,6 +129,10 @@ impl WriteContext<'_> {
 
     fn lease_owner(&self) -> Option<Principal> {
         (self.level >= level::LEASE_OWNERS).then_some(self.owner)
+    }
+
+    fn expiry_clock_ms(&self) -> Option<u64> {
+        (self.level >= level::KEY_EXPIRIES).then_some(self.time_ms)
     }
 
     /// Removes expired leases. Each is the author of the revision that deletes its keys.
@@ -206,7 +212,7 @@ impl WriteContext<'_> {
             self.counts.put_bytes += (key.len() + value.plain_bytes()) as u64;
         }
         if let NewLease::Own { id, ttl_s } = lease {
-            self.leases.grant_implicit(id, ttl_s, self.lease_owner());
+            self.leases.grant_implicit(id, ttl_s, self.lease_owner(), self.expiry_clock_ms());
         }
         let prepared = self.prepared.as_mut().and_then(|it| it.values.remove(key));
         let value = prepared.as_ref().map_or(value, PreparedValue::as_new);
@@ -228,7 +234,12 @@ impl WriteContext<'_> {
     fn on_deleted(&mut self, key: &[u8], old: Option<LeaseId>) {
         self.slice.charge(key.len());
         self.progress.has_changed |= old.is_some();
-        self.leases.move_key(key, old.unwrap_or_default(), LeaseId::NONE);
+        if let Some(lease) = old.filter(|lease| lease.is_some()) {
+            self.leases.move_key(key, lease, LeaseId::NONE);
+            if let Some(now_ms) = self.expiry_clock_ms() {
+                self.leases.on_key_deleted(lease, self.progress.revision.next(), now_ms);
+            }
+        }
         self.counts.deletes += u64::from(old.is_some());
     }
 
@@ -354,18 +365,25 @@ impl WriteContext<'_> {
 
     /// Makes the revisions before `at` unreadable. Fails if the history is already compacted up to
     /// `at`, except in a store that has never been compacted.
-    fn compact(&mut self, at: Revision) -> Outcome {
+    fn compact(&mut self, at: Revision) -> Result<Outcome, Unfinished> {
         let oldest = self.history.oldest();
         let newest = self.progress.revision;
         if at > newest {
-            return Outcome::FutureRevision { newest: newest.0 };
+            return Ok(Outcome::FutureRevision { newest: newest.0 });
         }
         if at <= oldest && oldest > Revision::default() {
-            return Outcome::Compacted { oldest: oldest.0 };
+            return Ok(Outcome::Compacted { oldest: oldest.0 });
         }
-        self.history.compact(newest, at);
+        self.discard_history(at)?;
+        Ok(Outcome::Done)
+    }
+
+    /// Makes the revisions before `below` unreadable.
+    pub(crate) fn discard_history(&mut self, below: Revision) -> Result<(), Unfinished> {
+        self.leases.deleted.compact(below, self.slice)?;
+        self.history.compact(self.progress.revision, below);
         self.space.set_oldest(self.history.oldest());
-        Outcome::Done
+        Ok(())
     }
 }
 

@@ -18,6 +18,7 @@
 //! | `LEAS` | leases with their keys, in postcard; omitted if empty |
 //! | `OWNL` | IDs of the implicit leases, which are removed with their last key, in postcard; omitted if empty |
 //! | `LOWN` | the owner of each lease, in postcard; omitted if none has one, as before feature level 10 |
+//! | `EXPR` | the log time at which each implicit lease expires, also for those that a delete in the history has removed, in postcard; omitted if none is known, as before feature level 14 |
 //! | `USER` | users and roles, in postcard; omitted if empty |
 //! | `MIGR` | the state of the migration from etcd, in postcard; omitted if there has been none |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
@@ -97,6 +98,7 @@ impl Tag {
         TOKEN_CREATORS = b"TOKC",
         TOKEN_GRANTS = b"TOKG",
         LEASE_OWNERS = b"LOWN",
+        EXPIRIES = b"EXPR",
         READ_ONLY = b"RDON",
         AUTHORITIES = b"AUTH",
         HAD_AUTH = b"INIT",

@@ -72,6 +72,7 @@ impl FrozenState {
         all.add_encoded(Tag::LEASES, (leases.len() > 0).then(|| leases.encode()));
         all.add_encoded(Tag::IMPLICIT_LEASES, leases.encode_implicit());
         all.add_encoded(Tag::LEASE_OWNERS, leases.encode_owners());
+        all.add_encoded(Tag::EXPIRIES, leases.encode_expiries());
         all.add_if(**metadata != ClusterMetadata::default(), Tag::USERS, metadata);
         all.add_encoded(Tag::MIGRATION, metadata.migration.as_ref().map(encode));
         all.add_if(metadata.confinements.bytes() > 0, Tag::CONFINEMENTS, &metadata.confinements);
@@ -110,6 +111,9 @@ impl Sections {
         };
         if let Some(owners) = self.get(Tag::LEASE_OWNERS) {
             leases.decode_owners(owners)?;
+        }
+        if let Some(expiries) = self.get(Tag::EXPIRIES) {
+            leases.decode_expiries(expiries)?;
         }
 
         let metadata = self.decode_metadata()?;
