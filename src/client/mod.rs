@@ -334,11 +334,15 @@ impl Client {
         SnapshotStream::new(response, self.timeout)
     }
 
-    /// Like [`Client::snapshot`], but the stream marks lost values instead of failing.
+    /// Like [`Client::snapshot`], for any kind of snapshot, from `node` or else from the leader.
     #[cfg(feature = "server")]
-    pub(crate) async fn partial_snapshot(&self) -> Result<SnapshotStream, Error> {
-        let response = self.send(FrameKind::GetSnapshot, Target::Leader, &true).await?;
-        SnapshotStream::new(response, self.timeout)
+    pub(crate) async fn snapshot_of(
+        &self,
+        kind: crate::proto::client::SnapshotKind,
+        node: Option<u64>,
+    ) -> Result<SnapshotStream, Error> {
+        let to = node.map_or(Target::Leader, Target::Node);
+        SnapshotStream::new(self.send(FrameKind::GetSnapshot, to, &kind).await?, self.timeout)
     }
 
     /// The former name of [`Client::snapshot`].

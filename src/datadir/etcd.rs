@@ -4,7 +4,8 @@
 //! # Invariants
 //!
 //! - While Quicraft has the current data, etcd's database and first WAL segment are placeholders,
-//!   so etcd and its tools fail instead of using an empty or outdated store.
+//!   so etcd and its tools fail instead of using an empty or outdated store. The database cannot
+//!   be read, so a job that copies it fails instead of saving nothing.
 //! - The database file is only ever replaced atomically. That step ends etcd's ownership of the
 //!   directory in a takeover, and restores it in a conversion to etcd.
 //! - A joining node creates `member` only after the cluster has admitted it.
@@ -15,6 +16,7 @@ mod released;
 pub(super) mod separate_wal;
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use super::files::{self, REMOVED, create_dir, entries, remove, rename};
@@ -153,6 +155,16 @@ impl EtcdDir {
         remove(&self.joining_dir())
     }
 
+    /// Replaces the readable placeholder of the database that release 0.1.4 has written. That
+    /// release can then no longer open the directory.
+    pub fn upgrade_placeholder(&self) -> disk::Result<()> {
+        let path = self.database();
+        if !path.is_symlink() && is_placeholder(&path)? {
+            link_to_unreadable(&path)?;
+        }
+        Ok(())
+    }
+
     /// Creates [`EtcdDir::staged_node`], which etcd ignores.
     pub fn create_staged_node(&self) -> disk::Result<()> {
         create_dir(&self.staged_node())
@@ -230,7 +242,9 @@ impl EtcdDir {
                     duplicate(&path, &kept)?;
                 }
                 create_dir(parent(&path))?;
-                files::write(&OsDisk, &path, PLACEHOLDER)?;
+                if file == SEGMENT || !link_to_unreadable(&path)? {
+                    files::write(&OsDisk, &path, PLACEHOLDER)?;
+                }
             }
             move_siblings(&path, parent(&kept))?;
         }
@@ -238,7 +252,20 @@ impl EtcdDir {
     }
 }
 
+/// Atomically replaces `path` with a link to [`UNREADABLE`]. Returns false if that is impossible.
+fn link_to_unreadable(path: &Path) -> disk::Result<bool> {
+    let new = path.with_extension("new");
+    remove(&new)?;
+    if !Path::new(UNREADABLE).is_file() || symlink(UNREADABLE, &new).is_err() {
+        return Ok(false);
+    }
+    rename(&new, path).map(|()| true)
+}
+
 fn is_placeholder(path: &Path) -> disk::Result<bool> {
+    if fs::read_link(path).is_ok_and(|target| target == Path::new(UNREADABLE)) {
+        return Ok(true);
+    }
     let start = files::read(&ReadDisk::default(), path, PLACEHOLDER.len() as u64)?;
     Ok(start.is_some_and(|start| start == PLACEHOLDER.as_bytes()))
 }
@@ -276,7 +303,10 @@ fn duplicate(from: &Path, to: &Path) -> disk::Result<()> {
 const NODE: &str = "quicraft";
 const DATABASE: &str = "snap/db";
 const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
-/// The content of both placeholders. It is part of the stored format.
+/// A regular file in every container, as launchers require of the database, that not even root can
+/// read or write. A link to it is part of the stored format.
+const UNREADABLE: &str = "/proc/self/ns/mnt";
+/// The content of a placeholder that is not such a link. It is part of the stored format.
 const PLACEHOLDER: &str = "\
 # This is not etcd data, and not a backup. The member's data is in member/quicraft.
 # To take a backup, run: etcdctl snapshot save FILE

@@ -38,7 +38,7 @@ pub use self::node_state::{NodeState, Operation};
 pub use self::outdated::{is_outdated, mark_outdated, rejoin_endpoint};
 pub use self::replace::{install_forced, install_rewritten, set_aside, stage_forced};
 pub(crate) use self::replace::{remove_lost, share_with_staged};
-pub use self::state::{DirState, inspect};
+pub use self::state::{DirState, has_completed_restore, inspect};
 use crate::disk::{self, Disk};
 use crate::wal;
 

@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use super::files::entries;
 use super::node_state::{NodeState, Operation, node_state};
-use super::{Error, EtcdDir, MEMBER_FILE, MEMBERSHIP};
+use super::{Error, EtcdDir, MEMBER_FILE, MEMBERSHIP, restore_record, wal_dir};
+use crate::disk::{ReadDisk, parent};
+use crate::raft::DataId;
+use crate::wal;
 
 /// What a data directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,4 +75,26 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
 fn has_node_below(data: &Path) -> Result<bool, Error> {
     let is_node = |dir: PathBuf| dir.join(MEMBERSHIP).exists() && !dir.join(MEMBER_FILE).exists();
     Ok(entries(data)?.iter().map(|name| data.join(name)).any(is_node))
+}
+
+/// Whether a restore has finished at the path of a node directory whose data had the ID `former`.
+pub fn has_completed_restore(node_dir: &Path, former: DataId) -> bool {
+    let is_other = || {
+        let owner = wal::identity(&ReadDisk::default(), &wal_dir(node_dir));
+        owner.is_ok_and(|owner| owner.data != former)
+    };
+    if let Ok(NodeState::Member { restored_from: Some(_), .. }) = node_state(node_dir) {
+        return restore_record(node_dir).is_ok_and(|it| it.is_some_and(|it| it.is_complete))
+            && is_other();
+    }
+
+    // `etcdutl snapshot restore` writes the Raft snapshot last.
+    let dir = EtcdDir::new(parent(parent(node_dir)));
+    let has_snapshot = || {
+        let names = entries(parent(&dir.database())).unwrap_or_default();
+        names.iter().any(|name| Path::new(name).extension().is_some_and(|it| it == "snap"))
+    };
+    dir.node_dir() == node_dir
+        && matches!(inspect(dir.root()), Ok(DirState::Etcd))
+        && has_snapshot()
 }

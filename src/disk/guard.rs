@@ -4,7 +4,7 @@
 //! leads elsewhere, the open files no longer make a write durable, and the files at the path belong
 //! to someone else. The deletion of a required file, such as a WAL segment, has the same effect.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -12,29 +12,42 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Error, Result};
+use super::{Error, Result, parent};
 use crate::lock::Mutex;
 
-/// Remembers the first file that was locked through a disk.
+/// Remembers the directory of the first file that was locked through a disk.
 #[derive(Debug, Default)]
 pub struct DirGuard {
-    /// The descriptor outlasts the lock, so that no other file can get the inode number.
-    locked: OnceLock<(PathBuf, fs::File)>,
-    /// A path leaves this set before the disk removes it, so a missing one was removed by others.
-    required: Mutex<BTreeSet<PathBuf>>,
+    locked: OnceLock<LockedDir>,
+    /// A path leaves this map before the disk removes it, so a missing one was removed by others.
+    required: Mutex<BTreeMap<PathBuf, FileId>>,
     is_displaced: AtomicBool,
 }
 
+#[derive(Debug)]
+struct LockedDir {
+    lock_path: PathBuf,
+    dir_id: FileId,
+    lock_id: FileId,
+    /// These outlast the lock, so that no other file can get their inode numbers.
+    _descriptors: [fs::File; 2],
+}
+
+/// A device and an inode number.
+type FileId = (u64, u64);
+
 impl DirGuard {
-    /// Checks that the path of the locked file still leads to it. The first failure is permanent.
+    /// Checks that the path of the locked directory still leads to it, and that no other process
+    /// has locked it with a new file. The first failure is permanent.
     ///
     /// # Errors
     /// [`Error::Displaced`]. Other errors are left to the operation that follows.
     pub fn check(&self) -> Result<()> {
-        let Some((path, file)) = self.locked.get() else { return Ok(()) };
-        if self.is_displaced() || leads_elsewhere(path, file) {
-            self.is_displaced.store(true, Ordering::Relaxed);
-            return Err(Error::Displaced { path: path.clone() });
+        let Some(locked) = self.locked.get() else { return Ok(()) };
+        let has_other_lock = || id_at(&locked.lock_path).is_ok_and(|id| id != locked.lock_id);
+        if self.is_displaced() || locked.is_lost() || has_other_lock() {
+            self.displace();
+            return Err(Error::Displaced { path: locked.lock_path.clone() });
         }
         Ok(())
     }
@@ -42,14 +55,12 @@ impl DirGuard {
     /// Checks that the required files exist. If not, the directory counts as displaced, and the
     /// result is the first missing file.
     pub fn check_required(&self) -> Option<PathBuf> {
-        let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-        // The copy keeps a slow file system from delaying the WAL, which needs the mutex.
-        let mut candidates = self.required.lock().clone();
-        candidates.retain(|path| is_missing(path));
-        let required = self.required.lock();
-        let missing = candidates.into_iter().find(|it| required.contains(it) && is_missing(it))?;
+        self.first_lost().inspect(|_| self.displace())
+    }
+
+    /// Makes all further checks fail, because a file has vanished from the directory.
+    pub fn displace(&self) {
         self.is_displaced.store(true, Ordering::Relaxed);
-        Some(missing)
     }
 
     /// Whether a check has failed. Performs no I/O.
@@ -57,31 +68,69 @@ impl DirGuard {
         self.is_displaced.load(Ordering::Relaxed)
     }
 
+    /// Whether the directory and all required files are at their paths, even if a check has failed.
+    pub fn has_own_files(&self) -> bool {
+        let is_at = |path: &Path, id| id_at(path).is_ok_and(|found| found == id);
+        let required = self.required.lock().clone();
+        self.locked.get().is_some_and(|locked| is_at(parent(&locked.lock_path), locked.dir_id))
+            && required.iter().all(|(path, id)| is_at(path, *id))
+    }
+
+    fn first_lost(&self) -> Option<PathBuf> {
+        // The copy keeps a slow file system from delaying the WAL, which needs the mutex.
+        let mut candidates = self.required.lock().clone();
+        candidates.retain(|path, id| is_lost(path, *id));
+        let required = self.required.lock();
+        candidates.into_keys().find(|path| required.get(path).is_some_and(|id| is_lost(path, *id)))
+    }
+
     pub(super) fn require(&self, path: &Path) {
-        if path.exists() {
-            self.required.lock().insert(path.to_owned());
+        if let Ok(id) = id_at(path) {
+            self.required.lock().insert(path.to_owned(), id);
         }
     }
 
     pub(super) fn release(&self, path: &Path) {
-        self.required.lock().retain(|it| !it.starts_with(path));
+        self.required.lock().retain(|it, _| !it.starts_with(path));
     }
 
     pub(super) fn on_lock(&self, path: &Path, file: &fs::File) -> io::Result<()> {
-        let file = file.try_clone()?;
-        self.locked.get_or_init(|| (path.to_owned(), file));
+        let (dir, file) = (fs::File::open(parent(path))?, file.try_clone()?);
+        let (dir_id, lock_id) = (id_of(&dir.metadata()?), id_of(&file.metadata()?));
+        let lock_path = path.to_owned();
+        self.locked.get_or_init(|| LockedDir {
+            lock_path,
+            dir_id,
+            lock_id,
+            _descriptors: [dir, file],
+        });
         Ok(())
     }
 }
 
-fn leads_elsewhere(path: &Path, file: &fs::File) -> bool {
-    match (fs::metadata(path), file.metadata()) {
-        (Ok(found), Ok(own)) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
-        (Err(error), _) | (_, Err(error)) => matches!(
+impl LockedDir {
+    fn is_lost(&self) -> bool {
+        is_lost(parent(&self.lock_path), self.dir_id)
+    }
+}
+
+/// Whether `path` is known to lead to another file than `id`, or to none.
+fn is_lost(path: &Path, id: FileId) -> bool {
+    match id_at(path) {
+        Ok(found) => found != id,
+        Err(error) => matches!(
             error.kind(),
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle
         ),
     }
+}
+
+fn id_at(path: &Path) -> io::Result<FileId> {
+    fs::metadata(path).map(|metadata| id_of(&metadata))
+}
+
+fn id_of(metadata: &fs::Metadata) -> FileId {
+    (metadata.dev(), metadata.ino())
 }
 
 #[cfg(test)]
@@ -151,7 +200,33 @@ mod tests {
         disk.guard().check().unwrap();
         fs::rename(&dir, &away).unwrap();
         disk.guard().check().unwrap_err();
+        assert!(!disk.guard().has_own_files());
         fs::rename(&away, &dir).unwrap();
         disk.guard().check().unwrap_err();
+        assert!(disk.guard().has_own_files());
+    }
+
+    #[test]
+    fn a_missing_lock_file_matters_only_if_another_takes_its_place() {
+        let root = tempfile::tempdir().unwrap();
+        let (disk, path) = (CountedDisk::default(), root.path().join("LOCK"));
+        let _lock = disk.lock(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        disk.guard().check().unwrap();
+        let _other = OsDisk.lock(&path).unwrap();
+        disk.guard().check().unwrap_err();
+    }
+
+    #[test]
+    fn a_copy_of_a_required_file_does_not_replace_it() {
+        let root = tempfile::tempdir().unwrap();
+        let [lock, path, copy] = ["LOCK", "file", "copy"].map(|it| root.path().join(it));
+        let disk = CountedDisk::default();
+        let (_lock, _open) = (disk.lock(&lock).unwrap(), disk.create(&path).unwrap());
+        disk.require(&path);
+        fs::copy(&path, &copy).unwrap();
+        fs::rename(&copy, &path).unwrap();
+        assert_eq!(disk.guard().check_required(), Some(path));
+        assert!(!disk.guard().has_own_files());
     }
 }

@@ -214,6 +214,8 @@ pub trait Disk: Debug + Send + Sync {
     /// Declares that a restart needs this file, until this disk removes or renames it. See
     /// [`DirGuard::check_required`].
     fn require(&self, _path: &Path) {}
+    /// Declares that a restart no longer needs this file.
+    fn waive(&self, _path: &Path) {}
 }
 
 /// An open file. All methods may be called from several threads.

@@ -177,6 +177,10 @@ impl<M: RealDisk> Disk for M {
     fn require(&self, path: &Path) {
         self.guard().inspect(|guard| guard.require(path));
     }
+
+    fn waive(&self, path: &Path) {
+        self.guard().inspect(|guard| guard.release(path));
+    }
 }
 
 /// A locked file. It is unlocked explicitly, because a child process that another thread is

@@ -69,9 +69,13 @@ impl MemberView {
         self.member.kind == MemberKind::Voter
     }
 
-    /// The member's status, unless it is repairing its data and therefore not voting.
+    /// The member's status, unless it does not vote, because it has lost or is repairing its data.
     pub(super) fn active_status(&self) -> Option<&Status> {
-        self.status().filter(|status| status.role != RoleName::Repairing)
+        self.status().filter(|status| status.role != RoleName::Repairing && !self.is_displaced())
+    }
+
+    pub(super) fn is_displaced(&self) -> bool {
+        self.report.as_ref().is_ok_and(Report::is_displaced)
     }
 
     /// This member's view of another member.

@@ -44,8 +44,8 @@ pub use crate::proto::report::{Finding, Severity};
 pub use backups::{BackupReports, BackupStatus};
 pub use facts::{ClusterState, MemberView, Unreachable};
 pub use finding::Name;
-pub use quorum::WriteAvailability;
 pub(crate) use quorum::is_stalled;
+pub use quorum::{WriteAvailability, has_intact_quorum};
 
 use crate::proto::certificate_use::ExpiringClient;
 use quorum::Quorum;

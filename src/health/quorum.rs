@@ -82,7 +82,8 @@ impl<'a> Quorum<'a> {
     /// Number of available voters: those that respond to the observer or to another member.
     pub(super) fn available(&self, facts: &ClusterState) -> usize {
         let is_there = |voter: &&&MemberView| {
-            voter.active_status().is_some() || facts.is_reached_by_peer(voter)
+            !voter.is_displaced()
+                && (voter.active_status().is_some() || facts.is_reached_by_peer(voter))
         };
         self.voters.iter().filter(is_there).count()
     }
@@ -98,9 +99,7 @@ impl<'a> Quorum<'a> {
     pub(super) fn are_writes_stalled(&self, facts: &ClusterState) -> bool {
         let is_full = |voter: &&MemberView| voter.status().is_some_and(|it| it.is_disk_full);
         let is_stuck = self.is_stuck && !self.voters.iter().any(is_full);
-        let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
-        let is_displaced = self.voters.len() == 1 && leader.is_some_and(Report::is_displaced);
-        self.available(facts) >= self.size() && (is_stuck || is_displaced || !self.can_elect(facts))
+        self.available(facts) >= self.size() && (is_stuck || !self.can_elect(facts))
     }
 
     /// Whether the leader and a quorum have disk space for more data.
@@ -128,7 +127,6 @@ impl<'a> Quorum<'a> {
                 || it.disks_limited_by.is_some()
                 || it.is_store_full == Some(true)
                 || it.is_corrupt
-                || it.is_displaced()
                 || it.has_space_alarm
         };
         match (self.accepts_writes(), leader.is_some_and(refuses)) {
@@ -138,6 +136,14 @@ impl<'a> Quorum<'a> {
             (true, false) => WriteAvailability::Wait,
         }
     }
+}
+
+/// Whether a quorum of voters that have their files follows a leader that has applied `index`.
+pub fn has_intact_quorum(facts: &ClusterState, index: u64) -> bool {
+    let quorum = Quorum::of(facts);
+    let intact = quorum.acknowledging.iter().filter(|voter| voter.active_status().is_some());
+    let leader = quorum.leader.and_then(MemberView::active_status);
+    intact.count() >= quorum.size() && leader.is_some_and(|it| it.applied_index >= index)
 }
 
 /// The latest leader and its term. If it did not respond, it is taken from its followers' reports.

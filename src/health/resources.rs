@@ -124,7 +124,8 @@ fn store(name: &str, report: &Report, setting: &str) -> Option<Finding> {
         let text = format!("{name}'s store is full: {effect}. {advice}");
         return Some(next(finding(Name::StoreFull, severity, names, text)));
     }
-    let percent = u128::from(bytes) * 100 / u128::from(max.max(1));
+    let percent =
+        u128::from(bytes.saturating_sub(report.discardable_bytes)) * 100 / u128::from(max.max(1));
     (max > 0 && percent >= STORE_PERCENT_MIN).then(|| {
         let text = format!("{name}'s store is {percent}% full. {advice}");
         next(finding(Name::StoreNearlyFull, Severity::Notice, names, text))
@@ -177,8 +178,8 @@ fn unusable_files(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Fi
     }
     if report.is_displaced() {
         let text = format!(
-            "{name}'s data directory was deleted, moved or replaced: writes are rejected. Save the \
-             data before you stop the node"
+            "{name}'s data directory was deleted, moved or replaced, so it serves only local \
+             reads and snapshots. Do not stop it before the data is saved"
         );
         let page = "recover.md#the-data-directory-was-deleted-or-moved";
         let found = finding(Name::FilesUnusable, Severity::Bad, vec![name.to_owned()], text);

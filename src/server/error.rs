@@ -162,6 +162,9 @@ pub(crate) enum Restart {
     /// The node restarts with the origin of a member that was restored from the same state.
     #[error("the restored members continue at revision {}; restarting", .0.origin.revision())]
     AdoptOrigin(OriginOffer),
+    /// The node had lost its data directory, which is at its path again.
+    #[error("the node's own files are at the path of its data directory again; restarting")]
+    OwnFiles,
     /// A received snapshot does not fit in memory alongside the current store, or replaces lost
     /// values.
     #[error("restarting to load the snapshot at index {index}")]

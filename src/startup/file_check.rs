@@ -20,7 +20,6 @@ use crate::config::Config;
 use crate::disk::DirGuard;
 use crate::pki::{self, Stamp};
 use crate::proto::address::{host_of, url_address};
-use crate::proto::report::Report;
 use crate::server::{EtcdMemberSettings, Overview, Settings, own_member};
 use crate::task;
 use crate::{api, datadir};
@@ -123,7 +122,7 @@ fn poll(groups: &mut [FileGroup], guard: &DirGuard, data: &Path) -> Vec<String> 
         tracing::error!("{} was deleted or moved, so the node could not restart", path.display());
     }
     if guard.is_displaced() {
-        return vec![Report::DISPLACED.to_owned()];
+        return Vec::new();
     }
     groups.iter_mut().for_each(FileGroup::poll);
     let mut errors: Vec<String> = groups.iter().filter_map(|it| it.error.clone()).collect();

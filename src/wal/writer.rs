@@ -386,6 +386,7 @@ impl Writer {
                     return Ok(WriteOutcome::DiskFull);
                 }
                 self.snapshot = self.snapshot.max(Some((index, term)));
+                self.waive_covered_segments();
             }
             Record::Reset { index, term } => {
                 let at = (index, term);
@@ -797,6 +798,7 @@ impl Writer {
         let entries = carried.iter().filter(|record| record.head.kind == Kind::Entry);
         let index_max = entries.map(|record| record.head.index).max().unwrap_or_default();
         self.segments.push_back(SegmentInfo { seq, index_max });
+        self.waive_covered_segments();
         if carried.iter().any(|record| record.head.kind == Kind::Reset) {
             self.obsolete_before = seq;
         }
@@ -835,6 +837,16 @@ impl Writer {
         SegmentSpec { log_dir: self.log_dir.clone(), seq, bytes, io }
     }
 
+    /// Declares that a restart does not need the segments that the newest snapshot covers. They
+    /// are kept only for followers, and as a fallback for a corrupt snapshot.
+    fn waive_covered_segments(&self) {
+        let Some((covered, _)) = self.snapshot else { return };
+        let sealed = self.segments.iter().take(self.segments.len().saturating_sub(1));
+        for SegmentInfo { seq, .. } in sealed.take_while(|it| it.index_max <= covered) {
+            self.log_dir.disk.waive(&segment_path(&self.log_dir.dir, *seq));
+        }
+    }
+
     /// Carries out a pending purge. A segment is deleted if a snapshot install made it obsolete, or
     /// if all its entries are below the purge index and covered by a durable snapshot. The mark
     /// file is updated first, so a crash leaves only files that the next recovery deletes.
@@ -860,10 +872,12 @@ impl Writer {
         self.unsynced.purge_below =
             self.unsynced.purge_below.filter(|_| !self.unsynced.carried.is_empty());
         for SegmentInfo { seq, .. } in &removed {
-            self.log_dir.disk.remove(&segment_path(&self.log_dir.dir, *seq))?;
-            match self.log_dir.disk.remove(&path(&self.log_dir.dir, *seq, TORN)) {
-                Err(e) if !e.is_not_found() => return Err(e.into()),
-                Ok(()) | Err(_) => {}
+            let dir = &self.log_dir.dir;
+            for file in [segment_path(dir, *seq), path(dir, *seq, TORN)] {
+                match self.log_dir.disk.remove(&file) {
+                    Err(e) if !e.is_not_found() => return Err(e.into()),
+                    Ok(()) | Err(_) => {}
+                }
             }
         }
         if count > 0 {

@@ -65,6 +65,8 @@ impl EtcdDir {
         self.database(&mut database, layout).unwrap();
         // The files of one restore differ between members.
         database.resize(database.len() + 4096 * self.own, 0);
+        // The file may be a placeholder, which cannot be written.
+        let _ = fs::remove_file(dir.join("member/snap/db"));
         fs::write(dir.join("member/snap/db"), database).unwrap();
         let wal = dir.join("member/wal/0000000000000000-0000000000000000.wal");
         fs::write(wal, self.wal()).unwrap();

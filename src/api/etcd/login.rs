@@ -67,13 +67,15 @@ async fn find(
         }
         (Some(token), None) => {
             let digests = TokenDigests::of(token);
-            if metadata.user_of(&digests.id).is_none() {
+            let mut name = metadata.user_of(&digests.id).map(str::to_owned);
+            name = name.or_else(|| call.shared.tokens.local_user(&digests));
+            if name.is_none() {
                 // This node may not yet have applied a token that another node has issued.
                 metadata = call.metadata().await?;
+                name = metadata.user_of(&digests.id).map(str::to_owned);
             }
-            let name = metadata.user_of(&digests.id);
             let name = name.filter(|_| call.shared.tokens.touch(token, &digests));
-            (name.ok_or(errors::INVALID_TOKEN)?.to_owned(), Proof::Token(digests))
+            (name.ok_or(errors::INVALID_TOKEN)?, Proof::Token(digests))
         }
         (None, _) => {
             let name = call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?;

@@ -12,6 +12,7 @@
 //! As in etcd, a token expires a fixed time after its last use on the node that verifies it.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -33,6 +34,8 @@ use crate::unix_time::unix_ms;
 pub(super) struct Tokens {
     ttl: Duration,
     signers: Mutex<BTreeMap<String, Arc<OnceCell<Signer>>>>,
+    /// The signers of a node that cannot register any, because it has lost its files.
+    local_signers: Mutex<BTreeMap<String, Signer>>,
     uses: Mutex<Uses>,
 }
 
@@ -86,7 +89,7 @@ impl Signer {
 impl Tokens {
     pub(super) fn new(ttl: Duration) -> Tokens {
         let uses = Mutex::new(Uses { last: BTreeMap::new(), swept_at: Instant::now() });
-        Tokens { ttl, signers: Mutex::default(), uses }
+        Tokens { ttl, signers: Mutex::default(), local_signers: Mutex::default(), uses }
     }
 
     /// The registered signer of a user. If the cell is empty, the caller registers a new one:
@@ -101,6 +104,21 @@ impl Tokens {
             *cell = Arc::default();
         }
         Arc::clone(cell)
+    }
+
+    /// Issues a token that only this node accepts, until it restarts. Nothing revokes it, so the
+    /// node's users must no longer change.
+    pub(super) fn issue_local(&self, name: &str) -> Result<String> {
+        Ok(match self.local_signers.lock().entry(name.to_owned()) {
+            Entry::Occupied(entry) => entry.get().issue(),
+            Entry::Vacant(entry) => entry.insert(Signer::generate()?).issue(),
+        })
+    }
+
+    /// The user of a token from [`Tokens::issue_local`].
+    pub(super) fn local_user(&self, digests: &TokenDigests) -> Option<String> {
+        let signers = self.local_signers.lock();
+        signers.iter().find(|(_, signer)| signer.digest() == digests.id).map(|it| it.0.clone())
     }
 
     /// Returns whether a token with a registered ID is authentic, and was used or issued within the

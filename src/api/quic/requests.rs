@@ -266,8 +266,8 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
         FrameKind::History => task::spawn(history::run(number, frame.body.to_vec(), stream)),
         FrameKind::Watch => task::spawn(watch::run(frame, stream)),
         _ => {
-            let is_partial = decode(&frame, "snapshot request").unwrap_or(false);
-            task::spawn(snapshot::run(number, is_partial, stream))
+            let kind = decode(&frame, "snapshot request").unwrap_or_default();
+            task::spawn(snapshot::run(number, kind, stream))
         }
     };
     Ok(())

@@ -1,22 +1,30 @@
 //! Streams a backup to a client: a snapshot taken after the request arrived. It is sent on the
 //! request's dedicated stream, at a limited rate.
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tokio::time::interval;
 
 use super::streams::Stream;
+use crate::auth::{Access, Verb};
 use crate::metrics::Op;
-use crate::proto::client::{Refusal, Reply};
-use crate::server::{Action, Attempt, SnapshotReader, SourceError, invalid};
+use crate::migration::Snapshot;
+use crate::proto::client::{Refusal, Reply, SnapshotKind};
+use crate::server::{Action, Attempt, SnapshotReader, SourceError, WorkClass, invalid};
 
 /// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
-/// With `is_partial`, the snapshot may have lost values.
-pub(super) async fn run(request_id: u64, is_partial: bool, stream: Arc<Stream>) {
+pub(super) async fn run(request_id: u64, kind: SnapshotKind, stream: Arc<Stream>) {
     let mut attempt = stream.caller.attempt(Action::snapshot());
-    match send(request_id, is_partial, &stream, &mut attempt).await {
+    let sent = match kind {
+        SnapshotKind::Complete => send(request_id, false, &stream, &mut attempt).await,
+        SnapshotKind::Partial => send(request_id, true, &stream, &mut attempt).await,
+        SnapshotKind::InMemory => send_from_memory(request_id, &stream, &mut attempt).await,
+    };
+    match sent {
         Ok(()) => {
             // The client has disconnected before the transfer, unless the attempt is recorded.
             attempt.discard();
@@ -41,8 +49,7 @@ async fn send(
     let service = &stream.service;
     // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
-    let mut keep_alives = interval(KEEP_ALIVE_INTERVAL);
-    let mut taken = pin!(async {
+    let taken = with_keep_alives(request_id, stream, async {
         let index = if is_partial {
             service.snapshot(&stream.caller).await?
         } else {
@@ -50,12 +57,7 @@ async fn send(
         };
         Ok::<_, Refusal>((index, SnapshotReader::open_backup(service, index, is_partial).await))
     });
-    let (index, opened) = loop {
-        tokio::select! {
-            taken = &mut taken => break taken?,
-            _ = keep_alives.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
-        }
-    };
+    let Some((index, opened)) = taken.await.transpose()? else { return Ok(()) };
     let mut file = opened.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         report_corruption(stream, &error);
@@ -82,6 +84,58 @@ async fn send(
         is_open = push(&Reply::SnapshotChunk(serde_bytes::Bytes::new(&chunk)));
     }
     Ok(())
+}
+
+/// Sends the state of a node that has lost its files. The node's own format needs a disk, whereas
+/// etcd's can be written from a reader.
+async fn send_from_memory(
+    request_id: u64,
+    stream: &Stream,
+    attempt: &mut Attempt,
+) -> Result<(), Refusal> {
+    let service = &stream.service;
+    let view = service.read_now(&stream.caller, &[Access::all(Verb::Snapshot)])?;
+    if !service.is_displaced() {
+        return Err(invalid("the node has its files, so a snapshot needs a quorum"));
+    }
+    let pool = &service.limits.slow_work;
+    let permit = pool.try_acquire(WorkClass::Transfer).ok_or(Refusal::BUSY)?;
+    let (leases, label) = (service.local_leases().await?, Some(service.backup_label()));
+    let read = move || Snapshot::backup(view.reader, view.at, leases, view.metadata, label, None);
+    let taken = with_keep_alives(request_id, stream, pool.run(WorkClass::FullScan, read));
+    let Some(snapshot) = taken.await.flatten() else { return Ok(()) };
+    let snapshot = snapshot.map_err(invalid)?;
+    attempt.finish_with(None);
+
+    let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
+    let index = service.status().applied_index;
+    let mut is_open = push(&Reply::SnapshotStart { index, bytes: snapshot.bytes() });
+    let (sender, mut chunks) = mpsc::channel(1);
+    let written = permit.spawn(move || {
+        snapshot.chunks(|chunk| sender.blocking_send(chunk).map_err(io::Error::other))
+    });
+    while let Some(chunk) = chunks.recv().await {
+        if !is_open || stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_err() {
+            return Ok(());
+        }
+        is_open = push(&Reply::SnapshotChunk(serde_bytes::Bytes::new(&chunk)));
+    }
+    written.await.transpose().map(drop).map_err(invalid)
+}
+
+/// Runs `work` while the client waits. Returns `None` if the client disconnects.
+async fn with_keep_alives<T>(
+    request_id: u64,
+    stream: &Stream,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let (mut work, mut keep_alives) = (pin!(work), interval(KEEP_ALIVE_INTERVAL));
+    loop {
+        tokio::select! {
+            done = &mut work => return Some(done),
+            _ = keep_alives.tick() => stream.reply(request_id, &Reply::SnapshotPending).ok()?,
+        }
+    }
 }
 
 fn report_corruption(stream: &Stream, error: &SourceError) {

@@ -4,6 +4,7 @@
 //! leaves no data behind unless the whole file is intact. The file format is defined in `store`.
 
 mod etcd;
+mod in_memory;
 mod members;
 mod partial;
 mod sources;
@@ -17,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, Args, Subcommand};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
 pub(crate) use self::members::members_note;
 pub(crate) use self::sources::{PointFlags, flag_text};
-use self::sources::{dir_of, switch_text};
+use self::sources::{dir_of, read_etcd, switch_text};
 use super::health;
 use crate::backup::{Location, format_time};
 use crate::cli::console::source::is_stdin;
@@ -36,6 +37,7 @@ use crate::datadir::DirOwner;
 use crate::disk::PacedWriter;
 use crate::node;
 use crate::pki::{self, CA_CERT_FILE};
+use crate::proto::client::SnapshotKind;
 use crate::proto::command::Revision;
 use crate::server::{self, Member, Settings};
 use crate::startup::{self, Backup, Reservation, RevisionGap};
@@ -194,14 +196,22 @@ fn save(path: &Path, overwrite: bool, skip_unreadable: bool, flags: &ClientFlags
     let mut staged = target.staging_file()?;
     let started = unix_time(SystemTime::now());
     let saved = flags.with_client(false, async |client, _| {
+        let cluster = client.local_status().await?.cluster;
+        if in_memory::download(client, &mut staged).await? {
+            return Ok((cluster, SnapshotKind::InMemory));
+        }
         match download(client, &mut staged, skip_unreadable).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
             Err(failure) => Err(health::explain(failure, client, health::CommandKind::Read).await),
-            done => done,
+            done => Ok((cluster, done?)),
         }
     });
-    let (cluster, is_partial) = saved.map_err(|failure| target.staging_failure(failure))?;
-    if is_partial {
+    let (cluster, kind) = saved.map_err(|failure| target.staging_failure(failure))?;
+    if let Some((store, found)) = read_etcd(path, &staged, false, &Scratch::Discard)? {
+        let text = etcd::summary(path, &store.describe([0; 16]), &found, flags.output);
+        return target.publish_staged(staged, &text);
+    }
+    if kind == SnapshotKind::Partial {
         partial::omit_lost_values(&staged, path, &target)?;
     }
     let copy = staged.try_clone()?;
@@ -232,42 +242,39 @@ fn snapshot_failed(client: &Client) -> Failure {
 }
 
 /// Downloads a snapshot into the file. Restarts with a new snapshot if the node fails mid-transfer.
-/// Returns the cluster's name, and whether the snapshot has lost values.
 async fn download(
     client: &Client,
     staged: &mut File,
     skip_unreadable: bool,
-) -> Result<(String, bool)> {
-    let cluster = client.local_status().await?.cluster;
-    let bar = ProgressBar::new_spinner();
-    bar.enable_steady_tick(Duration::from_millis(200));
+) -> Result<SnapshotKind> {
     let mut tries = 1;
-    let mut is_partial = false;
+    let mut kind = SnapshotKind::Complete;
     loop {
-        bar.set_message("waiting for the cluster to take a snapshot");
-        staged.set_len(0)?;
-        staged.rewind()?;
-        match download_once(client, staged, is_partial, &bar).await {
-            Err(Failure::Client(Error::Invalid { .. })) if skip_unreadable && !is_partial => {
-                is_partial = true;
+        match download_once(client, staged, kind, None).await {
+            Err(Failure::Client(Error::Invalid { .. }))
+                if skip_unreadable && kind == SnapshotKind::Complete =>
+            {
+                kind = SnapshotKind::Partial;
             }
             Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
-            result => {
-                bar.finish_and_clear();
-                return result.map(|()| (cluster, is_partial));
-            }
+            result => return result.map(|()| kind),
         }
     }
 }
 
 async fn download_once(
     client: &Client,
-    staged: &File,
-    is_partial: bool,
-    bar: &ProgressBar,
+    staged: &mut File,
+    kind: SnapshotKind,
+    node: Option<u64>,
 ) -> Result {
-    let mut stream =
-        if is_partial { client.partial_snapshot().await? } else { client.snapshot().await? };
+    let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar.set_message("waiting for the cluster to take a snapshot");
+    staged.set_len(0)?;
+    staged.rewind()?;
+
+    let mut stream = client.snapshot_of(kind, node).await?;
     let (_, bytes) = stream.header().await?;
     let style = ProgressStyle::with_template(
         "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",

@@ -106,7 +106,7 @@ impl AdmissionState {
 
     /// Requests shutdown for this reason. A peer's claim that this member is bound to another data
     /// directory is ignored if the local Raft log proves otherwise.
-    pub(super) fn shut_down(&self, reason: impl Into<Stop>) {
+    pub(in crate::server) fn shut_down(&self, reason: impl Into<Stop>) {
         let reason = reason.into();
         if matches!(reason, Stop::Failure(Error::Superseded { .. }))
             && self.admission.borrow().is_bound()

@@ -113,7 +113,7 @@ fn condition(service: &Service, quorum_read_ok: bool) -> NodeCondition {
         quorum_read_ok,
         outage,
         are_writes_stalled: *service.monitoring.findings.write_stall().borrow(),
-        is_displaced: service.disk.guard().is_displaced(),
+        is_displaced: service.is_displaced(),
         alarms,
     }
 }

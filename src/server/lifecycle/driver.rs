@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::batching::{Batching, Writes};
+use super::displaced;
 use super::former_cluster::ElectionDelay;
 use super::notices::Notices;
 use super::read_cache::ReadCacheLimit;
@@ -35,7 +36,7 @@ use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::restored;
 use crate::server::peers::{discovery, snapshots};
 use crate::server::{Error, LeaderContact, Phase, Service};
-use crate::task;
+use crate::{task, wal};
 
 pub(crate) struct Driver {
     pub(crate) node: Node,
@@ -159,19 +160,16 @@ impl Driver {
             if work >= BUSY_BATCH { BUSY_TURNS } else { self.busy_turns.saturating_sub(1) };
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
         let reports = self.threads.take_reports();
-        if self.service.disk.guard().is_displaced() {
-            self.on_displaced(input)?;
-        } else if let Some(error) = reports.failure {
-            return Err(Error::Log(error).into());
+        if matches!(&reports.failure, Some(wal::Error::Disk(error)) if error.is_not_found()) {
+            self.service.disk.guard().displace();
         }
-        match self.service.membership.take_shutdown_reason() {
-            Some(Stop::Restart(Restart::AdoptOrigin(it)))
-                if !restored::accept(&self.service, &Admission::of(&self.node), it) => {}
-            Some(reason) => return Err(reason),
-            None => {}
-        }
-        if let Some(index) = reports.restart_from {
-            return Err(Restart::LoadSnapshot { index }.into());
+        input.is_displaced = self.service.is_displaced();
+        let shutdown_reason = self.service.membership.take_shutdown_reason();
+        if input.is_displaced {
+            // Any other reason to stop would lose the data in memory.
+            shutdown_reason.filter(displaced::permits).map_or(Ok(()), Err)?;
+        } else {
+            self.check_stop(reports.failure, shutdown_reason, reports.restart_from)?;
         }
         self.timing.was_sync_early = reports.is_sync_silent;
         input.persisted = reports.persisted;
@@ -188,24 +186,23 @@ impl Driver {
         Ok(())
     }
 
-    /// Stops a node whose data directory is gone, because its votes and acknowledgments are no
-    /// longer durable. A sole voter may hold the only copy of the data, so it continues to serve
-    /// reads, even after its WAL has failed.
-    fn on_displaced(&self, input: &mut Input) -> Result<(), Error> {
-        let core = self.node.core();
-        if !core.membership().voters.iter().eq([&core.id()]) {
-            return Err(Error::Displaced(self.service.node_dir.clone()));
+    /// Returns the first of the reasons to stop that applies.
+    fn check_stop(
+        &self,
+        failure: Option<wal::Error>,
+        shutdown_reason: Option<Stop>,
+        restart_from: Option<Index>,
+    ) -> Result<(), Stop> {
+        if let Some(error) = failure {
+            return Err(Error::Log(error).into());
         }
-        if !self.node.is_displaced() {
-            tracing::error!(
-                "the data directory {} was deleted, moved or replaced, so writes are rejected. \
-                 This process may hold the only copy of the data: before you stop it, see \
-                 `quicraft manual recover.md#the-data-directory-was-deleted-or-moved`",
-                self.service.node_dir.display()
-            );
+        match shutdown_reason {
+            Some(Stop::Restart(Restart::AdoptOrigin(it)))
+                if !restored::accept(&self.service, &Admission::of(&self.node), it) => {}
+            Some(reason) => return Err(reason),
+            None => {}
         }
-        input.is_displaced = true;
-        Ok(())
+        restart_from.map_or(Ok(()), |index| Err(Restart::LoadSnapshot { index }.into()))
     }
 
     /// Queues the turn's messages, snapshots and forwarded requests for the peers.

@@ -2,10 +2,12 @@
 //!
 //! `run` is the entry point. `new_service` builds the service once the data is loaded, and `driver`
 //! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt, and `replacement`
-//! makes it a new member. `notices` logs status messages for the operator.
+//! makes it a new member. `displaced` decides when a node that has lost its files may stop.
+//! `notices` logs status messages for the operator.
 
 mod batching;
 pub(super) mod check;
+mod displaced;
 pub(super) mod driver;
 mod former_cluster;
 pub(super) mod new_service;

@@ -1,5 +1,6 @@
 //! Runs a node, from its settings to graceful shutdown.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use super::new_service::InitialState;
 use super::notices::Notices;
 use super::repair::{self, wait_for_space};
 use super::replacement;
-use crate::disk::CountedDisk;
+use crate::disk::{CountedDisk, parent};
 use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, OpenOptions, Opened, Opening, Predecessors, Promise};
 use crate::pki::{Credentials, Stamp};
+use crate::proto::level;
 use crate::proto::mode::Mode;
 use crate::quic::Keyring;
 use crate::server::admin::root_user::RootSetup;
@@ -126,8 +128,19 @@ pub async fn run(
     let result = result.or_else(|stop| maybe_discard(stop, &service.snapshots.dir));
     drop(background);
     close(&service, ports, overview).await;
-    // This is the cause of any other error, and a restart would use someone else's files.
-    check_directory(&service.disk, settings)?;
+    finish(result, &service.disk, settings)
+}
+
+/// Decides what follows a run.
+fn finish(
+    result: Result<RunOutcome, Stop>,
+    disk: &CountedDisk,
+    settings: &Settings,
+) -> Result<RunOutcome, Error> {
+    if !matches!(result, Err(Stop::Restart(Restart::OwnFiles))) {
+        // This is the cause of any other error, and a restart would use someone else's files.
+        check_directory(disk, settings)?;
+    }
     result.or_else(|stop| maybe_restart(stop, settings))
 }
 
@@ -239,6 +252,7 @@ fn spawn_background(
     let work: [Boxed<'static, ()>; _] = [
         certificates,
         Box::pin(outage::run(Arc::clone(service))),
+        Box::pin(super::displaced::run(Arc::clone(service), settings.data.clone())),
         Box::pin(audit::run(Arc::clone(service))),
         Box::pin(addresses::watch_own(Arc::clone(service), own_member(settings)?.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
@@ -253,8 +267,23 @@ fn spawn_background(
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
     let mut tasks = JoinSet::from_iter(work);
+    if settings.mode() == Mode::EtcdFlags {
+        tasks.spawn(upgrade_placeholder(Arc::clone(service), settings.data.clone()));
+    }
     tasks.spawn(dictionaries::run(Arc::clone(service), settings.compresses));
     Ok(tasks)
+}
+
+/// Upgrades the directory of `quicraft etcd` once no earlier release can run the member.
+async fn upgrade_placeholder(service: Arc<Service>, node_dir: PathBuf) {
+    while service.published().status.level < level::UNREADABLE_PLACEHOLDER {
+        service.pulse.sleep(Duration::from_secs(1)).await;
+    }
+    let dir = datadir::EtcdDir::new(parent(parent(&node_dir)));
+    let upgrade = move || service.disk.guard().check().and_then(|()| dir.upgrade_placeholder());
+    if let Ok(Err(error)) = task::spawn_blocking(upgrade).await {
+        tracing::warn!("cannot replace the placeholder of etcd's database: {error}");
+    }
 }
 
 /// Turns corruption that was found at runtime into a restart, because startup repairs it.

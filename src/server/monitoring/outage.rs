@@ -8,6 +8,8 @@ pub enum Outage {
     /// The node is expected to serve in a moment, because it has just started or recovered, or its
     /// cluster is forming.
     Starting,
+    /// The data directory was deleted, moved or replaced.
+    Displaced,
     Repairing,
     ReceivingSnapshot,
     /// The WAL has no disk space, while a quorum has.
@@ -38,6 +40,7 @@ impl Outage {
     pub fn reason(self) -> &'static str {
         match self {
             Outage::Starting => "the node is starting",
+            Outage::Displaced => "the node's data directory was deleted, moved or replaced",
             Outage::Repairing => "the node is repairing its data",
             Outage::ReceivingSnapshot => "the node is receiving a snapshot",
             Outage::DiskFull => "the node's disk is full",

@@ -130,6 +130,8 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         is_store_full: Some(numbers.is_store_full),
         store_available_bytes: Some(numbers.store_available_bytes),
         restorable_bytes: Some(numbers.restorable_bytes),
+        discardable_bytes: numbers.discardable_bytes,
+        undo_obstacle: numbers.undo_obstacle,
         is_withheld: false,
         store_limited_by: numbers.store_limited_by,
         disks_limited_by: numbers.disks_limited_by,
@@ -175,6 +177,9 @@ fn cluster_identity(service: &Service) -> Report {
 }
 
 fn file_errors(service: &Service) -> Vec<String> {
+    if service.is_displaced() {
+        return vec![Report::DISPLACED.to_owned()];
+    }
     let mut errors = service.monitoring.file_errors.lock().clone();
     errors.extend(service.monitoring.certificate_error.lock().clone());
     errors

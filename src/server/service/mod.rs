@@ -353,6 +353,11 @@ impl Service {
         }
     }
 
+    /// Whether the node's data directory was deleted, moved or replaced.
+    pub fn is_displaced(&self) -> bool {
+        self.disk.guard().is_displaced()
+    }
+
     pub fn node_id(&self) -> u64 {
         self.published().status.node_id
     }

@@ -67,6 +67,9 @@ pub(crate) async fn run(service: Arc<Service>) {
 
 /// What keeps the node from catching up.
 fn cause(service: &Service) -> Option<Outage> {
+    if service.is_displaced() {
+        return Some(Outage::Displaced);
+    }
     if service.activity.is_taking_over() {
         // The other members are being replaced too.
         return None;

@@ -75,16 +75,21 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     assert_responds(&member, "KV/Range", r#"key: "d""#, "mod_revision:6").await;
     member.kill9();
     assert!(etcd_files(&member, "member/etcd.outdated") == files);
-    assert!(
-        etcd_files(&member, "member").iter().all(|it| it.starts_with(b"# This is not etcd data"))
-    );
+    member.shell("cd data/member; test -f snap/db && ! cp snap/db ../../copy");
+
+    // Release 0.1.4 has written the same text to both files.
+    member.shell("cd data/member; rm snap/db; cp wal/*.wal snap/db");
+    take_over(&mut member);
+    let database = data_file(&member, "member/snap/db");
+    harness::until("an unreadable database", async || fs::read(&database).err()).await;
+    member.kill9();
 
     // The node's own data is lost, so etcd's would bring back an old state.
     fs::rename(data_file(&member, "member/quicraft"), data_file(&member, "lost")).unwrap();
     assert!(refusal(&member).contains("has lost its WAL"));
     fs::rename(data_file(&member, "lost"), data_file(&member, "member/quicraft")).unwrap();
 
-    // etcd's files are copied over the placeholders.
+    // etcd's files replace the placeholders.
     EtcdDir { applied: 5, ..data }.write(&member.data());
     let error = refusal(&member);
     let command = error.split('`').find(|part| part.starts_with("mv ")).expect(&error);

@@ -17,6 +17,7 @@ use crate::api::etcd::methods::{
 };
 use crate::api::etcd::stream_outage;
 use crate::metrics::{self, Calls};
+use crate::server::Outage;
 use crate::server::count_quorum_waits;
 
 /// Creates the metrics of all methods, in the order of [`ALL`].
@@ -122,6 +123,9 @@ async fn admit_in_outage(call: &mut Call, method: &Method, headers: &HeaderMap) 
     let Some(outage) = call.outage else { return Ok(()) };
 
     let has_leader = call.service().position().leader.is_some();
+    if outage == Outage::Displaced && method.name == "Authenticate" {
+        return Ok(());
+    }
     let has_data = precedes_catch_up || call.service().has_caught_up();
     if has_data && !has_leader && requires_leader(headers) {
         return Err(errors::NO_LEADER.into());

@@ -44,7 +44,9 @@ pub(crate) async fn authenticate(
     mut call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
-    let metadata = call.metadata().await?;
+    // An operator must be able to save the data of a node that has lost its files.
+    let is_local = call.service().is_displaced();
+    let metadata = if is_local { call.local_metadata()? } else { call.metadata().await? };
     if !metadata.has_auth {
         return Err(errors::AUTH_DISABLED.into());
     }
@@ -61,7 +63,7 @@ pub(crate) async fn authenticate(
         return Err(errors::wrong_password());
     }
     call.reset_deadline();
-    if call.caller.client().issued_ms.is_some() {
+    if call.caller.client().issued_ms.is_some() && !is_local {
         // The frontend writes the token, so the leader does not see the client's certificate then.
         let certified = call.caller.on_behalf_of(Login::Exempt, None);
         call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
@@ -69,6 +71,8 @@ pub(crate) async fn authenticate(
     let (token, metadata) = if let Some(jwt) = &call.shared.jwt {
         let metadata = call.local_metadata()?;
         (jwt.issue(&metadata, name.clone())?, metadata)
+    } else if is_local {
+        (call.shared.tokens.issue_local(&name)?, call.local_metadata()?)
     } else {
         (issue_token(&call.as_frontend(), &name).await?, call.local_metadata()?)
     };

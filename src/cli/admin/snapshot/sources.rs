@@ -170,7 +170,7 @@ impl Backup {
 
 /// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
 /// Returns `None` if it is not an etcd snapshot.
-fn read_etcd(
+pub(super) fn read_etcd(
     path: &Path,
     file: &File,
     skip_hash_check: bool,
