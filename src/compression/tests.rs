@@ -166,7 +166,7 @@ fn a_dictionary_is_retired_after_its_last_value_or_if_it_may_contain_secrets() {
     let mut is_due = |node: &mut Node| {
         node.write(&Op::Compact { revision: node.store.revision().0 });
         node.store.compact_now().unwrap();
-        retirement.is_due(&node.store.reader(), node.store.used_dictionaries())
+        retirement.is_due(&node.store.reader(), node.store.used_dictionaries(), node.store.keys())
     };
     assert!(!is_due(&mut node));
     assert!(node.put("key", &value(1, 0)) && !is_due(&mut node));
@@ -176,4 +176,17 @@ fn a_dictionary_is_retired_after_its_last_value_or_if_it_may_contain_secrets() {
     assert!(!is_due(&mut node));
     node.write(&Op::AddDictionary { number: 2, content: &value(1, 0) });
     assert!(is_due(&mut node));
+}
+
+#[test]
+fn a_dictionary_is_retired_once_a_large_delete_has_left_the_history() {
+    let (mut node, mut retirement) = (Node::trained(), Retirement::default());
+    let mut is_due = |node: &Node, keys| {
+        retirement.is_due(&node.store.reader(), node.store.used_dictionaries(), keys)
+    };
+    assert!(node.put("key", &value(1, 0)));
+    assert!(!is_due(&node, 1000));
+    assert!(!is_due(&node, 500), "the deleted values are still readable");
+    node.write(&Op::Compact { revision: node.store.revision().0 });
+    assert!(is_due(&node, 500));
 }

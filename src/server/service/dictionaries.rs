@@ -21,7 +21,8 @@ pub(crate) async fn run(service: Arc<Service>, trains: bool) {
             continue;
         };
         let (stats, number) = (service.stats(), reader.dictionaries().next_number());
-        if retirement.is_due(&reader, stats.dictionaries) && service.can_write_as_leader() {
+        let keys = service.published().status.keys;
+        if retirement.is_due(&reader, stats.dictionaries, keys) && service.can_write_as_leader() {
             drop(reader);
             if service.write_own(&Op::AddDictionary { number, content: &[] }).await {
                 tracing::info!("retired compression dictionary {}", number - 1);
