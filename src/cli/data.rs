@@ -1,11 +1,10 @@
 //! The commands that are available both on the command line and in `quicraft shell`.
 //!
 //! Each command takes its parsed arguments and a client, and prints its result on standard output.
-//! This file dispatches them and implements `get`, `append` and `compact`; the other commands are
+//! This file dispatches them and implements `append` and `compact`; the other commands are
 //! in `keys` and `admin`.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, Subcommand};
@@ -14,12 +13,9 @@ use serde_json::json;
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
-use super::console::{
-    ClientFlags, Failure, Format, Output, Result, ValueSyntax, eprint_line, permissions,
-    terminal_text,
-};
-use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
-use crate::client::{Client, Error, Row};
+use super::console::{ClientFlags, Failure, Output, Result, ValueSyntax, permissions};
+use super::keys::{delete, get, history, jsonl, lease, put, scan, txn, undelete, watch};
+use crate::client::{Client, Error};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
 
@@ -36,12 +32,12 @@ pub(super) enum DataCommand {
     /// Print the value of one or more keys
     ///
     /// For one key, prints only the value. On a terminal, control characters other than line breaks
-    /// and tabs are escaped. For several keys, prints one line per existing key, like `scan`. Each
-    /// key is read separately, so the values may come from different revisions.
+    /// and tabs are escaped. For several keys, prints one line per existing key, like `scan`, all
+    /// from the same revision.
     ///
     /// Exits with code 1 if a key does not exist. Missing keys are reported on standard error; a
     /// single missing key is reported only on a terminal, so that scripts can test for it quietly.
-    Get(GetArgs),
+    Get(get::GetArgs),
     /// Append to the value of a key
     ///
     /// Creates the key if it does not exist. Prints the revision of the write.
@@ -100,9 +96,12 @@ pub(super) enum DataCommand {
     History(history::HistoryArgs),
     /// Restore deleted keys from an earlier revision
     ///
-    /// Keys that now have another value are listed and skipped, unless --overwrite is given. Asks
-    /// for confirmation unless --yes is given. The old values are first copied to TMPDIR, and then
-    /// restored without their leases, in transactions of up to 128 keys.
+    /// Asks for confirmation unless --yes is given. The old values are first copied to TMPDIR, and
+    /// then restored in transactions of up to 128 keys, each with its lease or its remaining TTL.
+    ///
+    /// Skips the keys that now have another value, unless --overwrite is given, and expired keys
+    /// and those of locks and elections, unless --leased is given. Lists the skipped keys, and
+    /// exits with code 7 if there are any.
     Undelete(undelete::UndeleteArgs),
     /// List keys and values in order
     ///
@@ -191,6 +190,9 @@ pub(super) enum DataCommand {
     /// Export keys and values as JSON lines
     Export(jsonl::ExportArgs),
     /// Import keys and values from JSON lines
+    ///
+    /// A regular file is validated first, so that an invalid line writes nothing. The lines of a
+    /// pipe are written as they arrive.
     Import(jsonl::ImportArgs),
 }
 
@@ -200,28 +202,24 @@ pub(super) struct AppendArgs {
     /// Key to append to
     #[arg(allow_negative_numbers = true)]
     key: OsString,
-    /// Data to append; @FILE reads a file, - reads standard input, and @@ escapes a leading @
+    /// Data to append; @FILE reads a file, - reads standard input, and @@ escapes a leading @.
+    /// A value after -- is literal
     #[arg(allow_negative_numbers = true, value_name = "VALUE|@FILE|-")]
     value: OsString,
     #[command(flatten)]
     syntax: ValueSyntax,
 }
 
-/// Arguments of `quicraft get`.
-#[derive(Clone, Debug, Args)]
-pub(super) struct GetArgs {
-    /// Keys to read
-    #[arg(allow_negative_numbers = true, required = true, value_name = "KEY")]
-    pub(super) keys: Vec<OsString>,
-    /// Read from a single node without requiring a quorum; the result may be stale
-    #[arg(long)]
-    pub(super) local: bool,
-    /// Read at this revision; 0 means the latest
-    #[arg(long, value_name = "REVISION", conflicts_with = "local", value_parser = REVISION)]
-    pub(super) rev: Option<u64>,
-}
-
 impl DataCommand {
+    /// Completes the parsed arguments from the `words` of the command.
+    pub(super) fn note_words(&mut self, words: &[OsString]) {
+        if let DataCommand::Put(put::PutArgs { syntax, .. })
+        | DataCommand::Append(AppendArgs { syntax, .. }) = self
+        {
+            *syntax = syntax.with_words(words);
+        }
+    }
+
     /// Checks that the command's input or output file is usable, before connecting to the cluster.
     pub(super) fn check(&self) -> Result {
         match self {
@@ -308,10 +306,10 @@ impl DataCommand {
             match self {
                 DataCommand::Put(args) => put::run(args, client, output).await,
                 DataCommand::Append(AppendArgs { key, value, syntax }) => {
-                    let value = syntax.read(&value, !output.in_shell)?;
+                    let value = syntax.read_positional(&value, !output.in_shell)?;
                     output.revision(client.append(key.into_vec(), value).await?)
                 }
-                DataCommand::Get(args) => get(args, client, output).await,
+                DataCommand::Get(args) => get::run(args, client, output).await,
                 DataCommand::Del(args) => delete::run(args, client, flags, output).await,
                 DataCommand::Txn(args) => txn::run(args, client, flags, output).await,
                 DataCommand::Lease(command) => lease::run(command, client, flags, output).await,
@@ -349,33 +347,4 @@ async fn compact(revision: u64, client: &Client, flags: &ClientFlags, output: &O
     let in_cluster = flags.in_cluster(client, output).await;
     let text = || format!("compacted history{in_cluster}: the oldest revision is now {revision}");
     output.line(text, || json!({"oldest_revision": revision}))
-}
-
-async fn get(args: GetArgs, client: &Client, output: &Output) -> Result {
-    if args.local {
-        local::catch_up(client).await?;
-    }
-    let is_one = args.keys.len() == 1;
-    let mut missing = false;
-    for key in args.keys.into_iter().map(OsString::into_vec) {
-        let value = match (args.local, scan::unless_zero(args.rev)) {
-            (true, _) => client.get_local(&key, None).await?,
-            (false, Some(revision)) => client.get_at(&key, revision).await?,
-            (false, None) => client.get(&key).await?,
-        };
-        let Some(value) = value else {
-            missing = true;
-            // For a single key, the shell prints "not found" itself.
-            if !is_one || (!output.in_shell && io::stderr().is_terminal()) {
-                eprint_line(format_args!("not found: {}", terminal_text(&key)));
-            }
-            continue;
-        };
-        if is_one && output.format == Format::Text {
-            output.value(&value)?;
-            continue;
-        }
-        scan::print_rows(&[Row::new(key, value)], output)?;
-    }
-    if missing { Err(Failure::NotFound) } else { Ok(()) }
 }

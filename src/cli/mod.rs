@@ -151,9 +151,9 @@ enum ClientCommand {
     Bench(admin::bench::BenchArgs),
     /// Start an interactive shell, or run commands from standard input
     ///
-    /// A failed command does not stop the shell. In a script, failures are reported with their line
-    /// number, and the exit code is the highest of all lines. A script stops if the cluster is
-    /// unreachable.
+    /// A script stops at its first failed write or invalid line, and if the cluster is unreachable.
+    /// It continues after a failed read or a missing key, and exits with the highest code of all
+    /// lines. Failures are reported with their line number.
     Shell(shell::ShellArgs),
 }
 
@@ -230,7 +230,11 @@ const FILES_MIN: usize = 12;
 
 fn parse(words: &[OsString], parser: clap::Command) -> Result<(Command, ArgMatches), clap::Error> {
     let matches = parser.try_get_matches_from(words)?;
-    Ok((Cli::from_arg_matches(&matches)?.command, matches))
+    let mut command = Cli::from_arg_matches(&matches)?.command;
+    if let Command::Client(ClientCommand::Data(command)) = &mut command {
+        command.note_words(words);
+    }
+    Ok((command, matches))
 }
 
 /// Parses with the complete [`definition`]. Prints the help or the usage error, if there is one,

@@ -4,11 +4,11 @@
 //! terminal, the shell offers history and completion, and prints how long each command took. All
 //! lines share one connection and one session.
 //!
-//! A failed line does not stop the shell. In a script, a failure is reported with its line number,
-//! and the exit code is the highest of all lines. A script stops early if the cluster is
-//! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. If the
-//! reader closes the pipe, the remaining lines run without output. The lines of a transaction are
-//! never run as standalone commands, even after a syntax error.
+//! In a script, a failure is reported with its line number. The script stops at a failed write and
+//! at an invalid line, because later lines may depend on it, and if the cluster is unreachable or
+//! the output cannot be written. After a failed read or a missing key it continues, unless `--stop`
+//! is given, and the exit code is the highest of all lines. If the reader closes the pipe, the
+//! remaining lines run without output.
 
 mod completion;
 
@@ -60,7 +60,7 @@ struct Line {
 /// Arguments of `quicraft shell`.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct ShellArgs {
-    /// Stop at the first line that fails, and exit with its exit code
+    /// Also stop a script at a failed read or a missing key
     #[arg(long)]
     stop: bool,
 }
@@ -103,9 +103,11 @@ fn run_script<'a>(
             if line.is_empty() {
                 break;
             }
+            let mut is_read = false;
             let result = match parse(&line, &mut definition) {
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
+                    is_read = command.reads();
                     let output = with_format(output, format);
                     run_command(command, &mut input, client, flags, &output).await
                 }
@@ -115,7 +117,8 @@ fn run_script<'a>(
             if let Err(failure) = result
                 && !matches!(failure, Failure::OutputClosed)
             {
-                if args.stop || stops_script(&failure) {
+                let is_harmless = is_read || matches!(failure, Failure::NotFound);
+                if args.stop || !is_harmless || stops_script(&failure) {
                     let location = format!("line {number}");
                     let cause = Box::new(failure);
                     let rest = "the remaining lines were not run".to_owned();
@@ -352,7 +355,12 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
     let matches = definition.try_get_matches_from_mut(&words);
     let matches = matches.map_err(|error| usage_error::reject_implied_help(error, &words));
     match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
-        Ok(line) => Ok(Some(line)),
+        Ok(mut line) => {
+            if let LineCommand::Data(command) = &mut line.command {
+                command.note_words(&words);
+            }
+            Ok(Some(line))
+        }
         Err(error) if !error.use_stderr() => {
             print_line(error.to_string().trim_end())?;
             Ok(None)

@@ -1,4 +1,4 @@
-//! The `--leased` flag of the commands that copy keys: `export`, `import` and `undelete`.
+//! The `--leased` flag of the commands that copy keys: `export` and `import`.
 //!
 //! A copy has no lease and never expires, so a copied lock key would hold its lock forever. Keys
 //! with a lease are therefore skipped and counted, unless `--leased` is given.

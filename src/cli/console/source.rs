@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
 use std::{thread, vec};
@@ -66,6 +67,15 @@ pub(crate) fn check_uncompressed(path: &Path, file: &File) -> Result {
             "{path} is compressed with {name}: decompress it with `{command}`"
         )))
     })
+}
+
+/// Opens a file, or standard input at its current position if `path` is `-`.
+pub(crate) fn open_or_stdin(path: &Path) -> io::Result<File> {
+    if is_stdin(path) {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    } else {
+        open(path)
+    }
 }
 
 /// Whether `path` is `-`, which means standard input.

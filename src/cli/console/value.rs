@@ -1,9 +1,10 @@
 //! Resolves a value argument to its bytes.
 //!
 //! `@FILE` reads a file, `-` reads standard input, and `@@` escapes a leading `@`. Anything else is
-//! a literal, as is every value with `--literal`. Reading stops one byte past the maximum size.
+//! a literal, as is every value after `--` or with `--literal`. Reading stops one byte past the
+//! maximum size.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -21,12 +22,26 @@ pub(crate) struct ValueSyntax {
     /// scripts
     #[arg(long)]
     literal: bool,
+    /// Whether the last positional argument follows `--`.
+    #[arg(skip)]
+    is_escaped: bool,
 }
 
 impl ValueSyntax {
     /// Combines the flag of an operation with the flag of its transaction.
     pub(crate) fn within(self, outer: ValueSyntax) -> ValueSyntax {
-        ValueSyntax { literal: self.literal || outer.literal }
+        ValueSyntax { literal: self.literal || outer.literal, ..self }
+    }
+
+    /// Records whether the command's `words` end with arguments after `--`, which clap does not say.
+    pub(crate) fn with_words(self, words: &[OsString]) -> ValueSyntax {
+        let is_escape = |three: &[OsString]| three[1] == "--" && three[0] != "--if-value";
+        ValueSyntax { is_escaped: words.windows(3).any(is_escape), ..self }
+    }
+
+    /// Like [`ValueSyntax::read`], for the last positional argument of a command.
+    pub(crate) fn read_positional(self, argument: &OsStr, stdin: bool) -> Result<Vec<u8>> {
+        ValueSyntax { literal: self.literal || self.is_escaped, ..self }.read(argument, stdin)
     }
 
     /// Returns the bytes that `argument` refers to. `stdin` says whether `-` is allowed.
@@ -82,6 +97,22 @@ mod tests {
             error.starts_with("'-' is standard input"),
             "stdin is reserved for the shell: {error}"
         );
+    }
+
+    #[test]
+    fn only_a_value_after_two_dashes_is_literal() {
+        for (line, value) in [
+            ("put -- k @@v", "@@v"),
+            ("put k -- @@v", "@@v"),
+            ("put k @@v", "@v"),
+            ("put k @@v --", "@v"),
+            ("put --if-value -- k @@v", "@v"),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let syntax = ValueSyntax::default().with_words(&words);
+            assert_eq!(syntax.read_positional("@@v".as_ref(), false).unwrap(), value.as_bytes());
+            assert_eq!(syntax.read("@@v".as_ref(), false).unwrap(), b"@v", "{line}");
+        }
     }
 
     #[test]

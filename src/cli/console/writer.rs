@@ -16,6 +16,8 @@ use crate::client::{Row, ScanStream};
 #[derive(Debug)]
 pub(crate) struct Writer {
     buffer: Vec<u8>,
+    /// How many of the last bytes stay in `buffer` until [`Writer::finish`].
+    withheld_bytes: usize,
     chunks: mpsc::Sender<Vec<u8>>,
     ended: oneshot::Receiver<io::Result<()>>,
 }
@@ -39,7 +41,13 @@ impl Writer {
             // Sending the result fails only if the `Writer` was dropped, so nobody needs it.
             let _ = end.send(write());
         })?;
-        Ok(Writer { buffer: Vec::with_capacity(CHUNK_BYTES), chunks, ended })
+        Ok(Writer { buffer: Vec::with_capacity(CHUNK_BYTES), withheld_bytes: 0, chunks, ended })
+    }
+
+    /// Leaves the last JSON line unclosed until the output is finished, so that the output of a
+    /// command that fails or is killed never looks complete.
+    pub(crate) fn unclosed_until_finished(self) -> Writer {
+        Writer { withheld_bytes: "}\n".len(), ..self }
     }
 
     /// Buffers `bytes`, waiting if the queue is full. An error may stem from an earlier write.
@@ -62,7 +70,11 @@ impl Writer {
     }
 
     /// Flushes the buffer and waits until everything has been written.
-    pub(crate) async fn finish(mut self) -> io::Result<()> {
+    pub(crate) async fn finish(self) -> io::Result<()> {
+        Writer { withheld_bytes: 0, ..self }.close().await
+    }
+
+    async fn close(mut self) -> io::Result<()> {
         self.flush().await?;
         let Writer { chunks, mut ended, .. } = self;
         drop(chunks);
@@ -70,7 +82,8 @@ impl Writer {
     }
 
     async fn send(&mut self) -> io::Result<()> {
-        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
+        let mut chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
+        self.buffer.extend(chunk.drain(chunk.len().saturating_sub(self.withheld_bytes)..));
         if self.chunks.send(chunk).await.is_ok() {
             return Ok(());
         }
@@ -102,7 +115,7 @@ pub(crate) async fn write_rows(
             }
             Ok(None) => return Ok(writer.finish().await?),
             Err(error) => {
-                writer.finish().await?;
+                writer.close().await?;
                 return Err(Failure::Rows { rows, error });
             }
         }

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::scan::print_rows;
-use super::undo;
+use super::undo::{self, EmptyPrefix};
 use crate::cli::console::{
     ClientFlags, Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys,
     print_bytes, print_line, push_field, terminal_text,
@@ -33,6 +33,8 @@ pub(crate) struct DelArgs {
     /// Print the previous values instead of the revision
     #[arg(long)]
     prev: bool,
+    #[command(flatten)]
+    empty_prefix: EmptyPrefix,
 }
 
 pub(crate) async fn run(
@@ -41,11 +43,11 @@ pub(crate) async fn run(
     flags: &ClientFlags,
     output: &Output,
 ) -> Result {
-    let DelArgs { keys, prefix, yes, prev } = args;
-    match prefix {
-        None => named(keys, prev, client, output).await,
-        Some(prefix) => with_prefix(prefix.into_vec(), yes, prev, client, flags, output).await,
-    }
+    let Some(from) = args.prefix.map(OsString::into_vec) else {
+        return named(args.keys, args.prev, client, output).await;
+    };
+    args.empty_prefix.check(&prefix(&*from))?;
+    with_prefix(from, args.yes, args.prev, client, flags, output).await
 }
 
 async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Output) -> Result {
@@ -113,6 +115,7 @@ async fn with_prefix(
     flags: &ClientFlags,
     output: &Output,
 ) -> Result {
+    let can_undo = undo::check(client).await?;
     if !yes {
         let count = ScanRequest { mode: ScanMode::Count, ..ScanRequest::prefix(from.clone()) };
         let count = client.scan(count).await?.finish().await?.rows;
@@ -126,7 +129,7 @@ async fn with_prefix(
     let range = prefix(from);
     if prev {
         let done = client.txn().then(range.delete().previous()).commit().await?;
-        if done.results.is_none() || !done.rows(0).is_empty() {
+        if can_undo && (done.results.is_none() || !done.rows(0).is_empty()) {
             undo::suggest(&range, done.revision, client, flags, output);
         }
         if done.results.is_none() {
@@ -142,7 +145,7 @@ async fn with_prefix(
         count => format!("{} removed at revision {}{in_cluster}", keys(count), removed.revision),
     };
     let printed = output.line(text, json);
-    if removed.count > 0 {
+    if can_undo && removed.count > 0 {
         undo::suggest(&range, removed.revision, client, flags, output);
     }
     printed

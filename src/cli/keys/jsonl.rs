@@ -5,13 +5,15 @@
 //! by default (`leased`). To preserve revisions, sessions and history, use `quicraft snapshot`.
 //!
 //! An export reads a single revision. If an import contains a key twice, the later line wins. An
-//! import stops at the first line that fails and reports it; all earlier lines have been written.
+//! import validates a regular file before it writes. It stops at the first line that fails and
+//! reports it; all earlier lines have been written.
 
 mod line;
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
-use std::io::IsTerminal;
+use std::fs::File;
+use std::io::{IsTerminal, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -25,11 +27,12 @@ pub(super) use self::line::{Line, parse};
 use super::scan::unless_zero;
 use super::window::Window;
 use crate::cli::console::{
-    ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, keys, source, stderr,
-    terminate_by, write_rows,
+    ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, eprint_line, keys,
+    source, stderr, terminate_by, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
+use crate::proto::limits::limited_bytes;
 
 /// Maximum number of recent keys that an import remembers to keep writes to one key in order.
 const KEYS_MAX: usize = 64 * WRITES_MAX;
@@ -68,6 +71,9 @@ pub(crate) struct ImportArgs {
     /// Input file, or - for standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
+    /// Write only the keys that do not exist
+    #[arg(long)]
+    if_absent: bool,
     /// Validate the input without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -86,17 +92,13 @@ impl ImportArgs {
         metadata.map(drop).map_err(Failure::io("read", &self.file))
     }
 
-    fn lines(&self, stdin: bool) -> Result<source::Lines> {
-        let lines = match (source::is_stdin(&self.file), stdin) {
-            (true, true) => source::Lines::start(io::stdin()),
-            (true, false) => {
-                return Err(Failure::usage(
-                    "'-' is standard input, which is already used for commands: specify a file",
-                ));
-            }
-            (false, _) => source::open(&self.file).and_then(source::Lines::start),
-        };
-        lines.map_err(Failure::io("read", &self.file))
+    fn open(&self, output: &Output) -> Result<File> {
+        if source::is_stdin(&self.file) && output.in_shell {
+            return Err(Failure::usage(
+                "'-' is standard input, which is already used for commands: specify a file",
+            ));
+        }
+        source::open_or_stdin(&self.file).map_err(Failure::io("read", &self.file))
     }
 }
 
@@ -109,15 +111,16 @@ struct ExportedRow<'a> {
     value: JsonBytes<'a>,
 }
 
-/// Runs `quicraft export`. On failure no new file is created; lines already written to a pipe or
-/// device are valid.
+/// Runs `quicraft export`. On failure no new file is created, and the last line in a pipe or device
+/// is incomplete.
 pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
     let target = Target::open(&args.file, args.overwrite)?;
     let revision = unless_zero(args.rev);
     let request = ScanRequest { revision, ..ScanRequest::prefix(args.prefix.into_vec()) };
     let mut stream = client.scan(request).await?;
     let mut leased = args.leased;
-    let written = write_rows(&mut stream, target.writer()?, |line, row| {
+    let writer = target.writer()?.unclosed_until_finished();
+    let written = write_rows(&mut stream, writer, |line, row| {
         if leased.skips(row.lease.is_some()) {
             return;
         }
@@ -162,7 +165,7 @@ pub(crate) async fn import(
         None
     };
     let file = args.file.clone();
-    let mut writes = PendingWrites::new(client);
+    let mut writes = PendingWrites::new(client, args.if_absent);
     let signal = tokio::select! {
         biased;
         signal = interrupted => signal,
@@ -183,51 +186,108 @@ async fn import_lines(
     flags: &ClientFlags,
     output: &Output,
 ) -> Result {
-    let mut lines = args.lines(!output.in_shell)?;
-    let mut leased = args.leased;
-    let mut checked = 0_u64;
-    let mut number = 0;
-    let bad = loop {
-        number += 1;
-        let line = match lines.next().await {
-            Ok(Some(line)) => line,
-            Ok(None) => break None,
-            Err(error) => break Some(format!("cannot read the line: {error}")),
+    let unreadable = Failure::io("read", &args.file);
+    let mut file = args.open(output)?;
+    let is_regular = file.metadata().map_err(&unreadable)?.is_file();
+    if is_regular || args.dry_run {
+        let start = is_regular.then(|| file.stream_position()).transpose().map_err(&unreadable)?;
+        let mut rows = Rows::start(file.try_clone().map_err(&unreadable)?, &args, writes.client)?;
+        let count = rows.validate().await?;
+        let Some(start) = start.filter(|_| !args.dry_run) else {
+            rows.leased.report();
+            let json = || json!({"keys": 0, "checked": count, "left_out": rows.leased.skipped});
+            return output.line(|| format!("{} can be written", keys(count)), json);
         };
-        if line.trim_ascii().is_empty() {
-            continue;
+        file.seek(SeekFrom::Start(start)).map_err(&unreadable)?;
+    }
+
+    let mut rows = Rows::start(file, &args, writes.client)?;
+    let mut invalid = None;
+    while writes.failed.is_none() {
+        match rows.next().await {
+            Ok(Some(Line { key, value, .. })) => writes.put(rows.number, key, value).await,
+            ended => {
+                invalid = ended.err();
+                break;
+            }
         }
-        match parse(&line) {
-            Ok(line) if leased.skips(line.has_lease) => {}
-            Ok(_) if args.dry_run => checked += 1,
-            Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
-            Err(reason) => break Some(reason),
-        }
-        if writes.failed.is_some() {
-            break None;
-        }
-    };
+    }
     writes.drain(0).await;
     // Ctrl-C also stops the writer of a pipe, which must not look like the end of the input.
     tokio::task::yield_now().await;
-    leased.report();
-    let done = writes.done;
+    rows.leased.report();
+
     // Report a failed write rather than an invalid input line, because the write's line came first.
-    let (line, before, cause) = match (writes.failed.take(), bad) {
-        (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
-        (None, Some(reason)) => (number, done, Failure::usage(reason)),
-        (None, None) if args.dry_run => {
-            let json = || json!({"keys": 0, "checked": checked, "left_out": leased.skipped});
-            return output.line(|| format!("{} can be written", keys(checked)), json);
+    let (done, existing) = (writes.done, writes.existing);
+    if let Some((first, error)) = writes.failed.take() {
+        let location = location(&args.file, first.line);
+        return Err(stopped(location, error.into(), first.before, done - first.before));
+    }
+    if let Some(cause) = invalid {
+        return Err(stopped(location(&args.file, rows.number), cause, done, 0));
+    }
+    if existing > 0 {
+        eprint_line(format_args!("skipped {} with a current value", keys(existing)));
+    }
+    let written = done - existing;
+    let json = || json!({"keys": written, "left_out": rows.leased.skipped, "skipped": existing});
+    let in_cluster = flags.in_cluster(writes.client, output).await;
+    output.line(|| format!("{} written{in_cluster}", keys(written)), json)
+}
+
+/// The rows that an import is to write.
+struct Rows<'a> {
+    path: &'a Path,
+    lines: source::Lines,
+    /// The number of the line that was read last.
+    number: u64,
+    leased: Leased,
+    value_bytes_max: u64,
+}
+
+impl<'a> Rows<'a> {
+    fn start(file: File, args: &'a ImportArgs, client: &Client) -> Result<Rows<'a>> {
+        let lines = source::Lines::start(file).map_err(Failure::io("read", &args.file))?;
+        let value_bytes_max = client.value_bytes_max().unwrap_or(u64::MAX);
+        Ok(Rows { path: &args.file, lines, number: 0, leased: args.leased, value_bytes_max })
+    }
+
+    async fn next(&mut self) -> Result<Option<Line>> {
+        loop {
+            self.number += 1;
+            let text = self.lines.next().await;
+            let text =
+                text.map_err(|error| Failure::usage(format!("cannot read the line: {error}")));
+            let Some(text) = text? else { return Ok(None) };
+            if text.trim_ascii().is_empty() {
+                continue;
+            }
+            let line = parse(&text).map_err(Failure::usage)?;
+            if self.leased.skips(line.lease.is_some()) {
+                continue;
+            }
+            if limited_bytes(&line.key, line.value.len()) as u64 > self.value_bytes_max {
+                return Err(Error::TooLarge { limit: self.value_bytes_max }.into());
+            }
+            return Ok(Some(line));
         }
-        (None, None) => {
-            let json = || json!({"keys": done, "left_out": leased.skipped});
-            let in_cluster = flags.in_cluster(writes.client, output).await;
-            return output.line(|| format!("{} written{in_cluster}", keys(done)), json);
+    }
+
+    /// Reads all rows, and returns their number.
+    async fn validate(&mut self) -> Result<u64> {
+        let mut count = 0;
+        loop {
+            match self.next().await {
+                Ok(Some(_)) => count += 1,
+                Ok(None) => return Ok(count),
+                Err(cause) => return Err(stopped(location(self.path, self.number), cause, 0, 0)),
+            }
         }
-    };
-    let location = format!("{} line {line}", args.file.display());
-    Err(stopped(location, cause, before, done - before))
+    }
+}
+
+fn location(file: &Path, line: u64) -> String {
+    format!("{} line {line}", file.display())
 }
 
 /// Builds the failure of an import, given the number of lines written before and after `location`.
@@ -250,7 +310,8 @@ fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure
 /// The in-flight writes of an import. No two of them are for the same key.
 struct PendingWrites<'a> {
     client: &'a Client,
-    running: JoinSet<(PendingWrite, Result<u64, Error>)>,
+    if_absent: bool,
+    running: JoinSet<(PendingWrite, Result<(), Error>)>,
     /// Total size of the keys and values in flight.
     bytes: usize,
     window: Window,
@@ -261,6 +322,8 @@ struct PendingWrites<'a> {
     last_line: u64,
     started: u64,
     done: u64,
+    /// The part of `done` that was skipped because of `if_absent`.
+    existing: u64,
     /// The failed write with the lowest line number so far, and its error.
     failed: Option<(PendingWrite, Error)>,
 }
@@ -274,11 +337,12 @@ struct PendingWrite {
 }
 
 impl PendingWrites<'_> {
-    fn new(client: &Client) -> PendingWrites<'_> {
+    fn new(client: &Client, if_absent: bool) -> PendingWrites<'_> {
         let running = JoinSet::new();
         let keys = HashSet::new();
         PendingWrites {
             client,
+            if_absent,
             running,
             bytes: 0,
             window: Window::new(client.timeout()),
@@ -287,6 +351,7 @@ impl PendingWrites<'_> {
             last_line: 0,
             started: 0,
             done: 0,
+            existing: 0,
             failed: None,
         }
     }
@@ -311,8 +376,14 @@ impl PendingWrites<'_> {
         self.last_line = line;
         self.started += 1;
         self.bytes += bytes;
-        let client = self.client.clone();
-        self.running.spawn(async move { (pending, client.put(key, value).await) });
+        let (client, if_absent) = (self.client.clone(), self.if_absent);
+        self.running.spawn(async move {
+            if if_absent {
+                (pending, client.write(key).if_absent().put(value).await.map(drop))
+            } else {
+                (pending, client.put(key, value).await.map(drop))
+            }
+        });
     }
 
     /// Reports the progress, without waiting for the writes in flight.
@@ -327,8 +398,11 @@ impl PendingWrites<'_> {
             None if self.done == 0 => (1, "no lines were imported".to_owned()),
             None => (self.last_line + 1, imported(self.done)),
         };
-        let location = format!("{} line {line}", file.display());
-        Failure::At { location, cause: Box::new(Failure::interrupted()), rest }
+        Failure::At {
+            location: location(file, line),
+            cause: Box::new(Failure::interrupted()),
+            rest,
+        }
     }
 
     /// Collects completed writes, waiting until at most `count` are in flight.
@@ -346,7 +420,8 @@ impl PendingWrites<'_> {
             };
             self.bytes -= pending.bytes;
             match written {
-                Ok(_) => {
+                Ok(()) | Err(Error::ConditionFailed { .. }) => {
+                    self.existing += u64::from(written.is_err());
                     self.unacknowledged.remove(&pending.before);
                     self.window.on_acknowledged(pending.bytes);
                     self.done += 1;

@@ -178,7 +178,13 @@ impl Campaign<'_> {
     }
 
     /// Holds the lock until the user's job has ended or, without a command, until a signal arrives.
-    async fn hold(&self, client: &Client, lock: &Lock, mut signals: Signals, output: &Output) -> Result<u8> {
+    async fn hold(
+        &self,
+        client: &Client,
+        lock: &Lock,
+        mut signals: Signals,
+        output: &Output,
+    ) -> Result<u8> {
         let revision = lock.fencing_revision();
         if !self.args.command.is_empty() {
             if !self.args.quiet {

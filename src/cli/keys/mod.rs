@@ -1,6 +1,7 @@
 //! The commands that read and write keys.
 
 pub(super) mod delete;
+pub(super) mod get;
 pub(super) mod history;
 pub(super) mod jsonl;
 pub(super) mod lease;

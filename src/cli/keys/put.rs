@@ -21,7 +21,8 @@ pub(crate) struct PutArgs {
     /// Key to write
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Value to write; @FILE reads a file, - reads standard input, and @@ escapes a leading @
+    /// Value to write; @FILE reads a file, - reads standard input, and @@ escapes a leading @.
+    /// A value after -- is literal
     #[arg(allow_negative_numbers = true, value_name = "VALUE|@FILE|-")]
     pub(crate) value: OsString,
     /// Write only if the key does not exist
@@ -45,12 +46,12 @@ pub(crate) struct PutArgs {
     #[arg(long)]
     prev: bool,
     #[command(flatten)]
-    syntax: ValueSyntax,
+    pub(crate) syntax: ValueSyntax,
 }
 
 pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Result {
     let PutArgs { key, value, if_absent, if_revision, if_value, ttl, lease, prev, syntax } = args;
-    let value = syntax.read(&value, !output.in_shell)?;
+    let value = syntax.read_positional(&value, !output.in_shell)?;
     let key = key.into_vec();
     let has_condition = if_absent || if_revision.is_some() || if_value.is_some();
     if !has_condition && !prev && ttl.is_none() && lease.is_none() {

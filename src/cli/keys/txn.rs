@@ -16,7 +16,7 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 
 use super::scan::{json_row, write_row};
-use super::undo;
+use super::undo::{self, EmptyPrefix};
 use crate::cli::console::{
     ClientFlags, Failure, Output, Result, ValueSyntax, eprint_line, keys, print_bytes, print_line,
     source, terminal_text,
@@ -41,6 +41,8 @@ pub(crate) struct TxnArgs {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) syntax: ValueSyntax,
+    #[command(flatten)]
+    empty_prefix: EmptyPrefix,
     /// The transaction entered in the shell, if any.
     #[arg(skip)]
     typed: Option<Txn>,
@@ -77,9 +79,13 @@ pub(crate) async fn run(
         Some(txn) => txn,
         None => read(&args.file, args.syntax)?,
     };
+    let ranges = [ranges_to_delete(&txn.then), ranges_to_delete(&txn.otherwise)].concat();
+    ranges.iter().try_for_each(|range| args.empty_prefix.check(range))?;
+    let can_undo = !ranges.is_empty() && undo::check(client).await?;
     if args.dry_run {
         return dry_run(&txn, client, output).await;
     }
+
     let done = client.transact(&txn).await?;
     let results = done.results.as_deref();
     let printed = if output.is_json() {
@@ -91,16 +97,19 @@ pub(crate) async fn run(
     } else {
         let (case, steps) = branch_of(&txn, done.succeeded);
         let mut lines = format!("{case}\t{}\n", done.revision).into_bytes();
-        let in_cluster = if deletes_range(steps) {
-            flags.in_cluster(client, output).await
-        } else {
+        let in_cluster = if ranges_to_delete(steps).is_empty() {
             String::new()
+        } else {
+            flags.in_cluster(client, output).await
         };
         write_results(&mut lines, steps, results, &in_cluster, output);
         print_bytes(&lines)
     };
-    for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
-        undo::suggest(range, done.revision, client, flags, output);
+    if can_undo {
+        let steps = branch_of(&txn, done.succeeded).1;
+        for range in deleted_ranges(steps, results.unwrap_or_default()) {
+            undo::suggest(range, done.revision, client, flags, output);
+        }
     }
     if results.is_none() {
         eprint_line(
@@ -110,13 +119,16 @@ pub(crate) async fn run(
     if done.succeeded { printed } else { Err(Failure::ConditionFailed.despite(printed)) }
 }
 
-/// Whether any of the operations, in any nested branch, deletes a range.
-fn deletes_range(steps: &[Action]) -> bool {
-    steps.iter().any(|step| match step {
-        Action::Txn(txn) => deletes_range(&txn.then) || deletes_range(&txn.otherwise),
-        Action::Delete(delete) => delete.keys.one().is_none(),
-        Action::Put(_) | Action::Read(_) => false,
-    })
+/// The ranges that the operations may delete, in any nested branch.
+fn ranges_to_delete(steps: &[Action]) -> Vec<&Keys> {
+    let each = steps.iter().flat_map(|step| match step {
+        Action::Txn(txn) => {
+            [ranges_to_delete(&txn.then), ranges_to_delete(&txn.otherwise)].concat()
+        }
+        Action::Delete(delete) if delete.keys.one().is_none() => vec![&delete.keys],
+        Action::Delete(_) | Action::Put(_) | Action::Read(_) => Vec::new(),
+    });
+    each.collect()
 }
 
 /// The ranges in which the operations have deleted keys.

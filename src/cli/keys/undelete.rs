@@ -7,6 +7,7 @@
 //! Without `--overwrite`, each write is conditional on the key being absent, so an existing key is
 //! never replaced, even if it is created concurrently.
 
+mod leases;
 mod staging;
 
 use std::ffi::OsString;
@@ -14,15 +15,19 @@ use std::ffi::OsString;
 use clap::Args;
 use serde_json::json;
 
+use self::leases::{HAS_ENDED, OldLeases};
 use self::staging::Staging;
 use super::jsonl::Line;
+use super::lease::parse_id;
 use super::scan::named_keys;
 use super::window::Window;
+use crate::batch_size::UNDELETE_PAGE_BYTES;
 use crate::cli::console::{
-    ClientFlags, Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes,
-    keys, terminal_text,
+    ClientFlags, Failure, HistoryPoint, Output, Result, confirm, eprint_line, human_bytes, keys,
+    terminal_text,
 };
-use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key, range};
+use crate::client::{Client, Error, Keys, LeaseId, Row, ScanRequest, StepResult, Txn, key, range};
+use crate::proto::lease::FATES_MAX;
 use crate::proto::mode::Mode;
 use crate::proto::size::{PlainBytes, StoredBytes};
 use crate::text::shell_quote;
@@ -52,8 +57,10 @@ pub(crate) struct UndeleteArgs {
     /// Restore the keys without asking for confirmation
     #[arg(long)]
     yes: bool,
-    #[command(flatten)]
-    leased: Leased,
+    /// Also restore expired keys, and those of locks and elections. A key whose lease has ended
+    /// never expires
+    #[arg(long)]
+    leased: bool,
 }
 
 pub(crate) async fn run(
@@ -76,7 +83,9 @@ pub(crate) async fn run(
         None => named_keys(None, prefix, from, to),
     };
     plan.collect(client, &selected, revision).await?;
-    let mut progress = Progress { written: 0, skipped: plan.changed.keys };
+
+    let changed_before = plan.changed.keys;
+    let mut progress = Progress { written: 0, changed: changed_before, ended: plan.ended.keys };
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
     if plan.wanted.keys > 0 && (yes || confirm::prompt(&action, client, flags).await?) {
         if let Err(failure) = plan.execute(client, &mut progress).await {
@@ -84,42 +93,55 @@ pub(crate) async fn run(
             let _ = announce(&mut plan.wanted, "the keys to restore");
             return Err(failure);
         }
-        if progress.skipped > plan.changed.keys {
+        if progress.changed > changed_before {
             // Some keys were created concurrently, and only this copy has their old values.
             announce(&mut plan.wanted, "the keys to restore").map_err(Failure::after_change)?;
         } else {
             plan.wanted.discard();
         }
     }
-    let (Progress { written, skipped }, left_out) = (progress, plan.leased.skipped);
-    let json = json!({
-        "keys": written, "of_revision": revision, "left_out": left_out, "skipped": skipped,
-    });
+
+    let Progress { written, changed, ended } = progress;
+    let json =
+        json!({"keys": written, "of_revision": revision, "left_out": ended, "skipped": changed});
     let in_cluster = flags.in_cluster(client, output).await;
     let text = format!("{} restored from revision {revision}{in_cluster}", keys(written));
-    output.line(|| text, || json)
+    let printed = output.line(|| text, || json);
+    match changed + ended {
+        0 => printed,
+        skipped => Err(Failure::Partial(format!("skipped {}", keys(skipped))).despite(printed)),
+    }
 }
 
 /// The old values that differ from the current state.
 #[derive(Default)]
 struct Plan {
     overwrite: bool,
-    leased: Leased,
+    leased: bool,
+    leases: OldLeases,
     /// The keys to write.
     wanted: Staging,
     /// The keys that are skipped because they have another value.
     changed: Staging,
-    /// The keys that are skipped because they had a lease.
-    with_lease: Staging,
+    /// The keys that are skipped because of their lease.
+    ended: Staging,
     /// An estimate of what the writes add to the store, and of what they make reclaimable.
     added_bytes: PlainBytes,
     replaced_bytes: PlainBytes,
 }
 
+/// An old row, and the length of the key's current value if it has one.
+struct Difference {
+    row: Row,
+    current_bytes: Option<usize>,
+}
+
 struct Progress {
     written: u64,
     /// The number of keys that keep another value.
-    skipped: u64,
+    changed: u64,
+    /// The number of keys that were skipped because of their lease.
+    ended: u64,
 }
 
 impl Plan {
@@ -131,6 +153,7 @@ impl Plan {
             client.scan(ScanRequest { revision: Some(revision), ..range.clone() }).await?;
         let mut latest = client.scan(range).await?;
         let mut next = latest.next().await?;
+        let (mut page, mut page_bytes) = (Vec::new(), 0);
         while let Some(row) = old.next().await? {
             while next.as_ref().is_some_and(|it| it.key < row.key) {
                 next = latest.next().await?;
@@ -139,21 +162,33 @@ impl Plan {
             if current == Some(&row.value) {
                 continue;
             }
-            if self.leased.skips(row.lease.is_some()) {
-                report_skipped(&row.key, "it had a lease");
-                self.with_lease.push(&row)?;
-            } else if current.is_some() && !self.overwrite {
-                report_skipped(&row.key, HAS_CHANGED);
-                self.changed.push(&row)?;
-            } else {
-                let bytes =
-                    |value: &[u8]| PlainBytes((row.key.len() + value.len()) as u64) + KEY_BYTES;
-                self.added_bytes += bytes(&row.value);
-                self.replaced_bytes += current.map(|value| bytes(value)).unwrap_or_default();
-                self.wanted.push(&row)?;
+            page_bytes += row.key.len() + row.value.len();
+            page.push(Difference { row, current_bytes: current.map(|value| value.len()) });
+            if page.len() == FATES_MAX || page_bytes >= UNDELETE_PAGE_BYTES.get() {
+                self.add(client, &std::mem::take(&mut page)).await?;
+                page_bytes = 0;
             }
         }
-        self.leased.report();
+        self.add(client, &page).await
+    }
+
+    async fn add(&mut self, client: &Client, page: &[Difference]) -> Result {
+        let rows: Vec<&Row> = page.iter().map(|it| &it.row).collect();
+        self.leases.fetch(client, &rows).await?;
+        for Difference { row, current_bytes } in page {
+            if let Some(reason) = self.leases.objection(row).filter(|_| !self.leased) {
+                report_skipped(&row.key, reason);
+                self.ended.push(row)?;
+            } else if current_bytes.is_some() && !self.overwrite {
+                report_skipped(&row.key, HAS_CHANGED);
+                self.changed.push(row)?;
+            } else {
+                let bytes = |value: usize| PlainBytes((row.key.len() + value) as u64) + KEY_BYTES;
+                self.added_bytes += bytes(row.value.len());
+                self.replaced_bytes += current_bytes.map(bytes).unwrap_or_default();
+                self.wanted.push(row)?;
+            }
+        }
         Ok(())
     }
 
@@ -162,8 +197,8 @@ impl Plan {
         if may_compact && self.changed.keys > 0 {
             announce(&mut self.changed, "the skipped keys")?;
         }
-        if may_compact && self.with_lease.keys > 0 {
-            announce(&mut self.with_lease, "the keys that had a lease")?;
+        if may_compact && self.ended.keys > 0 {
+            announce(&mut self.ended, "the keys that had a lease")?;
         }
         if may_compact {
             let path = self.wanted.keep()?;
@@ -173,6 +208,7 @@ impl Plan {
                 path.display()
             ));
         }
+
         let mut window = Window::new(client.timeout());
         for page in self.wanted.pages()? {
             let mut parts = vec![page?];
@@ -183,17 +219,63 @@ impl Plan {
                     parts.extend(halves(part));
                     continue;
                 }
-                match restore(client, &part, self.overwrite, progress).await {
+                match self.restore(client, &part, progress).await {
                     Ok(()) => window.on_acknowledged(bytes),
-                    // The transaction may exceed the nodes' limits: split it in two and retry.
-                    Err(Error::Invalid { .. } | Error::TooLarge { .. }) if part.len() > 1 => {
+                    // The transaction may exceed the nodes' limits, or one of its leases has ended.
+                    Err(Error::Invalid { .. } | Error::TooLarge { .. } | Error::LeaseUnknown)
+                        if part.len() > 1 =>
+                    {
                         parts.extend(halves(part));
+                    }
+                    Err(Error::LeaseUnknown) if self.leases.forget(lease_of(&part[0])) => {
+                        parts.push(part);
                     }
                     Err(error) => {
                         let done = format!("{} restored before an error", keys(progress.written));
                         return Err(Failure::after(progress.written, done, error));
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a page of keys in one transaction.
+    async fn restore(
+        &self,
+        client: &Client,
+        page: &[Line],
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
+        let (mut txn, mut sent, mut expired) = (Txn::new(), Vec::new(), Vec::new());
+        for line in page {
+            let plain = || key(&*line.key).put(&*line.value);
+            let leased = line.lease.as_ref().map(|_| self.leases.attach(plain(), lease_of(line)));
+            if leased == Some(None) && !self.leased {
+                expired.push(line);
+                continue;
+            }
+            let put = Txn::new().then(leased.flatten().unwrap_or_else(plain));
+            txn =
+                txn.then(if self.overwrite { put } else { put.when(key(&*line.key).is_missing()) });
+            sent.push(line);
+        }
+        let done = client.transact(&txn).await?;
+
+        progress.ended += expired.len() as u64;
+        expired.iter().for_each(|line| report_skipped(&line.key, HAS_ENDED));
+        for (index, line) in sent.into_iter().enumerate() {
+            let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
+                _ if self.overwrite => true,
+                Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
+                // A compaction has discarded the results.
+                None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
+            };
+            if is_written {
+                progress.written += 1;
+            } else {
+                progress.changed += 1;
+                report_skipped(&line.key, HAS_CHANGED);
             }
         }
         Ok(())
@@ -222,7 +304,8 @@ impl Plan {
                 Mode::of(client.members().iter()).store_limits()
             )));
         }
-        // The threshold is 75%, but other clients write too. The values may be incompressible.
+        // Only a full store discards history, but other clients write too.
+        // The values may be incompressible.
         let size_max = StoredBytes(leader.status.store_bytes) + self.added_bytes.stored(0);
         let is_tight = size_max > StoredBytes(leader.store_bytes_max / 2);
         Ok(is_tight || leader.store_limited_by.is_some())
@@ -237,40 +320,17 @@ fn halves(mut lines: Vec<Line>) -> [Vec<Line>; 2] {
 /// Keeps a copy, and prints how to use it.
 fn announce(staging: &mut Staging, what: &str) -> Result {
     let path = shell_quote(&staging.keep()?.to_string_lossy());
+    let leased = if staging.has_leases { " --leased" } else { "" };
     eprint_line(format_args!(
         "the old values of {what} were saved: if the history has been compacted, write them with \
-         `quicraft import {path}`"
+         `quicraft import {path}{leased}`"
     ));
     Ok(())
 }
 
-/// Writes a page of keys in one transaction.
-async fn restore(
-    client: &Client,
-    page: &[Line],
-    overwrite: bool,
-    progress: &mut Progress,
-) -> Result<(), Error> {
-    let each = page.iter().map(|Line { key: name, value, .. }| {
-        let put = Txn::new().then(key(&**name).put(&**value));
-        if overwrite { put } else { put.when(key(&**name).is_missing()) }
-    });
-    let done = client.transact(&each.fold(Txn::new(), Txn::then)).await?;
-    for (index, line) in page.iter().enumerate() {
-        let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
-            _ if overwrite => true,
-            Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
-            // A compaction has discarded the results.
-            None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
-        };
-        if is_written {
-            progress.written += 1;
-        } else {
-            progress.skipped += 1;
-            report_skipped(&line.key, HAS_CHANGED);
-        }
-    }
-    Ok(())
+fn lease_of(line: &Line) -> LeaseId {
+    let id = line.lease.as_ref().and_then(|id| parse_id(id.as_str()?).ok());
+    id.unwrap_or(LeaseId::NONE)
 }
 
 fn report_skipped(key: &[u8], reason: &str) {
@@ -279,4 +339,4 @@ fn report_skipped(key: &[u8], reason: &str) {
 
 const HAS_CHANGED: &str = "it has another value (use --overwrite to replace it)";
 /// The approximate memory of a key in the store, in addition to its name and value.
-const KEY_BYTES: PlainBytes = PlainBytes(128);
+const KEY_BYTES: PlainBytes = PlainBytes(96);

@@ -1,11 +1,52 @@
-//! Prints the command that undoes a range delete.
+//! The safeguards of a range delete: refuses one that covers all keys by accident, warns before one
+//! that cannot be undone, and otherwise prints the command that undoes it.
 
 use std::os::unix::ffi::OsStrExt;
 
-use crate::cli::console::{ClientFlags, Output, eprint_line};
-use crate::client::{Client, Keys};
+use clap::Args;
+
+use crate::cli::console::{ClientFlags, Failure, Output, Result, eprint_line};
+use crate::client::{Client, Error, Keys};
 use crate::proto::range::prefix_end;
+use crate::proto::report::UndoObstacle;
 use crate::text;
+
+/// The flag without which no command deletes all keys. An unset variable gives an empty prefix.
+#[derive(Args, Clone, Copy, Debug)]
+pub(super) struct EmptyPrefix {
+    /// Allow an empty prefix, which deletes all keys
+    #[arg(long)]
+    allow_empty_prefix: bool,
+}
+
+impl EmptyPrefix {
+    pub(super) fn check(self, deleted: &Keys) -> Result {
+        if self.allow_empty_prefix || deleted.one().is_some() || deleted.bounds() != (&[], None) {
+            return Ok(());
+        }
+        Err(Failure::usage(
+            "nothing was deleted, because an empty prefix matches all keys: if that is intended, \
+             add --allow-empty-prefix to the command",
+        ))
+    }
+}
+
+/// Warns if a range could not be restored after a delete. Returns whether it could.
+pub(super) async fn check(client: &Client) -> Result<bool> {
+    let obstacle = match client.leader_report().await {
+        // A confined client may not read the state of the store.
+        Err(Error::Denied { .. }) => None,
+        report => report?.undo_obstacle,
+    };
+    let Some(obstacle) = obstacle else { return Ok(true) };
+    let reason = match obstacle {
+        UndoObstacle::NoHistory => "the cluster keeps no history",
+        UndoObstacle::StoreFull => "the store is full, and the next writes need its space",
+        UndoObstacle::DiskFull => "the disks are full, and the next writes need its space",
+    };
+    eprint_line(format_args!("warning: this delete cannot be undone, because {reason}"));
+    Ok(false)
+}
 
 /// Prints how to restore the keys of a range that were deleted at `revision`.
 pub(super) fn suggest(

@@ -55,15 +55,18 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count(mode: 
     let undelete = ["undelete", "--prefix", "app/", "--at", &at, "--yes"];
     let restored = |keys| format!("{keys} restored from revision {at}\n");
     let (code, text, notes) = run(&undelete);
-    assert_eq!((code, text), (Some(0), restored("1 key")));
-    assert!(notes.ends_with(&format!("skipped app/session: it had a lease\n{skipped}")), "{notes}");
+    assert_eq!((code, text), (Some(7), restored("2 keys")));
+    assert!(
+        notes.contains("it belongs to a lock") && notes.ends_with("skipped 1 key\n"),
+        "{notes}"
+    );
     let again = client.try_lock("app/deploy").await.unwrap().expect("the lock should be free");
     again.release().await.unwrap();
 
-    // With `--leased`, leased keys are copied too, but without their leases.
+    // With `--leased`, a key whose lease has ended is copied without it.
     assert_eq!(
         run(&[&undelete[..], &["--leased"]].concat()),
-        (Some(0), restored("2 keys"), "".into())
+        (Some(0), restored("1 key"), "".into())
     );
     let again = client.try_lock("app/deploy").await.unwrap();
     again.expect("a lock key without a lease should not block").release().await.unwrap();
@@ -78,12 +81,10 @@ async fn a_time_resolves_to_a_revision_or_is_rejected(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let written = client.put("k/a", "1").await.unwrap();
-    // Even without further writes, the cluster records the time of the latest revision.
-    let known = until("a timestamp for the revision", async || {
-        let newest = client.revision_ago(Duration::ZERO).await.unwrap();
-        (newest == written).then(Instant::now)
-    })
-    .await;
+    let known = Instant::now();
+    assert_eq!(client.revision_ago(Duration::ZERO).await, Ok(written));
+    // The delete must get a later timestamp than the put, by more than a request takes.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     client.delete("k/a").await.unwrap();
     // The time is relative to the request's arrival, so a delayed request can find the delete.
     until("the revision before the delete", async || {

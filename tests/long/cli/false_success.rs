@@ -25,7 +25,7 @@ const WRITES: [(&str, &str); 11] = [
     ("append a 2", "a=12 b=1 c=1"),
     ("del a b c", ""),
     ("del a b --prev -o json", "c=1"),
-    ("del --prefix '' --yes --prev", ""),
+    ("del --prefix '' --allow-empty-prefix --yes --prev", ""),
     ("txn script", "a=1 b=2 c=1 d=2"),
     ("import rows", "a=1 b=1 c=1 d=3"),
     ("lease revoke $(quicraft lease grant 1h)", "a=1 b=1 c=1"),

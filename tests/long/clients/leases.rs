@@ -310,8 +310,10 @@ async fn undelete_restores_keys_in_batches_and_keeps_existing_ones(mode: Bootstr
     assert!(text.contains("299 keys with prefix 'user/'") && text.contains("--yes"), "{text}");
     assert_eq!(code, Some(2));
     let skipped = "skipped user/7: it has another value (use --overwrite to replace it)\n";
-    let done =
-        |count: u32| (format!("{count} keys restored from revision {before}\n{skipped}"), Some(0));
+    let done = |count: u32| {
+        let restored = format!("{count} keys restored from revision {before}");
+        (format!("{restored}\n{skipped}error: skipped 1 key\n"), Some(7))
+    };
     assert_eq!(undelete(&["--yes"]), done(299));
     assert_eq!([undelete(&["--yes"]), undelete(&[])], [done(0), done(0)]);
     assert_eq!(&client.get("user/7").await.unwrap().unwrap().bytes[..], b"new");

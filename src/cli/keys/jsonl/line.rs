@@ -22,7 +22,8 @@ const TEXT_ROW: &str = "{key, value, lease: (.lease // .ttl)}";
 pub(crate) struct Line {
     pub(crate) key: Vec<u8>,
     pub(crate) value: Vec<u8>,
-    pub(super) has_lease: bool,
+    /// The ID of the key's lease, in the form that the exporting tool has chosen.
+    pub(crate) lease: Option<Json>,
 }
 
 /// The fields of a line. Any other field is an error, because ignoring it would lose information.
@@ -64,7 +65,7 @@ fn parse_fields(line: &[u8]) -> Result<Line, String> {
     if !key_is_valid(&key) {
         return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
     }
-    Ok(Line { key, value, has_lease: fields.lease.is_some_and(|id| !is_zero(&id)) })
+    Ok(Line { key, value, lease: fields.lease.filter(|id| !is_zero(id)) })
 }
 
 /// Whether a lease ID is 0, which etcd's tools print for a key without a lease.
@@ -146,14 +147,14 @@ mod tests {
     fn lease_zero_means_no_lease() {
         for (id, has_lease) in [("0", false), (r#""0""#, false), ("7", true), (r#""0a""#, true)] {
             let line = format!(r#"{{"key": "a", "value": "1", "lease": {id}}}"#);
-            assert_eq!(parse(line.as_bytes()).unwrap().has_lease, has_lease, "{id}");
+            assert_eq!(parse(line.as_bytes()).unwrap().lease.is_some(), has_lease, "{id}");
         }
     }
 
     #[test]
     fn a_salvaged_line_is_accepted() {
         let line = parse(br#"{"key": "a", "value": "1", "lease": null, "uncommitted": true}"#);
-        assert!(line.is_ok_and(|line| line.key == b"a" && !line.has_lease));
+        assert!(line.is_ok_and(|line| line.key == b"a" && line.lease.is_none()));
     }
 
     #[test]
@@ -161,7 +162,7 @@ mod tests {
         for (key, value) in [(&b"a"[..], &b"1"[..]), (b"\xff\0", b""), ("ü\n".as_bytes(), b"\xfe")]
         {
             let line = json!({"key": json_bytes(key), "value": json_bytes(value)}).to_string();
-            let has = || Ok(Line { key: key.to_vec(), value: value.to_vec(), has_lease: false });
+            let has = || Ok(Line { key: key.to_vec(), value: value.to_vec(), lease: None });
             assert_eq!(parse(line.as_bytes()), has());
             assert_eq!(parse((line + "\r").as_bytes()), has());
         }

@@ -293,15 +293,19 @@ fn read(value: &OsString, syntax: ValueSyntax) -> Result<Vec<u8>, String> {
 
 fn step(mut words: Vec<OsString>, outer: ValueSyntax) -> Result<Action, String> {
     words[0].make_ascii_lowercase();
-    let (put, prev) = match Step::try_parse_from(words).map_err(|error| one_line(&error))? {
+    let value_of = |value: &OsString, syntax: ValueSyntax| {
+        let value = syntax.within(outer).with_words(&words).read_positional(value, false);
+        value.map_err(|error| error.to_string())
+    };
+    let (put, prev) = match Step::try_parse_from(&words).map_err(|error| one_line(&error))? {
         Step::Put { key: name, value, syntax, lease, ttl, keep_lease, prev } => {
-            let put = key(name.into_vec()).put(read(&value, syntax.within(outer))?);
+            let put = key(name.into_vec()).put(value_of(&value, syntax)?);
             let put = if keep_lease { put.keep_lease() } else { put };
             let put = ttl.into_iter().fold(put, Put::ttl);
             (lease.into_iter().fold(put, Put::lease), prev)
         }
         Step::Append { key: name, value, syntax, prev } => {
-            (key(name.into_vec()).append(read(&value, syntax.within(outer))?), prev)
+            (key(name.into_vec()).append(value_of(&value, syntax)?), prev)
         }
         Step::Touch { key: name, lease, prev } => {
             (lease.into_iter().fold(key(name.into_vec()).touch(), Put::lease), prev)

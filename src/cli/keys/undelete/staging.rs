@@ -21,6 +21,7 @@ pub(super) struct Staging {
     buffer: Vec<u8>,
     file: Option<NamedTempFile>,
     pub(super) keys: u64,
+    pub(super) has_leases: bool,
 }
 
 impl Staging {
@@ -31,7 +32,11 @@ impl Staging {
             self.flush().map_err(failure)?;
         }
         self.keys += 1;
-        let line = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
+        let mut line = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
+        if row.lease.is_some() {
+            self.has_leases = true;
+            line["lease"] = row.lease.to_string().into();
+        }
         writeln!(self.buffer, "{line}").map_err(failure)
     }
 
@@ -54,12 +59,12 @@ impl Staging {
     }
 
     /// Reads the copy in pages, each of which fits in one transaction.
-    pub(super) fn pages(&self) -> Result<impl Iterator<Item = Result<Vec<Line>>>> {
+    pub(super) fn pages(&self) -> Result<impl Iterator<Item = Result<Vec<Line>>> + use<>> {
         let file: Box<dyn BufRead> = match &self.file {
             Some(file) => Box::new(BufReader::new(File::open(file.path()).map_err(failure)?)),
             None => Box::new(io::empty()),
         };
-        let mut lines = io::Read::chain(file, &self.buffer[..]).split(b'\n');
+        let mut lines = io::Read::chain(file, io::Cursor::new(self.buffer.clone())).split(b'\n');
         let mut page = move || {
             let (mut page, mut bytes) = (Vec::new(), 0);
             while page.len() < UNDELETE_PAGE_KEYS.get()

@@ -6,12 +6,12 @@ import { command, find, keyLinks, note, replace, table } from "./widgets.js";
 import { get } from "./wire.js";
 
 /** The command that restores the keys `first` to `last`, which `revision` has deleted. */
-export function undelete({ first, last, revision, had_lease: hadLease }) {
+export function undelete({ first, last, revision }) {
   // The end is exclusive, and a command line cannot contain the zero byte that follows `last`.
   const [from, to] = [decode(first), Uint8Array.of(...decode(last), 0x20)];
   if (from.includes(0) || to.includes(0)) return "Undelete a prefix without the zero byte.";
   const flags = `--from=${quote(from)} --to=${quote(to)} --at ${revision - 1}`;
-  return command(`quicraft undelete ${flags}${hadLease ? " --leased" : ""}`);
+  return command(`quicraft undelete ${flags}`);
 }
 
 /** Lists the newest deletions among the keys in `bounds`. */

@@ -255,7 +255,7 @@ async function restoration({ versions: [last] }, read) {
   if (last?.bytes !== null) return [];
   const { row } = await read(last.revision - 1).catch(() => ({}));
   if (!row) return [];
-  const deletion = { first: row.key, last: row.key, revision: last.revision, had_lease: row.lease };
+  const deletion = { first: row.key, last: row.key, revision: last.revision };
   return [create("h4", {}, "To restore the deleted key"), create("div", {}, undelete(deletion))];
 }
 
