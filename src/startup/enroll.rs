@@ -29,7 +29,7 @@ use crate::enrollment::{
 };
 use crate::pki::{self, JoinKind, JoinToken, NewKey, signer_certificate};
 use crate::proto::address::host_of;
-use crate::server::{PathError, PathProbe, Settings};
+use crate::server::{Member, PathError, PathProbe, Settings};
 use crate::{datadir, wal};
 
 /// The command line of a node that joins with a token.
@@ -73,23 +73,21 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
         token => token?,
     };
     check_token_kind(&token, JoinKind::Node)?;
+    let has_fixed_data = exists || given.is_given("data");
     if !is_enrolled {
         check_working_directory(&given)?;
-        if exists || given.is_given("data") {
+        if has_fixed_data {
             preview(&given.settings.data, &intent(rejoins))?;
         }
     }
-    let render = |name: &str, host: &str, model: &Listeners| {
-        first_config(&given, name, host, placeholder_id(name), model)
-    };
     let (host_given, host) = (host, own_host(&given.settings, is_enrolled, host, via)?);
+    let render = |name: &str, it: &_| first_config(&given, name, &host, placeholder_id(name), it);
     let settings = if exists {
         given.settings.clone()
     } else {
-        Config::parse(&file, &render(name, &host, &Listeners::default())?)?.settings
+        Config::parse(&file, &render(name, &Listeners::default())?)?.settings
     };
-    let own = settings.members.iter().find(|member| member.name == *name).cloned();
-    let own = own.expect("a valid configuration lists this node");
+    let own = own_member(&settings);
     // A restart must write nothing, because the disk may be full or read-only.
     let key = NewKey::in_memory()?;
     let request = NodeRequest {
@@ -112,28 +110,36 @@ pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
             return Ok(false);
         }
     }
-    enrollment.key = NewKey::load_or_generate(certs)?;
-    enrollment.request.request.public_key.clone_from(&enrollment.key.public);
+    enrollment.use_key(NewKey::load_or_generate(certs)?);
     let checked = async {
         listeners::check_free(&given.settings, &[])?;
-        let has_fixed_data = exists || given.is_given("data");
         let model = enrollment.check(has_fixed_data).await?.listeners;
         if !exists {
             // The adopted listeners may conflict with the flags.
-            Config::parse(&file, &render(name, &host, &model)?)?;
+            Config::parse(&file, &render(name, &model)?)?;
         }
         Ok::<_, Error>(model)
     };
     let model = checked.await.inspect_err(|_| enrollment.key.discard())?;
     let name = enrollment.redeem().await?;
     if !exists {
-        write_config(&file, &render(&name, &host, &model)?)?;
+        write_config(&file, &render(&name, &model)?)?;
     }
     enrollment.key.remove();
     Ok(true)
 }
 
+fn own_member(settings: &Settings) -> Member {
+    let own = settings.members.iter().find(|member| member.name == settings.name);
+    own.expect("a valid configuration lists this node").clone()
+}
+
 impl Enrollment<'_> {
+    fn use_key(&mut self, key: NewKey) {
+        self.request.request.public_key.clone_from(&key.public);
+        self.key = key;
+    }
+
     async fn send(&self, step: Step) -> Result<NodeReply, (String, bool)> {
         let request = NodeRequest { step, ..self.request.clone() };
         enroll_node(self.via, &self.token, &request, &self.key).await

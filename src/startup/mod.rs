@@ -40,7 +40,7 @@ mod upgrade_check;
 
 pub use self::bootstrap::{bootstrap, check_local_cluster, init};
 pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
-pub use self::enroll::{TokenJoin, enroll, cluster_of_token, request_certificate};
+pub use self::enroll::{TokenJoin, cluster_of_token, enroll, request_certificate};
 pub use self::error::{Error, Result};
 pub use self::etcd::EtcdStart;
 pub use self::first_start::{

@@ -25,7 +25,8 @@ use crate::cli::console::choice::{Given, LOCAL_CERTS, Need, choose};
 use crate::cli::console::contexts::Context;
 use crate::cli::console::flags::is_etcdctl_configured;
 use crate::cli::console::{
-    Column, Explicit, ExplicitParser, Failure, Result, eprint_line, parent, print_line, table, terminal_text, terminal_width,
+    Column, Explicit, ExplicitParser, Failure, Result, eprint_line, parent, print_line, table,
+    terminal_text, terminal_width,
 };
 use crate::client::Client;
 use crate::config::{count, unexpanded_prefix};
@@ -257,7 +258,13 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
 }
 
 /// Issues a node's certificate. A replacement is dated after the revocation of its predecessors.
-fn issue_node(dir: &Path, endpoints: &[String], name: &str, hosts: &[String], issue: IssueArgs) -> Result<PathBuf> {
+fn issue_node(
+    dir: &Path,
+    endpoints: &[String],
+    name: &str,
+    hosts: &[String],
+    issue: IssueArgs,
+) -> Result<PathBuf> {
     let authority = Authority::load(dir)?;
     let identity = Identity::node(authority.cluster(), name);
     let mut terms = IssueParams::manual(issue.days)?;

@@ -58,7 +58,7 @@ pub(crate) enum Named {
     Certs(PathBuf),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Source {
     Flag,
     Variable(&'static str),
@@ -69,11 +69,12 @@ pub(crate) enum Source {
     Package,
     FirstLogin,
     /// Nothing names a cluster. The command looks for `./certs`, and reports that it is missing.
+    #[default]
     Nothing,
 }
 
 /// The cluster of a command, and how to connect to it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Choice {
     pub(crate) source: Source,
     /// What has replaced the endpoints of `source`.
@@ -193,8 +194,8 @@ fn implicit_sources(need: Need, has_endpoints: bool) -> Result<Vec<Choice>> {
         return Ok(sources);
     }
 
-    let has_etcd_source = etcd_flags::variable("ENDPOINTS").is_some()
-        || (has_endpoints && is_etcdctl_configured());
+    let has_etcd_source =
+        etcd_flags::variable("ENDPOINTS").is_some() || (has_endpoints && is_etcdctl_configured());
     if need != Need::Files && has_etcd_source {
         sources.push(Choice::of_etcd_variables());
     }
@@ -241,21 +242,13 @@ pub(crate) fn packaged_certs() -> Option<&'static str> {
     PACKAGED_CERTS.into_iter().find(|dir| Path::new(dir).join(CA_CERT_FILE).exists())
 }
 
-fn split<'a>(endpoints: impl Iterator<Item = &'a str>) -> Vec<String> {
+pub(super) fn split<'a>(endpoints: impl Iterator<Item = &'a str>) -> Vec<String> {
     endpoints.map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 impl Choice {
     fn new(source: Source, context: Context) -> Choice {
-        let members = Vec::new();
-        Choice {
-            source,
-            endpoints_source: None,
-            name: None,
-            context,
-            has_default_certs: false,
-            members,
-        }
+        Choice { source, context, ..Choice::default() }
     }
 
     fn of_context(source: Source, name: String) -> Result<Choice> {

@@ -10,6 +10,8 @@
 //! The user has not chosen the first login, so it stops being a default as soon as there is a
 //! second cluster. Release 0.1.4 stored it as the link `certs`, which is converted when it is found.
 
+mod edit;
+
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
@@ -220,18 +222,14 @@ impl Contexts {
         Ok(context)
     }
 
-    /// Creates the directory of a context, which only the user can read.
-    fn create_dir(&self, name: &str) -> Result<PathBuf> {
-        let dir = self.dir(name);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        created.map_err(Failure::io("create the directory", &dir))?;
-        Ok(dir)
-    }
-
+    /// Writes a context, in a directory that only the user can read.
     pub(crate) fn save(&self, name: &str, context: &Context) -> Result {
         let text = toml::to_string(context)
             .map_err(|error| Failure::usage(format!("cannot save the context {name}: {error}")))?;
-        write_text(&self.create_dir(name)?.join(CONTEXT_FILE), &text)
+        let dir = self.dir(name);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.map_err(Failure::io("create the directory", &dir))?;
+        write_text(&dir.join(CONTEXT_FILE), &text)
     }
 
     /// Gives a certificate directory a context that is named after its cluster, unless it has a
@@ -249,40 +247,6 @@ impl Contexts {
         let certs = certs.canonicalize().map_err(Failure::io("read", certs))?;
         self.save(&name, &Context::of_directory(certs))?;
         Ok(name)
-    }
-
-    /// Gives a context another name, and updates the contexts that use its files.
-    pub(crate) fn rename(&self, old: &str, new: &str) -> Result {
-        let (from, to) = (self.dir(old), self.dir(new));
-        let mut users = self.readable();
-        users.retain(|(_, context)| context.uses_files_in(&from));
-        for (name, context) in &mut users {
-            let base = if name == old { Path::new("") } else { &to };
-            for path in context.paths() {
-                *path = below(path, &from).map_or_else(|| path.clone(), |rest| base.join(rest));
-            }
-        }
-
-        fs::rename(&from, &to).map_err(Failure::io("rename", &from))?;
-        for (name, context) in &users {
-            self.save(if name == old { new } else { name }, context)?;
-        }
-        for file in [SELECTION_FILE, FIRST_LOGIN_FILE] {
-            if self.name_in(file)?.as_deref() == Some(old) {
-                write_text(&self.0.join(file), &format!("{new}\n"))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes a context with all files in its directory.
-    pub(crate) fn remove(&self, name: &str) -> Result {
-        for file in [SELECTION_FILE, FIRST_LOGIN_FILE] {
-            if self.name_in(file)?.as_deref() == Some(name) {
-                remove_file(&self.0.join(file))?;
-            }
-        }
-        fs::remove_dir_all(self.dir(name)).map_err(Failure::io("remove", &self.dir(name)))
     }
 
     /// The name of the context that the user has selected.

@@ -16,7 +16,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 use self::given::GivenFlags;
-use super::choice::Source;
+use super::choice::{Source, split};
 use super::contexts::{Context, Contexts};
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
@@ -177,7 +177,7 @@ impl ClientFlags {
             return self.endpoints.clone();
         }
         let list = variable("ENDPOINTS").unwrap_or_else(|| "127.0.0.1:2379".to_owned());
-        list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+        split(list.split(','))
     }
 
     /// The environment with which a user's command reaches the same cluster from any directory.

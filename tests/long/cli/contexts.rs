@@ -128,7 +128,7 @@ impl Workstation {
 fn wrappers(flags: &str) -> [String; 4] {
     [
         format!("quicraft lock outer {flags} -- sh $HOME/job"),
-        format!("quicraft elect outer v {flags} -- sh -c 'cd $HOME/production; sh ../job'"),
+        format!("quicraft elect outer v {flags} -- sh -c 'cd $HOME/node; sh ../job'"),
         format!("quicraft register outer v {flags} -- sh -c 'cd /; sh $HOME/job'"),
         format!("quicraft watch cluster --present {flags} -- sh -c 'sh $HOME/job; kill $PPID'"),
     ]
@@ -143,7 +143,7 @@ async fn a_write_reaches_only_the_cluster_that_the_user_has_named_or_selected() 
         }
         for (dir, default) in [
             ("", selected),
-            ("production", Some("production")),
+            ("production", selected.is_none().then_some("production")),
             ("production/scripts", selected),
             ("node", None),
         ] {
@@ -164,9 +164,8 @@ async fn a_write_under_a_wrapper_reaches_only_the_cluster_of_the_wrapper() {
     for (dir, flags, expected) in [
         ("", "", "staging"),
         ("", "--certs production/certs", "production"),
-        ("production", "", "production"),
-        ("production", "--context staging", "staging"),
-        ("production", &etcd_flags, "legacy"),
+        ("production", "--certs certs", "production"),
+        ("", &etcd_flags, "legacy"),
         ("production/scripts", "--context legacy", "legacy"),
         ("node", "--context staging", "staging"),
     ] {
@@ -181,19 +180,37 @@ async fn a_write_under_a_wrapper_reaches_only_the_cluster_of_the_wrapper() {
 }
 
 #[tokio::test]
+async fn a_job_in_the_directory_of_another_cluster_fails_and_names_both() {
+    let station = Workstation::start().await;
+    for wrapper in wrappers("--context staging").iter().step_by(2) {
+        station.check_writes("production", &wrapper.replace("cd /;", ""), None).await;
+    }
+    let line = "quicraft lock a -q --context staging -- quicraft get cluster";
+    let text = station.run("production", line).1;
+    assert!(text.contains("the parent job names") && text.contains("./certs names"), "{text}");
+}
+
+#[tokio::test]
+async fn a_restore_in_a_job_leaves_the_certificates_of_its_parent_alone() {
+    let station = Workstation::start().await;
+    station.succeed("production", "quicraft snapshot save ../backup; cp -r certs ../before");
+    let drill = "quicraft snapshot restore ../backup --name n1 --data old";
+    station.succeed("", "mkdir drill");
+    station.run("drill", &format!("QUICRAFT_CERTS=../production/certs quicraft lock a -- {drill}"));
+    station.succeed("", "diff -r before production/certs");
+}
+
+#[tokio::test]
 async fn a_child_can_name_another_cluster_and_gets_no_password() {
     let station = Workstation::start().await;
     let etcd_flags = station.etcd_flags();
-    let etcd_variables = etcd_flags::variables(&station.clusters[2].1.path("")).into_iter();
-    let etcd_variables =
-        String::from_iter(etcd_variables.map(|(name, it)| format!("{name}={it} ")));
     let staging = format!("--context staging --endpoints {}", station.clusters[1].1.endpoint(0));
     for parent in [&staging, &etcd_flags] {
         for (child, expected) in [
             ("quicraft get cluster --certs production/certs", "production"),
             ("env QUICRAFT_CERTS=production/certs quicraft get cluster", "production"),
             ("env QUICRAFT_CONTEXT=legacy quicraft get cluster", "legacy"),
-            (&format!("env {etcd_variables} quicraft get cluster"), "legacy"),
+            (&format!("quicraft get cluster {etcd_flags}"), "legacy"),
             ("quicraft lock b -q --certs production/certs -- quicraft get cluster", "production"),
             ("quicraft lock b -q -- quicraft get cluster --certs production/certs", "production"),
         ] {
@@ -205,7 +222,7 @@ async fn a_child_can_name_another_cluster_and_gets_no_password() {
     for user in ["--user root:s3cret", "--user root --password s3cret"] {
         let lock = format!("quicraft lock a --context legacy {user} --");
         let variables = station.succeed("", &format!("{lock} env"));
-        assert!(variables.contains("QUICRAFT_ENDPOINTS=https://"), "{variables}");
+        assert!(variables.contains("QUICRAFT_PARENT="), "{variables}");
         assert!(!variables.contains("s3cret") && !variables.contains("ETCDCTL_"), "{variables}");
         let child = format!("{lock} quicraft get cluster");
         assert!(station.run("", &child).1.contains("ETCDCTL_PASSWORD"));
@@ -238,7 +255,7 @@ async fn an_administrative_change_reaches_only_the_cluster_of_the_wrapper() {
         fs::write(station.home.path().join("job"), format!("quicraft {change}")).unwrap();
         let show = |flags| station.run("production", &format!("quicraft {query} {flags}"));
         let [staging, production] = ["--context staging", ""].map(show);
-        let text = station.succeed("production", &wrapper);
+        let text = station.succeed("", &wrapper);
         assert_ne!(show("--context staging"), staging, "{change}: {text}");
         assert_eq!(show(""), production, "{change}: {text}");
     }
@@ -247,7 +264,7 @@ async fn an_administrative_change_reaches_only_the_cluster_of_the_wrapper() {
     let transfer = "quicraft transfer extra";
     let line = format!("quicraft lock a -q --context staging -- {transfer}");
     let in_staging = station.run("", &format!("{transfer} --context staging"));
-    assert_eq!(station.run("production", &line), in_staging);
+    assert_eq!(station.run("", &line), in_staging);
     assert_ne!(station.run("production", transfer), in_staging);
 }
 
@@ -266,7 +283,7 @@ async fn a_variable_that_selects_no_cluster_leaves_a_child_in_the_cluster_of_its
         for parent in ["staging", "legacy"] {
             let job = format!("sh -c '{change} quicraft get cluster 2> /dev/null'");
             let line = format!("{before} quicraft lock a -q --context {parent} -- {job} 2> log");
-            assert_eq!(station.succeed("production", &line), parent, "{line}");
+            assert_eq!(station.succeed("", &line), parent, "{line}");
         }
     }
 }
@@ -286,16 +303,15 @@ async fn a_password_selects_no_cluster_and_applies_only_to_its_user() {
 }
 
 #[tokio::test]
-async fn a_child_can_change_its_etcd_credentials() {
+async fn a_child_changes_its_etcd_credentials_with_flags() {
     let station = Workstation::start().await;
     let lock = format!("ETCDCTL_USER=locker:s3cret quicraft lock b -q {} --", station.etcd_flags());
     let run = |job: &str| station.run("", &format!("{lock} {job}")).1;
-    let undo =
-        run("env ETCDCTL_USER=app:b sh -c 'quicraft put a 1; quicraft del --prefix a --yes'");
+    let undo = run("sh -c 'quicraft put a 1; quicraft del --prefix a --yes --user app:b'");
     assert!(undo.ends_with(" --user app\n"), "{undo}");
-    for variable in ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"] {
-        let text = run(&format!("env {variable}=missing quicraft get cluster"));
-        assert!(text.contains("missing"), "{variable}: {text}");
+    for flag in ["--cacert", "--cert", "--key"] {
+        let text = run(&format!("quicraft get cluster {flag} missing"));
+        assert!(text.contains("missing"), "{flag}: {text}");
     }
     let parent = run("printenv QUICRAFT_PARENT");
     assert!(parent.contains("locker") && !parent.contains("s3cret"), "{parent}");
@@ -331,12 +347,26 @@ async fn a_login_in_a_job_does_not_replace_the_login_of_its_parent() {
 }
 
 #[tokio::test]
-async fn a_context_for_the_first_login_outlives_its_link() {
+async fn the_link_to_a_first_login_becomes_a_context() {
     let station = Workstation::start().await;
-    station.succeed("production", &format!("rm -r ../.config; {}", station.login(0)));
-    station.succeed("", "quicraft context add p --certs .config/quicraft/certs");
-    station.succeed("", "quicraft context use p");
+    station.succeed("", "cd .config/quicraft; rm -r *; ln -s $HOME/production/certs certs");
     assert_eq!(station.succeed("", "quicraft get cluster"), "production");
+    let list = station.succeed("", "test ! -e .config/quicraft/certs && quicraft context");
+    assert!(list.contains(" * "), "{list}");
+}
+
+#[tokio::test]
+async fn the_context_commands_show_the_cluster_that_a_command_reaches() {
+    let station = Workstation::start().await;
+    let text = station.succeed("", "QUICRAFT_CERTS=production/certs quicraft context use staging");
+    assert!(text.contains("do not use the context staging, because QUICRAFT_CERTS"), "{text}");
+    assert!(station.succeed("production", "quicraft context").contains("commands fail here"));
+
+    station.succeed("", "quicraft context rename staging test");
+    assert_eq!(station.succeed("", "quicraft get cluster"), "staging");
+    station.succeed("", "quicraft context set test --certs production/certs");
+    assert_eq!(station.succeed("", "quicraft get cluster"), "production");
+    station.succeed("", "test -f .config/quicraft/contexts/test/certs/ops.key");
 }
 
 #[tokio::test]
@@ -352,10 +382,10 @@ async fn ambiguous_and_invalid_selections_are_rejected() {
         ("quicraft get k --context ''", "unknown context"),
         ("quicraft backup status --context ../contexts/staging", "unknown context"),
         ("quicraft get k --user root:x", "add --endpoints URL"),
-        // The files are missing, so that not even a failing test dials the default URL.
-        ("ETCDCTL_CACERT=a quicraft put k v", "pass --context staging"),
-        ("ETCDCTL_CERT=a ETCDCTL_KEY=a quicraft put k v", "pass --context staging"),
-        ("cd node; ETCDCTL_CACERT=a quicraft put k v", "pass --context staging"),
+        ("ETCDCTL_ENDPOINTS=unix://a quicraft put k v", "`--context staging`"),
+        ("cd production; quicraft put k v", "`--context staging`"),
+        ("cd node; quicraft put k v", "`--context staging`"),
+        ("quicraft context remove staging", "add --yes"),
         ("quicraft context use nothing", "unknown context"),
         ("quicraft context remove ..", "unknown context"),
         ("quicraft context add staging --certs production/certs", "already exists"),
@@ -373,7 +403,7 @@ async fn ambiguous_and_invalid_selections_are_rejected() {
 
     let line = "ETCDCTL_CACERT=a quicraft get cluster";
     assert_eq!(station.succeed("", &format!("{line} --context staging")), "staging");
-    assert_eq!(station.succeed("production", line), "production");
+    assert_eq!(station.succeed("", line), "staging");
 
     // A flag overrides every variable.
     let variables = "QUICRAFT_CERTS=a QUICRAFT_ENDPOINTS=a QUICRAFT_CLIENT=a QUICRAFT_CONTEXT=a";
@@ -414,6 +444,6 @@ async fn a_context_keeps_its_key_private_and_removes_only_its_own_files() {
     fs::write(dir.join("certs/ca.key"), "").unwrap();
     assert!(station.run("", "quicraft context remove staging").1.contains("private key of a CA"));
     fs::remove_file(dir.join("certs/ca.key")).unwrap();
-    station.succeed("", "quicraft context remove staging");
+    station.succeed("", "quicraft context remove staging --yes");
     assert!(!dir.exists());
 }

@@ -82,6 +82,14 @@ fn acknowledged_writes_survive_killed_nodes_and_a_restart() {
     }
     assert_eq!(until_succeeds(&cluster, &["get", "after"]), "the leader");
 
+    until_succeeds(&cluster, &["cluster", "kill", "n3"]);
+    let config = dir.path().join("data/n3.toml");
+    let valid = std::fs::read(&config).unwrap();
+    std::fs::write(&config, "nonsense").unwrap();
+    assert!(!run(&cluster, &["cluster", "start", "n3"]).status.success());
+    std::fs::write(&config, valid).unwrap();
+    until_succeeds(&cluster, &["cluster", "start", "n3"]);
+
     terminate(&mut cluster);
     cluster = Supervisor::restart(dir.path());
     assert_eq!(until_succeeds(&cluster, &["scan"]), "after\tthe leader\ngreeting\thello, world\n");

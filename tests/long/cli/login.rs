@@ -53,7 +53,7 @@ async fn cluster(name: &str) -> Cluster {
 async fn the_first_login_is_the_default_until_there_is_a_second_cluster() {
     let (first, second, home) = (cluster("first").await, cluster("second").await, Home::new());
     let error = home.cluster_of("other");
-    assert!(error.contains("certs/ca.crt not found") && error.contains(".config/quicraft/certs"));
+    assert!(error.contains("certs/ca.crt not found"), "{error}");
 
     home.login("a", &first, "ops");
     assert!(home.path("a/certs/ops.crt").exists());
@@ -66,14 +66,12 @@ async fn the_first_login_is_the_default_until_there_is_a_second_cluster() {
         ("local", "mkdir data; touch data/n1.toml"),
         ("flags", "mkdir -p data/wal"),
         ("variables", "export QUICRAFT_DATA=/srv"),
-        ("empty", "mkdir certs"),
         ("unmounted", "ln -s missing certs"),
         ("etcdctl", "export ETCDCTL_ENDPOINTS=unix://missing"),
     ] {
         let (succeeded, text) = home.run(dir, &format!("{setup}; quicraft get cluster"));
         assert!(!succeeded, "{dir}: {text}");
     }
-    assert!(home.cluster_of("node").contains("may be for another cluster"));
 
     assert!(home.login("b", &second, "ops").contains("no default"));
     assert_eq!([home.cluster_of("a"), home.cluster_of("b")], ["first", "second"]);
@@ -103,18 +101,31 @@ async fn a_login_into_the_directory_of_another_cluster_leaves_its_token_unused()
 }
 
 #[tokio::test]
+async fn a_refused_login_leaves_no_key() {
+    let (cluster, home) = (cluster("first").await, Home::new());
+    let login = String::from_utf8(cluster.cli(&["token", "client", "ops"]).stdout).unwrap();
+    assert!(home.run("a", &login).0);
+    let (succeeded, text) = home.run("b", &login);
+    assert!(!succeeded && !home.path("b/certs").exists(), "{text}");
+}
+
+#[tokio::test]
 async fn a_login_replaces_only_a_lost_one_or_that_of_the_same_client() {
     let (cluster, home) = (cluster("first").await, Home::new());
-    let link = || fs::read_link(home.path(".config/quicraft/certs")).ok();
+    let default = || {
+        let list = home.run("other", "quicraft context -o json").1;
+        let list: serde_json::Value = serde_json::from_str(list.lines().next()?).ok()?;
+        Some(PathBuf::from(list["in_use"]["certs"].as_str()?))
+    };
     let certs = |dir: &str| Some(home.path(dir).join("certs").canonicalize().unwrap());
     home.login("a", &cluster, "ops");
     home.login("b", &cluster, "app");
-    assert_eq!(link(), certs("a"));
+    assert_eq!(default(), certs("a"));
     home.login("c", &cluster, "ops");
-    assert_eq!(link(), certs("c"));
+    assert_eq!(default(), certs("c"));
     fs::remove_dir_all(home.path("c")).unwrap();
     home.login("d", &cluster, "app");
-    assert_eq!(link(), certs("d"));
+    assert_eq!(default(), certs("d"));
 }
 
 #[tokio::test]

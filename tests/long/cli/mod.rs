@@ -1,6 +1,8 @@
 //! The command line: its inputs, outputs and exit codes.
 
 mod bench;
+mod bulk;
+mod choice;
 mod contexts;
 mod etcd_port;
 mod exit_codes;

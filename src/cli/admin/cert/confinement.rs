@@ -42,7 +42,13 @@ pub(crate) struct ConfinementArgs {
 impl ConfinementArgs {
     /// Grants the prefixes, and returns the auth revision for the certificate. Without prefixes, it
     /// returns `None` and needs no cluster.
-    pub(super) fn confine(&self, dir: &Path, context: &Context, name: &str, role: Role) -> Result<Option<u64>> {
+    pub(super) fn confine(
+        &self,
+        dir: &Path,
+        context: &Context,
+        name: &str,
+        role: Role,
+    ) -> Result<Option<u64>> {
         let granted = self.prefixes.permissions()?;
         if granted.is_empty() {
             return Ok(None);
@@ -70,7 +76,8 @@ impl ConfinementArgs {
         if let Some(admin) = self.admin.iter().chain(&context.client).find(|it| !it.is_empty()) {
             builder = builder.name(admin);
         }
-        let endpoints = if self.endpoints.is_empty() { &context.endpoints } else { &self.endpoints };
+        let endpoints =
+            if self.endpoints.is_empty() { &context.endpoints } else { &self.endpoints };
         let endpoints = endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let endpoints: Vec<&str> = endpoints.collect();
         if endpoints.is_empty() { builder } else { builder.endpoints(endpoints) }

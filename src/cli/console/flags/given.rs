@@ -87,7 +87,7 @@ impl GivenFlags {
         Ok(ClientFlags {
             source: choice.source,
             context: choice.name,
-            certs: context.certs.clone().unwrap_or_else(|| LOCAL_CERTS.into()),
+            certs: context.certs.unwrap_or_else(|| LOCAL_CERTS.into()),
             endpoints: context.endpoints,
             has_default_certs: choice.has_default_certs,
             name: context.client,

@@ -237,7 +237,12 @@ impl Supervisor {
     }
 
     /// Returns `None` if `reply` gets its result later.
-    fn on_request(&mut self, verb: &str, name: &str, reply: &Reply) -> Result<Option<String>, String> {
+    fn on_request(
+        &mut self,
+        verb: &str,
+        name: &str,
+        reply: &Reply,
+    ) -> Result<Option<String>, String> {
         let Some(index) = self.plan.nodes.iter().position(|node| node.name == name) else {
             let names: Vec<_> = self.plan.nodes.iter().map(|node| &*node.name).collect();
             return Err(format!("unknown node {name}; the nodes are {}", names.join(", ")));

@@ -45,6 +45,13 @@ async fn the_advice_for_a_missing_context_works() {
     let select = suggested(&run("quicraft put key value").1, "context");
     assert!(run(&select.replace("NAME", "a")).0);
     assert!(run("quicraft put key value").0);
+
+    let add = |name| run(&format!("quicraft context add {name} --certs quicraft/contexts/a/certs"));
+    assert!(run(&suggested(&add("a").1, "context")).0);
+    assert!(add("b").0);
+    let rename = suggested(&run("quicraft context remove a").1, "context");
+    assert!(run("quicraft context remove b").0 && run(&rename).0);
+    assert!(run("quicraft put key value --context b").0);
 }
 
 #[tokio::test]
