@@ -107,7 +107,7 @@ fn run_script<'a>(
             let result = match parse(&line, &mut definition) {
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    is_read = command.reads();
+                    is_read = command.reads() && !matches!(command, DataCommand::Export(_));
                     let output = with_format(output, format);
                     run_command(command, &mut input, client, flags, &output).await
                 }

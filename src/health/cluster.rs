@@ -99,6 +99,7 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         (false, false) => "are unreachable",
     };
     let state = |voter: &&MemberView| match voter.status() {
+        Some(_) if voter.is_displaced() => format!("{} has lost its files", names([*voter])[0]),
         Some(_) => format!("{} is repairing its data", text::sanitize_fragment(&voter.member.name)),
         None => text::sanitize_fragment(&voter.member.name),
     };
@@ -157,7 +158,9 @@ fn reasons(facts: &ClusterState, found: Finding, members: &[&MemberView]) -> Fin
 
 fn learners_down(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let is_out = |seen: &&MemberView| {
-        !seen.is_voter() && seen.active_status().is_none() && !facts.is_reached_by_peer(seen)
+        // A learner that has lost its files has its own finding, and must not be restarted.
+        let is_down = seen.active_status().is_none() && !seen.is_displaced();
+        !seen.is_voter() && is_down && !facts.is_reached_by_peer(seen)
     };
     let out: Vec<&MemberView> = facts.members.iter().filter(is_out).collect();
     let first = out.first()?;

@@ -103,7 +103,8 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         seen.push(finding.text.clone());
         is_new
     });
-    findings.sort_by_key(|finding| finding.severity);
+    // Lost files explain a missing quorum, and rule out the usual remedy of a restart.
+    findings.sort_by_key(|finding| (finding.severity, finding.page != resources::DISPLACED_PAGE));
     Evaluation {
         writes: quorum.writes(),
         accepts_writes: quorum.accepts_writes(),

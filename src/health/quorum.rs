@@ -82,8 +82,7 @@ impl<'a> Quorum<'a> {
     /// Number of available voters: those that respond to the observer or to another member.
     pub(super) fn available(&self, facts: &ClusterState) -> usize {
         let is_there = |voter: &&&MemberView| {
-            !voter.is_displaced()
-                && (voter.active_status().is_some() || facts.is_reached_by_peer(voter))
+            voter.active_status().is_some() || facts.is_reached_by_peer(voter)
         };
         self.voters.iter().filter(is_there).count()
     }

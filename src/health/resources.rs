@@ -172,6 +172,8 @@ fn unreadable_values(name: &str, report: &Report) -> Option<Finding> {
     Some(with_command(found, "quicraft manual recover.md#values-are-unreadable", "anywhere"))
 }
 
+pub(super) const DISPLACED_PAGE: &str = "recover.md#the-data-directory-was-deleted-or-moved";
+
 fn unusable_files(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
     if report.file_errors.is_empty() {
         return None;
@@ -181,7 +183,7 @@ fn unusable_files(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Fi
             "{name}'s data directory was deleted, moved or replaced, so it serves only local \
              reads and snapshots. Do not stop it before the data is saved"
         );
-        let page = "recover.md#the-data-directory-was-deleted-or-moved";
+        let page = DISPLACED_PAGE;
         let found = finding(Name::FilesUnusable, Severity::Bad, vec![name.to_owned()], text);
         let found = Finding { page: page.to_owned(), ..found };
         return Some(with_command(found, format!("quicraft manual {page}"), "anywhere"));

@@ -110,13 +110,19 @@ impl Snapshot {
         Snapshot { history, leases, metadata, rows, revisions, layout }.with_layout()
     }
 
+    /// Drops the history, whose values are the least likely to be in memory.
+    #[must_use]
+    pub fn without_history(mut self) -> Snapshot {
+        self.history.oldest = self.history.newest;
+        self.rows.extend(compaction_rows(self.revision()));
+        self.with_layout()
+    }
+
     /// Drops the history, and replaces revisions of 16 digits with shorter ones in the same order.
     #[must_use]
     pub fn with_short_revisions(mut self) -> Snapshot {
-        self.history.oldest = self.history.newest;
         self.revisions = ShortRevisions::of(&self.history.reader, self.history.newest);
-        self.rows.extend(compaction_rows(self.revision()));
-        self.with_layout()
+        self.without_history()
     }
 
     fn with_layout(mut self) -> Snapshot {

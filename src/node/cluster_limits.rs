@@ -220,11 +220,12 @@ impl Node {
         self.store_limited_by().is_some_and(|id| !self.raft.membership().is_voter(id))
     }
 
-    /// The least disk headroom of the other running voters.
+    /// The least disk headroom of the other running voters. A disk that is already full does not
+    /// count, because it may hold other files, and then no discard would help it.
     pub(super) fn least_voter_headroom(&self) -> u64 {
         let voters = self.raft.membership().voters.iter().copied();
         let others = voters.filter(|&id| id != self.raft.id() && self.is_running(id));
-        others.map(|id| self.headroom(id)).min().unwrap_or(u64::MAX)
+        others.map(|id| self.headroom(id)).filter(|bytes| *bytes > 0).min().unwrap_or(u64::MAX)
     }
 
     /// Whether the store is limited by a member that is as large as this node but holds much more,

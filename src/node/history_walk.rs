@@ -29,7 +29,10 @@ impl HistoryWalk {
         let (first, visited) = self.position;
         let mut changes = reader.changes_within(first..=reader.revision()).after(visited);
         for _ in 0..count {
-            let Some(change) = changes.next() else { return Some(reader.revision()) };
+            let Some(change) = changes.next() else {
+                let is_worthwhile = self.freed_bytes() >= self.discard.least_bytes;
+                return Some(if is_worthwhile { reader.revision() } else { reader.oldest() });
+            };
             let revision = change.revision();
             if revision > self.position.0 {
                 self.position = (revision, 0);
@@ -79,7 +82,7 @@ impl Node {
         }
         if walk.end.is_some_and(|end| end <= oldest) {
             self.history_walk = None;
-            self.maintenance.on_discard_planned(None);
+            self.maintenance.on_discard_planned(None, self.store.revision());
         }
     }
 
@@ -92,7 +95,7 @@ impl Node {
     pub(super) fn on_compaction_proposed(&mut self, below: Revision) {
         if let Some(walk) = self.history_walk.take_if(|walk| walk.end.is_some()) {
             self.early_compaction = Some((below, walk.discard.shortage));
-            self.maintenance.on_discard_planned(Some(below));
+            self.maintenance.on_discard_planned(Some(below), self.store.revision());
         }
     }
 
@@ -157,10 +160,12 @@ mod tests {
             (20_000, 0, 50_000, 1, 112),
             (20_000, 0, 500_000, 1, 112),
             (500_000, 0, 0, 1, 113),
+            (5_000_000, 0, 0, 1, 1),
         ] {
             let discard = Discard {
                 shortage: Shortage::Store,
                 required_bytes,
+                least_bytes: required_bytes / 8,
                 allowed_bytes,
                 wanted_bytes,
                 settled: Revision(settled),

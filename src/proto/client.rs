@@ -498,6 +498,11 @@ pub enum SnapshotKind {
     InMemory,
 }
 
+impl SnapshotKind {
+    /// Why any other node rejects [`SnapshotKind::InMemory`]. Clients compare this text.
+    pub const HAS_FILES: &str = "the node has its files, so a snapshot needs a quorum";
+}
+
 /// Why a request was rejected. The variant determines how the client should react.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {

@@ -139,8 +139,14 @@ fn deleting_keys_frees_a_disk_that_the_wal_has_filled() {
         }
         let leader = cluster.elect();
         let session = cluster.open_session(leader);
-        let request = cluster.send_write(leader, &put(session, 1, "more", "data"));
-        assert_eq!(cluster.wait(leader, request), Response::Refused(Refusal::NoSpace), "{size}");
+        // The leader is busy while it tries to make room by discarding history.
+        let refusal = (0..10).find_map(|_| {
+            let request = cluster.send_write(leader, &put(session, 1, "more", "data"));
+            let response = cluster.wait(leader, request);
+            cluster.idle();
+            Some(response).filter(|it| *it != Response::Refused(Refusal::BUSY))
+        });
+        assert_eq!(refusal, Some(Response::Refused(Refusal::NoSpace)), "{size}");
         for seq in 1..count {
             let leader = cluster.elect();
             let key = format!("key{seq}");

@@ -96,12 +96,15 @@ async fn send_from_memory(
     let service = &stream.service;
     let view = service.read_now(&stream.caller, &[Access::all(Verb::Snapshot)])?;
     if !service.is_displaced() {
-        return Err(invalid("the node has its files, so a snapshot needs a quorum"));
+        return Err(invalid(SnapshotKind::HAS_FILES));
     }
     let pool = &service.limits.slow_work;
     let permit = pool.try_acquire(WorkClass::Transfer).ok_or(Refusal::BUSY)?;
     let (leases, label) = (service.local_leases().await?, Some(service.backup_label()));
-    let read = move || Snapshot::backup(view.reader, view.at, leases, view.metadata, label, None);
+    let read = move || {
+        let snapshot = Snapshot::backup(view.reader, view.at, leases, view.metadata, label, None);
+        snapshot.map(Snapshot::without_history)
+    };
     let taken = with_keep_alives(request_id, stream, pool.run(WorkClass::FullScan, read));
     let Some(snapshot) = taken.await.flatten() else { return Ok(()) };
     let snapshot = snapshot.map_err(invalid)?;

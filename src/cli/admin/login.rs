@@ -178,7 +178,9 @@ impl Login {
         }
         let is_replaceable = |(_, first): (_, Context)| {
             let selected = first.certs.as_deref().and_then(|dir| client_name::select(dir).ok());
-            first.has_directory(&self.dir) || selected.as_ref() == Some(&self.client)
+            first.cluster().is_none()
+                || first.has_directory(&self.dir)
+                || selected.as_ref() == Some(&self.client)
         };
         let is_free = earlier.is_empty() || contexts.first_login()?.is_some_and(is_replaceable);
         Ok(self.dir == Path::new(LOCAL_CERTS) && is_free)

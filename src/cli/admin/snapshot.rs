@@ -31,7 +31,7 @@ use crate::cli::console::{
     ClientFlags, Exit, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
     human_bytes, print_line, runtime, terminal_text, with_progress,
 };
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, Status};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
 use crate::datadir::DirOwner;
 use crate::disk::PacedWriter;
@@ -196,8 +196,8 @@ fn save(path: &Path, overwrite: bool, skip_unreadable: bool, flags: &ClientFlags
     let mut staged = target.staging_file()?;
     let started = unix_time(SystemTime::now());
     let saved = flags.with_client(false, async |client, _| {
-        let cluster = client.local_status().await?.cluster;
-        if in_memory::download(client, &mut staged).await? {
+        let Status { cluster, leader, .. } = client.local_status().await?;
+        if leader.is_none() && in_memory::download(client, &mut staged).await? {
             return Ok((cluster, SnapshotKind::InMemory));
         }
         match download(client, &mut staged, skip_unreadable).await {

@@ -8,7 +8,7 @@
 //! | `first-login` | The name of the context that is the default until the user selects one |
 //!
 //! The user has not chosen the first login, so it stops being a default as soon as there is a
-//! second cluster. Release 0.1.4 stored it as the link `certs`, which is converted when it is found.
+//! second cluster. Release 0.1.4 stored it as the link `certs`, which is converted on first use.
 
 mod edit;
 
@@ -232,23 +232,6 @@ impl Contexts {
         write_text(&dir.join(CONTEXT_FILE), &text)
     }
 
-    /// Gives a certificate directory a context that is named after its cluster, unless it has a
-    /// context already. Returns the name of the context.
-    pub(crate) fn adopt(&self, certs: &Path, cluster: &str) -> Result<String> {
-        if let Some((name, _)) = self.readable().into_iter().find(|it| it.1.has_directory(certs)) {
-            return Ok(name);
-        }
-        let mut name = cluster.to_owned();
-        let mut number = 1;
-        while self.contains(&name) {
-            number += 1;
-            name = format!("{cluster}-{number}");
-        }
-        let certs = certs.canonicalize().map_err(Failure::io("read", certs))?;
-        self.save(&name, &Context::of_directory(certs))?;
-        Ok(name)
-    }
-
     /// The name of the context that the user has selected.
     pub(crate) fn selected(&self) -> Result<Option<String>> {
         self.name_in(SELECTION_FILE)
@@ -266,11 +249,12 @@ impl Contexts {
 
     pub(crate) fn select(&self, name: &str) -> Result {
         write_text(&self.0.join(SELECTION_FILE), &format!("{name}\n"))?;
-        remove_file(&self.0.join(FIRST_LOGIN_FILE))
+        remove_file(&self.0.join(FIRST_LOGIN_FILE)).and_then(|()| self.remove_link())
     }
 
     /// Leaves no default: neither a selected context nor the first login.
     pub(crate) fn deselect(&self) -> Result {
+        self.remove_link()?;
         [SELECTION_FILE, FIRST_LOGIN_FILE].iter().try_for_each(|it| remove_file(&self.0.join(it)))
     }
 
@@ -285,19 +269,23 @@ impl Contexts {
     }
 
     pub(crate) fn set_first_login(&self, name: &str) -> Result {
-        write_text(&self.0.join(FIRST_LOGIN_FILE), &format!("{name}\n"))
+        write_text(&self.0.join(FIRST_LOGIN_FILE), &format!("{name}\n"))?;
+        self.remove_link()
     }
 
     /// Turns the link of release 0.1.4 into a context. It precedes every change to the contexts.
     pub(crate) fn convert_link(&self) -> Result {
         let link = self.0.join(FORMER_LINK);
-        if !link.is_symlink() {
+        // The link stays while its directory is unreadable, or is on a volume that is not mounted.
+        let Some(cluster) = link.is_symlink().then(|| cluster_of(&link)).flatten() else {
             return Ok(());
-        }
-        if let Some(cluster) = cluster_of(&link) {
-            self.set_first_login(&self.adopt(&link, &cluster)?)?;
-        }
-        remove_file(&link)
+        };
+        self.set_first_login(&self.adopt(&link, &cluster)?)
+    }
+
+    fn remove_link(&self) -> Result {
+        let link = self.0.join(FORMER_LINK);
+        if link.is_symlink() { remove_file(&link) } else { Ok(()) }
     }
 }
 

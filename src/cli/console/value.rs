@@ -33,7 +33,7 @@ impl ValueSyntax {
         ValueSyntax { literal: self.literal || outer.literal, ..self }
     }
 
-    /// Records whether the command's `words` end with arguments after `--`, which clap does not say.
+    /// Records whether arguments follow `--` in the command's `words`, which clap does not say.
     pub(crate) fn with_words(self, words: &[OsString]) -> ValueSyntax {
         let is_escape = |three: &[OsString]| three[1] == "--" && three[0] != "--if-value";
         ValueSyntax { is_escaped: words.windows(3).any(is_escape), ..self }

@@ -228,6 +228,16 @@ impl Maintenance {
     }
 
     fn headroom_with(&self, usage: &Usage, copies: Copies) -> u64 {
+        self.disk.free().for_data.saturating_sub(self.reserve_bytes(usage, copies))
+    }
+
+    /// How much space this node's disk lacks before it takes new data.
+    pub(super) fn disk_deficit_bytes(&self, usage: &Usage) -> u64 {
+        let reserve = self.reserve_bytes(usage, self.snapshot_copies(usage));
+        (reserve + self.headroom_bytes_min()).saturating_sub(self.disk.free().for_data)
+    }
+
+    fn reserve_bytes(&self, usage: &Usage, copies: Copies) -> u64 {
         let free = self.disk.free();
         let all = usage.store.bytes + usage.store.metadata;
         let next_snapshot = match copies {
@@ -237,7 +247,7 @@ impl Maintenance {
         };
         let step = usage.store.reclaim_step;
         let step = self.reclaim.reserved_bytes(step) + free.segment.min(step);
-        free.for_data.saturating_sub(with_parity(next_snapshot + usage.backlog_bytes) + step)
+        with_parity(next_snapshot + usage.backlog_bytes) + step
     }
 
     /// The free space that would be left after the next snapshot, with the ballast file.

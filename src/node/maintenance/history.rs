@@ -10,17 +10,10 @@
 //! A strict retention is never shortened. `history_walk` converts a [`Discard`] to a revision.
 
 use super::disk::THROTTLE_TICKS;
-use super::{Maintenance, Reason, Usage};
+use super::{Maintenance, Reason, Shortage, Usage};
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::store::Measures;
-
-/// The resource for which history is discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shortage {
-    Store,
-    Disk,
-}
 
 /// How much of the oldest history to discard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +21,8 @@ pub(crate) struct Discard {
     pub(crate) shortage: Shortage,
     /// What a waiting write needs, whichever revisions that takes.
     pub(crate) required_bytes: u64,
+    /// Nothing is discarded if the whole history is smaller than this.
+    pub(crate) least_bytes: u64,
     /// Further revisions are discarded while the total stays within this size.
     pub(crate) allowed_bytes: u64,
     /// The revisions up to `settled` are discarded until the total reaches this size.
@@ -46,6 +41,8 @@ pub(super) struct HistoryDiscards {
     /// The total and the counted size of the store at the last turn, and their growth in this step.
     sizes: [u64; 2],
     growth: [u64; 2],
+    /// The revision at which the whole history was last found too small to be worth discarding.
+    futile_at: Option<Revision>,
     /// Until then, other members may still be freeing the space of the last discard.
     awaited_until: u64,
 }
@@ -101,12 +98,14 @@ impl Maintenance {
     }
 
     /// Records that the requested discard was proposed, or that it covers no revision.
-    pub(crate) fn on_discard_planned(&mut self, below: Option<Revision>) {
+    pub(crate) fn on_discard_planned(&mut self, below: Option<Revision>, newest: Revision) {
         let Phase::Requested(discard) = self.history.phase else { return };
         self.history.phase = below.map_or(Phase::Idle, |it| Phase::Proposed(discard.shortage, it));
         self.history.steps_since_discard = 0;
         if below.is_some() {
             self.history.awaited_until = self.now + u64::from(THROTTLE_TICKS);
+        } else if discard.required_bytes > 0 {
+            self.history.futile_at = Some(newest);
         }
     }
 
@@ -124,7 +123,7 @@ impl Maintenance {
         if self.now < self.history.awaited_until || self.expects_disk_space(usage) {
             return Refusal::BUSY;
         }
-        self.make_room(usage, Shortage::Disk, bytes)
+        self.make_room(usage, Shortage::Disk, bytes + self.disk_deficit_bytes(usage))
     }
 
     pub(super) fn make_room(&mut self, usage: &Usage, shortage: Shortage, bytes: u64) -> Refusal {
@@ -141,6 +140,7 @@ impl Maintenance {
         let history = usage.history_bytes_for(shortage);
         !self.settings.retention.is_strict()
             && usage.store.oldest < usage.store.revision
+            && self.history.futile_at != Some(usage.store.revision)
             && history > usage.size_for(shortage) / GAIN_DIVISOR
             && history >= bytes / 2
     }
@@ -151,7 +151,8 @@ impl Maintenance {
 
     /// Whether history has been discarded for the store, and no round has freed its memory yet.
     pub(super) fn has_discarded_for_store(&self, usage: &Usage) -> bool {
-        matches!(self.history.phase, Phase::Proposed(Shortage::Store, it) if usage.store.oldest >= it)
+        let oldest = usage.store.oldest;
+        matches!(self.history.phase, Phase::Proposed(Shortage::Store, below) if oldest >= below)
     }
 
     /// Why the deleted keys could not be restored if a range were deleted now.
@@ -196,6 +197,7 @@ impl Maintenance {
         self.history.phase = Phase::Requested(Discard {
             shortage,
             required_bytes,
+            least_bytes: size / GAIN_DIVISOR,
             allowed_bytes: if required_bytes > 0 { size / ALLOWED_DIVISOR } else { 0 },
             wanted_bytes: size / WANTED_DIVISOR,
             settled: self.history.marks[0],

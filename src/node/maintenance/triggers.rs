@@ -30,17 +30,19 @@ fn first<const N: usize>(rules: [(Reason, bool); N]) -> Option<Reason> {
 
 impl Maintenance {
     pub(super) fn compaction_reason(&self, usage: &Usage) -> Option<Reason> {
-        let may_compact = usage.is_full() || usage.store.is_worth_compacting;
         let has_garbage = self.has_garbage(usage);
         let follows_discard = self.has_discarded_for_store(usage)
             && (!usage.is_full() || self.may_compact_aggressively(usage));
         let reason = first([
             (Reason::Memory, follows_discard),
             (Reason::Garbage, has_garbage && self.wants_disk_space()),
-            (Reason::Memory, self.must_compact(usage) || may_compact && self.should_compact(usage)),
+            (
+                Reason::Memory,
+                self.must_compact(usage) || usage.may_compact() && self.should_compact(usage),
+            ),
             // Resharding would slow the remaining slices. It waits for at most one read of the log.
             (Reason::Resharding, usage.store.needs_resharding && !usage.is_between_slices),
-            (Reason::Tombstones, may_compact && self.slows_scans(usage)),
+            (Reason::Tombstones, usage.may_compact() && self.slows_scans(usage)),
             (Reason::Garbage, has_garbage),
         ]);
         reason.filter(|_| self.now >= self.compaction_retry_at)
@@ -197,7 +199,6 @@ impl Maintenance {
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
     pub(crate) fn will_free_space(&self, usage: &Usage) -> bool {
         let has_compacted = usage.store.oldest > self.last_round.oldest;
-        let may_compact = usage.is_full() || usage.store.is_worth_compacting;
         let has_history = self.settings.retention.is_strict()
             || usage.history_bytes() > usage.bytes_max() / GAIN_DIVISOR;
         let round = self.round.filter(|it| matches!(it.reason, Reason::Memory | Reason::Garbage));
@@ -205,7 +206,7 @@ impl Maintenance {
             || round.is_some_and(|it| it.left > 0)
             || self.is_discarding()
             || (has_compacted && usage.is_full() && has_history && !self.would_discard(usage))
-            || (may_compact && self.has_expired_history(usage))
+            || (usage.may_compact() && self.has_expired_history(usage))
             || usage.awaits_member_compaction
             || self.has_known_garbage(usage)
     }

@@ -1,9 +1,15 @@
 //! The planner's view of a node, and the limits of the store that follow from it alone.
 
-use super::Shortage;
 use crate::proto::size::{CompressionRatio, PlainBytes, StoredBytes};
 use crate::raft::Index;
 use crate::store::Measures;
+
+/// The resource for which history is discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    Store,
+    Disk,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
@@ -36,6 +42,11 @@ impl Usage {
     pub(crate) fn is_full(&self) -> bool {
         let bytes = self.store.bytes;
         bytes > self.bytes_max() || bytes + WRITE_OVERHEAD_BYTES > self.store.capacity
+    }
+
+    /// Whether a memory compaction would free enough to be adopted.
+    pub(super) fn may_compact(&self) -> bool {
+        self.is_full() || self.store.is_worth_compacting
     }
 
     pub(super) fn is_nearly_full(&self) -> bool {

@@ -56,7 +56,7 @@ async fn several_keys_are_read_at_one_revision(mode: Bootstrap) {
 async fn an_invalid_file_is_not_imported_in_part(mode: Bootstrap) {
     let (cluster, _) = start(mode).await;
     let row = |value: &str| format!("{{\"key\": \"a\", \"value\": \"{value}\"}}\n");
-    for (last, code) in [("{\"key\": \"b\"".to_owned(), 2), (row(&"v".repeat(5 << 20)), 2)] {
+    for (last, code) in [("{\"key\": \"b\"".to_owned(), 2), (row(&"v".repeat(5 << 20)), 4)] {
         fs::write(cluster.path("rows"), row("1") + &last).unwrap();
         for line in ["quicraft import rows", "quicraft import - < rows"] {
             let (found, text) = run(&cluster, line);
@@ -109,6 +109,7 @@ async fn a_script_stops_at_its_first_failed_write(mode: Bootstrap) {
         ("put new @missing", 2, "old=1 "),
         ("put old 2 --if-absent", 8, "old=1 "),
         ("pot new 1", 2, "old=1 "),
+        ("export missing/rows", 2, "old=1 "),
         ("get missing", 1, ""),
         ("del missing", 1, ""),
     ] {

@@ -182,9 +182,9 @@ async fn a_write_under_a_wrapper_reaches_only_the_cluster_of_the_wrapper() {
 #[tokio::test]
 async fn a_job_in_the_directory_of_another_cluster_fails_and_names_both() {
     let station = Workstation::start().await;
-    for wrapper in wrappers("--context staging").iter().step_by(2) {
-        station.check_writes("production", &wrapper.replace("cd /;", ""), None).await;
-    }
+    station
+        .succeed("", "quicraft lock a -q --context staging -- printenv QUICRAFT_PARENT > parent");
+    station.check_writes("production", "QUICRAFT_PARENT=$(cat ../parent) sh ../job", None).await;
     let line = "quicraft lock a -q --context staging -- quicraft get cluster";
     let text = station.run("production", line).1;
     assert!(text.contains("the parent job names") && text.contains("./certs names"), "{text}");

@@ -385,15 +385,15 @@ async fn a_certificate_directory_overrides_no_endpoint_silently() {
     let cluster = Cluster::builder().settings(&format!("etcd_listen = \"{etcd}\"")).start().await;
     let native = cluster.endpoint(0);
     fs::write(cluster.path("certs/client.toml"), format!("endpoints = [\"{native}\"]")).unwrap();
-    let warns = |flags: &[&str]| {
+    let error = |variables: &[(&str, &str)], flags: &[&str]| {
         let mut command = Command::new(binary());
         clear_env(&mut command);
         command.current_dir(cluster.path("")).env("ETCDCTL_ENDPOINTS", etcd.to_string());
-        let output = command.args(["put", "k", "v", "--timeout=30s"]).args(flags).output().unwrap();
-        assert!(output.status.success(), "{flags:?}: {output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("ignoring ETCDCTL_ENDPOINTS")
+        command.envs(variables.iter().copied()).args(["put", "k", "v", "--timeout=30s"]);
+        String::from_utf8(command.args(flags).output().unwrap().stderr).unwrap()
     };
-    assert!(warns(&[]));
-    assert!(!warns(&["--endpoints", &format!("https://{etcd}")]));
-    assert!(!warns(&["--endpoints", &format!("https://{native}")]));
+    assert!(error(&[], &[]).contains("but ETCDCTL_ENDPOINTS names"));
+    assert_eq!(error(&[("ETCDCTL_CACERT", "certs/ca.crt")], &[]), "");
+    assert_eq!(error(&[], &["--endpoints", &format!("https://{etcd}")]), "");
+    assert_eq!(error(&[], &["--endpoints", &format!("https://{native}")]), "");
 }

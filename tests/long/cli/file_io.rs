@@ -18,7 +18,7 @@ test_native_and_etcd! {
     an_import_waits_for_stalled_input,
     concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file,
     read_only_commands_follow_symlinks_and_need_no_write_permission,
-    an_import_writes_all_lines_before_the_first_bad_one_and_counts_them,
+    a_piped_import_writes_all_lines_before_the_first_bad_one_and_counts_them,
     a_scan_with_a_stalled_reader_resumes_after_a_node_restart,
 }
 
@@ -195,7 +195,7 @@ async fn read_only_commands_follow_symlinks_and_need_no_write_permission(mode: B
     assert_exit(&new.restore(0, cluster.path("link.snap").to_str().unwrap(), &[]), 0);
 }
 
-async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them(mode: Bootstrap) {
+async fn a_piped_import_writes_all_lines_before_the_first_bad_one_and_counts_them(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).settings("value_max = \"1KiB\"").start().await;
     let client = cluster.client().await;
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
@@ -215,8 +215,8 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them(mod
         let before = format!("\u{feff}{}", before.replace('\n', "\r\n"));
         fs::write(cluster.path("x.json"), [before.as_bytes(), bad, good("z").as_bytes()].concat())
             .unwrap();
-        let text = assert_exit(&cluster.cli(&["import", "x.json"]), 7);
-        assert!(text.contains("x.json line 301: ") && text.contains(reason), "{text}");
+        let text = assert_exit(&shell(&cluster, "quicraft import - < <(cat x.json)"), 7);
+        assert!(text.contains("- line 301: ") && text.contains(reason), "{text}");
         assert!(text.contains("all earlier lines were imported (300)"), "{text}");
         let mut written = client.scan(ScanRequest::prefix(format!("{number} "))).await.unwrap();
         assert_eq!(written.finish().await.unwrap().rows, 300);

@@ -85,7 +85,8 @@ async fn a_value_is_stored_as_typed_or_rejected_with_the_right_quoting(mode: Boo
                 |value| run_with_input(&cluster, &[command], format!("put k {value}\n").as_bytes());
             let (code, error) = put(value);
             assert_eq!((code, client.get("k").await.unwrap()), (Some(2), None), "{error}");
-            assert_eq!(put(error.trim_end().rsplit_once("write ").unwrap().1).0, Some(0));
+            let advice = error.trim_end().trim_end_matches("; the remaining lines were not run");
+            assert_eq!(put(advice.rsplit_once("write ").unwrap().1).0, Some(0));
             assert_eq!(client.get("k").await.unwrap().unwrap().bytes, value);
             client.delete("k").await.unwrap();
         }

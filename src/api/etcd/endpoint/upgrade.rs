@@ -88,8 +88,10 @@ async fn accept(call: &Call, mut request: Request<()>) -> Result<Upgrade, Reject
 async fn log_in(call: &Call, headers: &HeaderMap) -> Result<Caller, Rejection> {
     let (service, connected) = (call.service(), &call.caller);
     let until = Instant::now() + CATCH_UP_TIMEOUT;
-    let is_current = service.position().leader.is_some()
-        && service.catch_up(&call.shared.frontend, until).await.is_ok();
+    // A node that has lost its files never catches up, but must let an operator save its data.
+    let is_current = service.is_displaced()
+        || (service.position().leader.is_some()
+            && service.catch_up(&call.shared.frontend, until).await.is_ok());
     let metadata = service.metadata().filter(|_| service.activity.phase().is_started());
     let metadata =
         metadata.ok_or_else(|| unavailable(&format!("the node {}", service.activity)))?;

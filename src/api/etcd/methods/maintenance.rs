@@ -284,8 +284,11 @@ async fn send_snapshot(
         Mode::EtcdFlags => CLUSTER_VERSION,
         Mode::Native => PORTABLE_VERSION,
     };
-    let read =
-        move || Snapshot::backup(view.reader, view.at, leases, metadata, label, Some(version));
+    let is_displaced = call.service().is_displaced();
+    let read = move || {
+        let whole = Snapshot::backup(view.reader, view.at, leases, metadata, label, Some(version));
+        whole.map(|it| if is_displaced { it.without_history() } else { it })
+    };
     let snapshot = pool.run(WorkClass::FullScan, read).await.ok_or(errors::STOPPED)?;
     let snapshot = snapshot.map_err(|error| Status::unavailable(error.to_string()))?;
     errors::audit(attempt, None);

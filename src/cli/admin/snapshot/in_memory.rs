@@ -12,27 +12,27 @@ use crate::proto::client::SnapshotKind;
 
 /// Downloads the latest state that such a member has in memory. Returns false if there is none.
 pub(super) async fn download(client: &Client, staged: &mut File) -> Result<bool> {
-    let members = without_leader(client).await;
+    let members = members_without_leader(client).await;
+    let mut first_failure = None;
     for member in &members {
         match download_once(client, staged, SnapshotKind::InMemory, Some(member.node_id)).await {
             Ok(()) => {
                 warn(member, &members[0]);
                 return Ok(true);
             }
-            Err(Failure::Client(error @ Error::Denied { .. })) => return Err(error.into()),
-            // The member has its files, or cannot send its data.
-            Err(Failure::Client(_)) => {}
+            Err(Failure::Client(Error::Invalid { reason }))
+                if reason == SnapshotKind::HAS_FILES => {}
+            // The cluster may only be in an election.
+            Err(Failure::Client(Error::Timeout { .. })) => {}
+            Err(Failure::Client(error)) => _ = first_failure.get_or_insert(error),
             Err(failure) => return Err(failure),
         }
     }
-    Ok(false)
+    first_failure.map_or(Ok(false), |error| Err(error.into()))
 }
 
 /// The members that respond, the most advanced one first; none if any of them knows a leader.
-async fn without_leader(client: &Client) -> Vec<Status> {
-    if client.leader().is_some() {
-        return Vec::new();
-    }
+async fn members_without_leader(client: &Client) -> Vec<Status> {
     let requests = client.members().into_iter().map(|member| {
         let client = client.with_timeout(STATUS_TIMEOUT.min(client.timeout()));
         async move { client.status(member.id).await }

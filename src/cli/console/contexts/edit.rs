@@ -1,13 +1,30 @@
-//! Renames and removes contexts, together with everything that refers to them.
+//! Names, renames and removes contexts, together with everything that refers to them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Contexts, FIRST_LOGIN_FILE, SELECTION_FILE, below, remove_file};
+use super::{Context, Contexts, FIRST_LOGIN_FILE, SELECTION_FILE, below, remove_file};
 use crate::cli::console::failure::{Failure, Result};
 use crate::cli::console::target::write_text;
 
 impl Contexts {
+    /// Gives a certificate directory a context that is named after its cluster, unless it has a
+    /// context already. Returns the name of the context.
+    pub(crate) fn adopt(&self, certs: &Path, cluster: &str) -> Result<String> {
+        if let Some((name, _)) = self.readable().into_iter().find(|it| it.1.has_directory(certs)) {
+            return Ok(name);
+        }
+        let mut name = cluster.to_owned();
+        let mut number = 1;
+        while self.contains(&name) {
+            number += 1;
+            name = format!("{cluster}-{number}");
+        }
+        let certs = certs.canonicalize().map_err(Failure::io("read", certs))?;
+        self.save(&name, &Context::of_directory(certs))?;
+        Ok(name)
+    }
+
     /// Gives a context another name, and updates the contexts that use its files.
     pub(crate) fn rename(&self, old: &str, new: &str) -> Result {
         let (from, to) = (self.dir(old), self.dir(new));
