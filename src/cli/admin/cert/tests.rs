@@ -120,7 +120,7 @@ fn every_renewal_keeps_a_confinement_and_a_revocation() {
 
 #[test]
 fn an_unexpanded_home_directory_is_rejected() {
-    let error = Cli::try_parse_from(["cert", "init", "--certs=~/x"]).err().unwrap();
+    let error = cert(Path::new("~/x"), &["init"]).unwrap_err();
     assert!(error.to_string().contains("~ is not expanded"), "{error}");
 }
 
