@@ -1,4 +1,4 @@
-//! Runs a user's command as a child process, for `lock`, `elect`, `register` and `watch`.
+//! Runs a user's command as a child process, such as the job of `lock` or `register`.
 //!
 //! The command inherits standard output and standard error, and optionally standard input. If a
 //! signal terminates it, its exit code is 128 plus the signal number. Processes of another user,
@@ -12,10 +12,12 @@
 //!   all its descendants, with or without a terminal (`processes`).
 //! - A command under a lock is killed when the lock expires, even if this process is stopped or
 //!   killed (`watchdog`).
+//! - The command has the open-file limit and the ignored signals of this process's caller.
 //! - Terminal settings are restored if the command was killed before it could do so (`terminal`).
 
 mod forwarder;
 mod processes;
+mod reaper;
 mod terminal;
 pub(crate) mod watchdog;
 mod witness;
@@ -25,19 +27,20 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::io;
 use std::iter::empty;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, kill_process, set_child_subreaper,
-    waitid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, kill_process, kill_process_group,
+    set_child_subreaper, waitid,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::forwarder::Forwarder;
 use self::processes::{Process, send};
+use self::reaper::Claim;
 use self::terminal::Terminal;
 use self::watchdog::Watchdog;
 use super::failure::{Failure, Result};
@@ -54,6 +57,7 @@ pub(crate) struct ChildCommand {
     unrelated: RefCell<Vec<Process>>,
     watchdog: Option<Watchdog>,
     terminal: Option<Terminal>,
+    _claim: Claim,
 }
 
 impl ChildCommand {
@@ -64,7 +68,22 @@ impl ChildCommand {
         variables: &[(&str, Option<OsString>)],
         input: Stdio,
     ) -> Result<ChildCommand> {
-        ChildCommand::spawn(build_command(words, variables).stdin(input))
+        ChildCommand::spawn_in_group(build_command(words, variables).stdin(input))
+    }
+
+    /// Runs a command without input and output, in a process group that signals to this one do not
+    /// reach, and returns its exit code. That group is killed when the future ends or is dropped.
+    pub(crate) async fn run_apart(
+        words: &[OsString],
+        variables: &[(&str, Option<OsString>)],
+    ) -> Result<u8> {
+        let mut command = build_command(words, variables);
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let running = ChildCommand::spawn(&mut command, None)?;
+        let group = scopeguard::guard(running.pid, |pid| _ = kill_process_group(pid, Signal::KILL));
+        running.exited().await;
+        drop(group);
+        Ok(running.exit_code()?)
     }
 
     /// Starts a command that must outlive neither this process nor a lock that is held `until`. All
@@ -89,14 +108,19 @@ impl ChildCommand {
         let mut earlier = processes::find_tree(&[getpid()]);
         earlier.retain(|process| process.pid != getpid());
 
-        let job = ChildCommand { is_job: true, watchdog, ..ChildCommand::spawn(&mut command)? };
+        let running = ChildCommand::spawn_in_group(&mut command)?;
+        let job = ChildCommand { is_job: true, watchdog, ..running };
         earlier.iter().for_each(|process| job.exclude(process.pid));
         Ok(job)
     }
 
-    fn spawn(command: &mut Command) -> Result<ChildCommand> {
+    fn spawn_in_group(command: &mut Command) -> Result<ChildCommand> {
         signals::cancel_after_termination(command);
-        let terminal = Terminal::save();
+        ChildCommand::spawn(command, Terminal::save())
+    }
+
+    fn spawn(command: &mut Command, terminal: Option<Terminal>) -> Result<ChildCommand> {
+        reaper::start()?;
         let child = terminal::start(command).map_err(|error| {
             Failure::usage(format!("cannot start {}: {error}", command.get_program().display()))
         })?;
@@ -108,6 +132,7 @@ impl ChildCommand {
             unrelated: RefCell::default(),
             watchdog: None,
             terminal,
+            _claim: Claim::new(pid),
         })
     }
 
@@ -130,10 +155,7 @@ impl ChildCommand {
                 }
             };
             // SIGCHLD never arrives if this process has inherited a mask that blocks it.
-            let has_child_exited = timeout(EXIT_CHECK_INTERVAL, next_exit).await.is_ok();
-            if has_child_exited && self.is_job && !self.has_exited() {
-                processes::reap_others(self.pid);
-            }
+            let _ = timeout(EXIT_CHECK_INTERVAL, next_exit).await;
         }
     }
 
@@ -167,12 +189,24 @@ impl ChildCommand {
     /// Kills the command and all its descendants, and waits for them to exit. Processes that cannot
     /// be killed are reported on standard error.
     pub(crate) async fn kill(self) {
-        let started = Instant::now();
+        let mut deadline = Instant::now() + KILL_TIMEOUT;
         let mut remaining = self.processes();
-        while !remaining.is_empty() && started.elapsed() < KILL_TIMEOUT {
+        let mut hidden = Vec::new();
+        while Instant::now() < deadline {
+            if remaining.is_empty() && self.is_job {
+                // The descendants that `/proc` hides have now become children of this process.
+                let started = Instant::now();
+                hidden = processes::hidden_children();
+                deadline += started.elapsed();
+                remaining.clone_from(&hidden);
+            }
+            if remaining.is_empty() {
+                break;
+            }
             send(&remaining, Signal::KILL);
             sleep(POLL_INTERVAL).await;
-            remaining = self.processes();
+            hidden = processes::tree(&hidden);
+            remaining = [self.processes(), hidden.clone()].concat();
         }
         for pid in remaining {
             let why = kill_process(pid, Signal::KILL)
@@ -182,7 +216,8 @@ impl ChildCommand {
                 "cannot kill process {pid} ({name}), which is still running: {why}"
             ));
         }
-        processes::reap_all();
+        // The terminal cannot be restored while the unreaped command keeps its foreground group.
+        drop(self._claim);
         if let Some(terminal) = &self.terminal {
             terminal.restore();
         }
@@ -198,12 +233,13 @@ impl ChildCommand {
         Ok(u8::try_from(code).unwrap_or(u8::MAX))
     }
 
-    /// The command and its descendants. Without `/proc`, only the command.
+    /// The command and its descendants. `/proc` may not list the command.
     fn processes(&self) -> Vec<Pid> {
-        if Process::find(getpid()).is_none() {
-            return vec![self.pid];
+        let mut all = Vec::from_iter(self.find_processes(empty()).iter().map(|it| it.pid));
+        if !all.contains(&self.pid) && !self.has_exited() {
+            all.insert(0, self.pid);
         }
-        self.find_processes(empty()).iter().map(|process| process.pid).collect()
+        all
     }
 
     /// The command, the `known` processes, and their descendants. Empty without `/proc`.

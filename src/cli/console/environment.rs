@@ -6,10 +6,11 @@
 use crate::batch_size;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::sync::OnceLock;
 
 use clap::Command;
 use rustix::event::{EventfdFlags, eventfd};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::parent;
 
@@ -82,10 +83,16 @@ fn is_kubernetes_variable(name: &str, value: &str) -> bool {
     name.contains("_SERVICE_HOST") || name.contains("_SERVICE_PORT") || is_address || is_port()
 }
 
+/// The open-file limit before [`check_files`] has raised it.
+pub(super) fn inherited_file_limit() -> Rlimit {
+    static INHERITED: OnceLock<Rlimit> = OnceLock::new();
+    *INHERITED.get_or_init(|| getrlimit(Resource::Nofile))
+}
+
 /// Raises the open-file limit to the hard limit, and checks that `count` more files can be opened.
 /// Otherwise the async runtime or the WAL would fail later with a less helpful error.
 pub(crate) fn check_files(count: usize) -> Result<(), String> {
-    let mut limit = getrlimit(Resource::Nofile);
+    let mut limit = inherited_file_limit();
     limit.current = limit.maximum;
     // If the kernel rejects the value, continue with the current limit.
     let _ = setrlimit(Resource::Nofile, limit);

@@ -1,7 +1,9 @@
 //! Handles termination signals: SIGINT (Ctrl-C), SIGQUIT (Ctrl-\\), SIGTERM and SIGHUP.
 //!
-//! Under `nohup`, SIGHUP stays ignored, both in this process and in its children.
+//! Under `nohup`, SIGHUP stays ignored, both in this process and in its children. A process that
+//! runs a user's command leaves every ignored signal ignored, so that the command inherits that.
 
+use std::ffi::OsString;
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
 use std::os::unix::process::CommandExt;
@@ -13,12 +15,13 @@ use std::{io, ptr};
 
 use procfs::ProcResult;
 use procfs::process::Process;
-use rustix::process::{Pid, Signal as Number};
+use rustix::process::{DumpableBehavior, Pid, Signal as Number, set_dumpable_behavior};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
 const TERMINATION_SIGNALS: [Number; 4] = [Number::INT, Number::QUIT, Number::TERM, Number::HUP];
-const USER_SIGNALS: [Number; 2] = [Number::USR1, Number::USR2];
+/// Servers reload, upgrade or drain on these signals.
+const USER_SIGNALS: [Number; 3] = [Number::USR1, Number::USR2, Number::WINCH];
 
 /// Listeners for the termination signals. Once installed, the signals no longer kill the process.
 pub(crate) struct Signals(Vec<(Number, Signal)>);
@@ -34,6 +37,11 @@ impl Signals {
         Signals::matching(|number| !is_ignored(number))
     }
 
+    /// The handlers of a process that runs `command`, which may be empty.
+    pub(crate) fn for_command(command: &[OsString]) -> io::Result<Signals> {
+        if command.is_empty() { Signals::new() } else { Signals::unless_ignored() }
+    }
+
     fn matching(is_handled: impl Fn(Number) -> bool) -> io::Result<Signals> {
         // In the shell, an earlier command may have received a signal.
         LAST_TERMINATION.store(0, Ordering::SeqCst);
@@ -41,7 +49,7 @@ impl Signals {
         Ok(Signals(all.map(|number| Ok((number, listen(number)?))).collect::<io::Result<_>>()?))
     }
 
-    /// Also listens for SIGUSR1 and SIGUSR2, unless they are ignored.
+    /// Also listens for SIGUSR1, SIGUSR2 and SIGWINCH, unless they are ignored.
     pub(crate) fn with_user_signals(mut self) -> io::Result<Signals> {
         for number in USER_SIGNALS.into_iter().filter(|number| !is_ignored(*number)) {
             self.0.push((number, signal(SignalKind::from_raw(number.as_raw()))?));
@@ -83,6 +91,41 @@ pub(super) fn last_termination() -> Option<i32> {
     Some(LAST_TERMINATION.load(Ordering::SeqCst)).filter(|number| *number != 0)
 }
 
+/// The exit code of a command that runs until a signal stops it. Only Ctrl-C is an interruption.
+pub(crate) fn stop_code() -> u8 {
+    if last_termination() == Some(Number::INT.as_raw()) { INTERRUPTED_CODE } else { 0 }
+}
+
+/// Replaces the exit code of an interrupted command with the code for the signal that it received.
+pub(crate) fn with_signal(code: u8) -> u8 {
+    let signal = last_termination().filter(|_| code == INTERRUPTED_CODE);
+    signal.and_then(|number| u8::try_from(128 + number).ok()).unwrap_or(code)
+}
+
+/// Terminates this process with the signal that it has received, if `code` reports that signal. A
+/// shell stops a script only if its command dies by the signal, and systemd counts such a death as
+/// a clean stop.
+pub(crate) fn reraise(code: u8) {
+    let Some(signal) = last_termination().and_then(Number::from_named_raw) else { return };
+    if i32::from(code) == 128 + signal.as_raw() {
+        // SIGQUIT would write the private key to a core file.
+        let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+        terminate_by(signal);
+    }
+}
+
+/// A child of this process that has exited. It is not reaped.
+pub(super) fn exited_child() -> Option<Pid> {
+    let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
+    let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
+    // SAFETY: all zeros are a valid `siginfo_t`, whose PID stays 0 unless a child has exited.
+    let pid = unsafe {
+        libc::waitid(libc::P_ALL, 0, info.as_mut_ptr(), options);
+        info.assume_init().si_pid()
+    };
+    Pid::from_raw(pid)
+}
+
 fn listen(number: Number) -> io::Result<Signal> {
     let raw = number.as_raw();
     // Register before Tokio's handler, so that the variable is set before the waiting task wakes.
@@ -121,7 +164,7 @@ pub(crate) fn block_stop_signals(is_blocked: bool) {
     change_mask(how, &set_of([Number::TERM, Number::INT]));
 }
 
-/// Starts `command` with the termination signals, SIGUSR1 and SIGUSR2 blocked.
+/// Starts `command` with the termination signals and [`USER_SIGNALS`] blocked.
 pub(super) fn block_in_child(command: &mut Command) {
     let set = set_of(TERMINATION_SIGNALS.into_iter().chain(USER_SIGNALS));
     let before_exec = move || {
@@ -173,5 +216,6 @@ fn is_ignored_in(process: ProcResult<Process>, signal: Number) -> bool {
     process.and_then(|it| it.stat()).is_ok_and(|stat| stat.sigignore & mask_of(signal) != 0)
 }
 
+const INTERRUPTED_CODE: u8 = 130;
 /// Signals that arrive within this interval are treated as a single shutdown request.
 pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);

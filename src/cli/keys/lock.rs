@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use super::scan::json_row;
 use crate::cli::console::{
-    ChildCommand, ClientFlags, Exit, Failure, Forwarder, Output, Result, Signals, eprint_line,
-    json_bytes, print_update, push_field, terminal_text,
+    ChildCommand, ClientFlags, Exit, Failure, Forwarder, OutageWait, Output, Result, Signals,
+    eprint_line, json_bytes, print_update, push_field, stop_code, terminal_text,
 };
 use crate::client::{Client, Error, Leadership, Lock, Revision, Row, ScanMode, Sort, prefix};
 use crate::config::{LEASE_TTL, TIMEOUT_OR_ZERO};
@@ -53,8 +53,8 @@ pub(crate) struct LockArgs {
     /// Exit with code 8 instead of waiting if the lock is already held
     #[arg(long)]
     now: bool,
-    /// Exit with code 8 if the lock is still held after this time. An unreachable cluster causes
-    /// code 3 instead: after --timeout at the start, and later after this time plus --timeout
+    /// Exit with code 8 if the lock is still held after this time, or with code 3 if the cluster is
+    /// still unavailable
     #[arg(long, value_name = "TIME", value_parser = TIMEOUT_OR_ZERO, conflicts_with = "now")]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -93,10 +93,11 @@ struct HoldArgs {
 
 /// Runs `quicraft lock` and returns the exit code.
 pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
+    let wait = if args.now { Some(Duration::ZERO) } else { args.wait };
+    let flags = &flags.waiting(OutageWait::new(wait.unwrap_or_default()).quiet(args.hold.quiet));
     flags.with_client(false, async |client, output| {
         // A lock is an election whose value identifies the holder.
         let value = this_process();
-        let wait = if args.now { Some(Duration::ZERO) } else { args.wait };
         let campaign =
             Campaign { name: &args.lock, value: value.as_bytes(), wait, args: &args.hold, flags };
         campaign.run(client, output).await
@@ -129,7 +130,7 @@ impl Campaign<'_> {
     fn run<'a>(&'a self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result<u8>> {
         Box::pin(async move {
             let client = client.with_lock_ttl(self.args.ttl);
-            let mut signals = Signals::new()?;
+            let mut signals = Signals::for_command(&self.args.command)?;
             let name = self.name.as_bytes();
             let acquired = tokio::select! {
                 acquired = self.acquire(&client) => acquired?,
@@ -149,17 +150,21 @@ impl Campaign<'_> {
     }
 
     /// Returns `None` if the wait has reached its limit.
-    async fn acquire(&self, client: &Client) -> Result<Option<Leadership>, Error> {
-        let elected = client.elect(self.name.as_bytes(), self.value);
-        let Some(wait) = self.wait else { return elected.await.map(Some) };
-        // A free lock is acquired even if that takes longer than the limit.
-        let started = Instant::now();
-        let first = client.try_elect(self.name.as_bytes(), self.value).await?;
-        let left = wait.saturating_sub(started.elapsed());
-        if first.is_some() || left.is_zero() {
+    async fn acquire(&self, client: &Client) -> Result<Option<Leadership>> {
+        let name = self.name.as_bytes();
+        let elect = async || Ok(client.elect(name, self.value).await?);
+        if self.wait.is_none() {
+            return elect().await.map(Some);
+        }
+
+        // A free lock is acquired even if that takes longer than the limit. `report_holder` reports
+        // an outage.
+        let wait = self.flags.outage_wait.quiet(true);
+        let first = wait.retry(async || Ok(client.try_elect(name, self.value).await?)).await?;
+        if first.is_some() || wait.remaining().is_zero() {
             return Ok(first);
         }
-        timeout(left, elected).await.ok().transpose()
+        timeout(wait.remaining(), wait.retry(elect)).await.ok().transpose()
     }
 
     /// The failure for a lock that was not acquired within the limit.
@@ -198,7 +203,7 @@ impl Campaign<'_> {
         output.line(|| revision.to_string(), json)?;
         tokio::select! {
             () = lock.lost() => Err(Error::Lost.into()),
-            () = signals.next() => Ok(0),
+            () = signals.next() => Ok(stop_code()),
         }
     }
 

@@ -71,15 +71,15 @@ pub(crate) struct WatchArgs {
     command: Vec<OsString>,
 }
 
-/// Runs `quicraft watch` until a signal arrives. Fails if the cluster is unreachable at the start,
-/// if it rejects the watch, or if the output cannot be written.
+/// Runs `quicraft watch` until a signal arrives. Fails if the cluster rejects the watch, or if the
+/// output cannot be written.
 pub(crate) async fn run(
     args: WatchArgs,
     client: &Client,
     flags: &ClientFlags,
     output: &Output,
 ) -> Result {
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::for_command(&args.command)?;
     let keys = named_keys(args.key, args.prefix, args.from, args.to);
     let watch = client.watch(keys).fill_gaps();
     let watch = if args.present { watch.with_current() } else { watch };
@@ -88,7 +88,7 @@ pub(crate) async fn run(
     let watch = if has_stamps { watch.stamps() } else { watch };
     let watch = args.rev.into_iter().fold(watch, Watch::since);
     let mut changes = tokio::select! {
-        started = watch.start() => started?,
+        started = flags.outage_wait.retry(async || Ok(watch.clone().start().await?)) => started?,
         () = signals.next() => return Ok(()),
     };
     if args.command.is_empty() {

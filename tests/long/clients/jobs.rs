@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::time::Duration;
 
 use harness::documents::{run, shell};
@@ -25,13 +25,19 @@ test_native_and_etcd! {
     children_that_preceded_the_command_are_not_part_of_the_job,
     a_wait_has_a_limit_and_can_be_quiet,
     a_key_is_registered_again_while_its_command_keeps_running,
+    a_former_owner_never_replaces_its_successor,
+    a_check_survives_a_reload_and_is_killed_if_it_hangs,
+    an_interrupt_stops_the_calling_script,
+    a_job_inherits_its_limits_and_keeps_its_exit_code,
+    a_job_whose_main_thread_has_exited_is_stopped_with_its_lock,
+    a_wrapper_waits_for_a_cluster_that_is_down,
 }
 
 /// Appends each signal to the file in its argument, and exits once the file `finish` exists.
 const WORKER: &str = r#"
     my $name = shift;
     sub note { open my $file, ">>", $name; print $file "@_\n" }
-    $SIG{$_} = sub { note shift } for qw(TERM INT HUP QUIT USR1 USR2);
+    $SIG{$_} = sub { note shift } for qw(TERM INT HUP QUIT USR1 USR2 WINCH);
     note $$;
     select undef, undef, undef, 0.02 until -e "finish" or not -e "worker.pl";
     note "done";
@@ -81,10 +87,11 @@ async fn notes(cluster: &Cluster, name: &str, count: usize) -> (Pid, Vec<String>
     .await
 }
 
-/// Lets the programs exit, and returns the exit code of the wrapper.
+/// Lets the programs exit, and returns the exit code of the wrapper, as a shell reports it.
 async fn finish(cluster: &Cluster, wrapper: &mut ChildGuard) -> Option<i32> {
     fs::write(cluster.path("finish"), "").unwrap();
-    until("the wrapper exits", async || wrapper.0.try_wait().unwrap()).await.code()
+    let status = until("the wrapper exits", async || wrapper.0.try_wait().unwrap()).await;
+    status.code().or(status.signal().map(|signal| 128 + signal))
 }
 
 async fn exited(pid: Pid) {
@@ -149,6 +156,7 @@ async fn a_signal_reaches_the_command_once_and_none_of_its_children(mode: Bootst
         (Signal::QUIT, "QUIT"),
         (Signal::USR1, "USR1"),
         (Signal::USR2, "USR2"),
+        (Signal::WINCH, "WINCH"),
     ];
     for (wrapper, signals) in
         [("lock job", &all[..]), ("register s v", &all), ("watch k --present", &all[..4])]
@@ -170,7 +178,9 @@ async fn a_signal_reaches_the_command_once_and_none_of_its_children(mode: Bootst
             assert_eq!(notes(&cluster, "main", expected.len()).await.1, expected, "{wrapper}");
         }
         assert!(notes(&cluster, "worker", 0).await.1.is_empty(), "{wrapper}");
-        assert_eq!(finish(&cluster, &mut running).await, Some(0), "{wrapper}");
+        // The last signal of a watch is SIGINT.
+        let code = if wrapper.starts_with("watch") { 130 } else { 0 };
+        assert_eq!(finish(&cluster, &mut running).await, Some(code), "{wrapper}");
         assert_eq!(notes(&cluster, "main", 0).await.1.len(), expected.len() + 1, "{wrapper}");
     }
 }
@@ -389,4 +399,138 @@ async fn a_key_is_registered_again_while_its_command_keeps_running(mode: Bootstr
     assert_eq!(notes(&cluster, "main", 0).await.1, ["done"]);
     assert_eq!(client.get("s").await, Ok(None));
     assert_eq!(log().matches("registering again").count(), 3, "{}", log());
+}
+
+async fn logged(cluster: &Cluster, name: &str, part: &str) {
+    let text = || fs::read_to_string(cluster.path(name)).unwrap_or_default();
+    until(part, async || text().contains(part).then_some(())).await;
+}
+
+async fn a_former_owner_never_replaces_its_successor(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let owner = async |name: &str| {
+        until(name, async || client.get("s").await.ok()?.filter(|value| value.bytes == name)).await
+    };
+    let mut former = start(&cluster, "register s former --ttl 2s > /dev/null 2> log");
+    let lease = owner("former").await.lease;
+    let successor = start(&cluster, "register s successor > /dev/null");
+    let written = owner("successor").await;
+    client.leases().revoke(lease).await.unwrap();
+    logged(&cluster, "log", "has another owner").await;
+    assert_eq!(client.get("s").await, Ok(Some(written)));
+
+    kill_process(Pid::from_child(&successor.0), Signal::TERM).unwrap();
+    owner("former").await;
+    client.put("s", "permanent").await.unwrap();
+    kill_process(Pid::from_child(&former.0), Signal::TERM).unwrap();
+    assert_eq!(finish(&cluster, &mut former).await, Some(0));
+    assert_eq!(client.get("s").await.unwrap().unwrap().bytes, "permanent");
+}
+
+async fn a_check_survives_a_reload_and_is_killed_if_it_hangs(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let check = "echo >> checks; if [ -e hang ]; then perl worker.pl worker; fi";
+    let flags = format!("--check '{check}' --check-interval 10ms --check-timeout 3s");
+    let mut service =
+        start(&cluster, &format!("register s v {flags} -- perl worker.pl main 2> log"));
+    let listed = until("the key", async || client.get("s").await.unwrap()).await;
+    notes(&cluster, "main", 0).await;
+    kill_process_group(Pid::from_child(&service.0), Signal::HUP).unwrap();
+    notes(&cluster, "main", 1).await;
+    fs::remove_file(cluster.path("checks")).unwrap();
+    logged(&cluster, "checks", "\n\n\n").await;
+    assert_eq!(client.get("s").await, Ok(Some(listed)));
+
+    fs::write(cluster.path("hang"), "").unwrap();
+    exited(notes(&cluster, "worker", 0).await.0).await;
+    until("no key", async || client.get("s").await.unwrap().is_none().then_some(())).await;
+    logged(&cluster, "log", "took longer than 3s").await;
+    assert_eq!(finish(&cluster, &mut service).await, Some(0));
+}
+
+async fn an_interrupt_stops_the_calling_script(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    client.put("p/k", "v").await.unwrap();
+    let _held = client.lock("held").await.unwrap();
+    const JOB: &str = r#"-- sh -c "echo started; exec sleep 600""#;
+    for line in [
+        format!("lock job -q {JOB}"),
+        format!("elect job me -q {JOB}"),
+        format!("register s v {JOB}"),
+        format!("watch p/k --present {JOB}"),
+        format!("export --prefix p/ --dir out --watch {JOB}"),
+        format!("lock held {JOB}"),
+        "lock job -q".to_owned(),
+        "watch p/k --present".to_owned(),
+    ] {
+        let _ = fs::remove_file(cluster.path("log"));
+        let script = format!("exec bash -c 'quicraft {line} > log 2>&1; touch next'");
+        let mut script = start_script(&cluster, &script);
+        logged(&cluster, "log", "\n").await;
+        kill_process_group(Pid::from_child(&script.0), Signal::INT).unwrap();
+        assert_eq!(finish(&cluster, &mut script).await, Some(130), "{line}");
+        assert!(!cluster.path("next").exists(), "{line}");
+    }
+}
+
+async fn a_job_inherits_its_limits_and_keeps_its_exit_code(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let job = "sh -c 'ulimit -n; kill -INT $$; kill -USR1 $$; exit 7'";
+    let ignoring = r#"perl -e '$SIG{$_} = "IGNORE" for qw(CHLD INT USR1); exec @ARGV'"#;
+    for wrapper in ["lock job -q", "register s v"] {
+        let line = format!("{ignoring} quicraft {wrapper} -- {job}; echo $?");
+        let repeated = format!("ulimit -Sn 512; for n in 1 2 3 4 5; do {line}; done");
+        assert_eq!(run(&cluster.path(""), &repeated).1, "512\n7\n".repeat(5), "{wrapper}");
+    }
+}
+
+async fn a_job_whose_main_thread_has_exited_is_stopped_with_its_lock(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let program = "import ctypes, os, threading, time
+threading.Thread(target=time.sleep, args=[600]).start()
+print(os.getpid(), file=open('main', 'w'), flush=True)
+ctypes.CDLL(None).pthread_exit(None)";
+    fs::write(cluster.path("job.py"), program).unwrap();
+    for kills_wrapper in [false, true] {
+        let holder = start(&cluster, "lock job --ttl 4s -- python3 job.py");
+        let (job, _) = notes(&cluster, "main", 0).await;
+        exited(job).await;
+        if kills_wrapper {
+            kill_process(Pid::from_child(&holder.0), Signal::KILL).unwrap();
+        } else {
+            assert!(run(&cluster.path(""), "quicraft del --prefix job/ --yes").0);
+        }
+        let threads = || fs::read_dir(format!("/proc/{job}/task")).map_or(0, Iterator::count);
+        until("the last thread exits", async || (threads() <= 1).then_some(())).await;
+    }
+}
+
+async fn a_wrapper_waits_for_a_cluster_that_is_down(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).start().await;
+    cluster.client().await.put("p/k", "v").await.unwrap();
+    cluster.kill9(0);
+    let lock = cluster.cli(&["lock", "job", "--wait", "1s", "--timeout", "200ms", "--", "true"]);
+    assert_eq!(lock.status.code(), Some(3));
+
+    let wrappers = [
+        "lock job --wait 1h",
+        "register s v",
+        "watch p/k --present",
+        "export --prefix p/ --dir out --watch",
+    ];
+    let mut running = Vec::new();
+    for (index, wrapper) in wrappers.iter().enumerate() {
+        running.push(start(
+            &cluster,
+            &format!("{wrapper} --timeout 1s -- echo ran > log{index} 2>&1"),
+        ));
+        logged(&cluster, &format!("log{index}"), "waiting for the cluster").await;
+    }
+    cluster.spawn(0);
+    for index in 0..wrappers.len() {
+        logged(&cluster, &format!("log{index}"), "ran\n").await;
+    }
 }

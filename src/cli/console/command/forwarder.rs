@@ -151,9 +151,6 @@ impl Job<'_> {
         let known = self.processes.iter().filter(|process| process.is_running());
         self.processes = self.command.find_processes(known.map(|process| process.pid));
         self.terminated.retain(Process::is_running);
-        if self.command.is_job {
-            processes::reap_others(self.command.pid);
-        }
 
         let roots = self.find_roots();
         for root in &roots {

@@ -1,11 +1,18 @@
 //! Finds the descendants of a command in `/proc`, by their parent PIDs or their environment.
 //!
-//! Every call scans all processes, because a command can start new ones at any time.
+//! Every call scans all processes, because a command can start new ones at any time. With
+//! `hidepid`, `/proc` omits some processes, so the kernel is asked about those that are known.
 
 use std::ffi::OsStr;
 
 use procfs::process::{Stat, all_processes};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, pidfd_open, waitid,
+};
+
+/// Linux's upper bound on `pid_max`.
+const PID_LIMIT: i32 = 1 << 22;
 
 /// A process at the time of a scan.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +38,8 @@ impl Process {
             // The group of a dead process is -1.
             group: Pid::from_raw(stat.pgrp.max(0)),
             started: stat.starttime,
-            is_zombie: matches!(stat.state, 'Z' | 'X' | 'x'),
+            // The state is that of the main thread, which may exit before the others.
+            is_zombie: matches!(stat.state, 'Z' | 'X' | 'x') && stat.num_threads <= 1,
         })
     }
 
@@ -49,10 +57,12 @@ impl Process {
 pub(super) fn find_tree(roots: &[Pid]) -> Vec<Process> {
     let live = all().filter(|process| !process.is_zombie);
     let (mut found, mut others): (Vec<_>, Vec<_>) = live.partition(|it| roots.contains(&it.pid));
-    let mut next = 0;
-    while let Some(parent) = found.get(next).map(|process| process.pid) {
-        found.extend(others.extract_if(.., |process| process.parent == Some(parent)));
-        next += 1;
+    let mut parents = roots.to_vec();
+    while let Some(parent) = parents.pop() {
+        for child in others.extract_if(.., |process| process.parent == Some(parent)) {
+            parents.push(child.pid);
+            found.push(child);
+        }
     }
     found
 }
@@ -72,12 +82,33 @@ pub(super) fn remove_trees(tree: &mut Vec<Process>, excluded: &mut Vec<Process>)
     *excluded = removed;
 }
 
-/// The PIDs of [`find_tree`]. If `/proc` is unavailable, returns `roots`.
+/// The PIDs of [`find_tree`], and of the running `roots` that `/proc` does not list.
 pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
-    if Process::find(getpid()).is_none() {
-        return roots.to_vec();
+    let mut found = Vec::from_iter(find_tree(roots).iter().map(|process| process.pid));
+    for &root in roots {
+        if !found.contains(&root) && has_not_exited(root) {
+            found.push(root);
+        }
     }
-    find_tree(roots).into_iter().map(|process| process.pid).collect()
+    found
+}
+
+fn has_not_exited(pid: Pid) -> bool {
+    pidfd_open(pid, PidfdFlags::empty()).is_ok_and(|process| {
+        poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
+    })
+}
+
+/// The running children of this process that `/proc` does not list. If it hides any process, this
+/// tries every PID, which takes about a second.
+pub(super) fn hidden_children() -> Vec<Pid> {
+    if Process::find(Pid::INIT).is_some() {
+        return Vec::new();
+    }
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+    let is_running_child = |pid: &Pid| matches!(waitid(WaitId::Pid(*pid), options), Ok(None));
+    let children = (1..PID_LIMIT).filter_map(Pid::from_raw).filter(is_running_child);
+    children.filter(|pid| Process::find(*pid).is_none()).collect()
 }
 
 /// Returns the processes that are no older than `oldest`, and in whose initial environment
@@ -98,20 +129,6 @@ pub(super) fn send(pids: &[Pid], signal: Signal) {
     for &pid in pids {
         let _ = kill_process(pid, signal);
     }
-}
-
-/// Reaps the children other than `command` that have exited. A subreaper adopts orphans.
-pub(super) fn reap_others(command: Pid) {
-    let is_over = |process: &Process| process.is_zombie && process.parent == Some(getpid());
-    for Process { pid, .. } in all().filter(is_over).filter(|process| process.pid != command) {
-        let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
-    }
-}
-
-/// Reaps all children of this process that have exited.
-pub(super) fn reap_all() {
-    let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
-    while matches!(waitid(WaitId::All, ended), Ok(Some(_))) {}
 }
 
 /// Returns the name of a process, sanitized for use in a message.
@@ -135,7 +152,7 @@ mod tests {
     use std::os::unix::ffi::OsStrExt;
     use std::process::{Command, Stdio};
 
-    use rustix::process::getpgrp;
+    use rustix::process::{getpgrp, getpid};
 
     use super::*;
     use crate::cli::console::signals;

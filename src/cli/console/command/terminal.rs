@@ -8,8 +8,10 @@ use std::process::{Child, Command};
 use std::ptr;
 
 use rustix::io::Errno;
-use rustix::process::{getpgrp, test_kill_process_group};
+use rustix::process::{Resource, getpgrp, setrlimit, test_kill_process_group};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr, tcsetpgrp};
+
+use crate::cli::console::environment::inherited_file_limit;
 
 /// The controlling terminal and its saved settings.
 pub(super) struct Terminal {
@@ -23,14 +25,20 @@ fn open() -> Option<File> {
     (tcgetpgrp(&device) == Ok(getpgrp())).then_some(device)
 }
 
-/// Spawns a child process in a way that is safe against a concurrent Ctrl-Z.
+/// Spawns a child process with the open-file limit of this process's caller.
 ///
-/// The empty `pre_exec` closure prevents the use of `vfork`. With `vfork`, Ctrl-Z can stop the
+/// The `pre_exec` closure also prevents the use of `vfork`. With `vfork`, Ctrl-Z can stop the
 /// child before `exec`; the parent then blocks and cannot be stopped, so the shell never regains
 /// the terminal.
 pub(super) fn start(command: &mut Command) -> io::Result<Child> {
-    // SAFETY: the closure does nothing.
-    unsafe { command.pre_exec(|| Ok(())) };
+    let limit = inherited_file_limit();
+    let before_exec = move || {
+        // This fails only if the hard limit has since been lowered, which then applies.
+        let _ = setrlimit(Resource::Nofile, limit);
+        Ok(())
+    };
+    // SAFETY: the closure makes one system call, and does not allocate.
+    unsafe { command.pre_exec(before_exec) };
     command.spawn()
 }
 
