@@ -93,6 +93,23 @@ pub fn counted(count: u64, name: &str) -> String {
     }
 }
 
+/// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
+#[cfg(feature = "server")]
+pub(crate) fn parse_time(text: &str) -> Option<std::time::Duration> {
+    // `humantime` panics if the sum overflows, so parse each component separately.
+    let mut sum = std::time::Duration::ZERO;
+    let mut start = 0;
+    let mut has_unit = false;
+    for (at, letter) in text.char_indices() {
+        if has_unit && letter.is_ascii_digit() {
+            sum = sum.checked_add(humantime::parse_duration(&text[start..at]).ok()?)?;
+            start = at;
+        }
+        has_unit = (has_unit && letter.is_whitespace()) || letter.is_alphabetic();
+    }
+    sum.checked_add(humantime::parse_duration(&text[start..]).ok()?)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

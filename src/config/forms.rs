@@ -11,9 +11,10 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 
 use crate::proto::address::check_address;
-use crate::proto::limits::{LEASE_TTL_S_MIN, VALUE_BYTES_CEILING, WAIT_MAX};
+use crate::proto::limits::{LEASE_TTL_S_MIN, USER_TTL_S_MAX, VALUE_BYTES_CEILING, WAIT_MAX};
 use crate::proto::usage::{INTERVAL_MS_MAX, INTERVAL_MS_MIN};
 use crate::raft::INDEX_MAX;
+use crate::text::parse_time;
 
 /// The text format of a value.
 pub trait ValueFormat: Sync {
@@ -226,22 +227,6 @@ impl<F: ValueFormat> ValueFormat for List<F> {
     }
 }
 
-/// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
-pub fn parse_time(text: &str) -> Option<Duration> {
-    // `humantime` panics if the sum overflows, so parse each component separately.
-    let mut sum = Duration::ZERO;
-    let mut start = 0;
-    let mut has_unit = false;
-    for (at, letter) in text.char_indices() {
-        if has_unit && letter.is_ascii_digit() {
-            sum = sum.checked_add(humantime::parse_duration(&text[start..at]).ok()?)?;
-            start = at;
-        }
-        has_unit = (has_unit && letter.is_whitespace()) || letter.is_alphabetic();
-    }
-    sum.checked_add(humantime::parse_duration(&text[start..]).ok()?)
-}
-
 /// Parses a size such as `"64MiB"`, `"10 MB"`, `"1.5g"` or `"4096"`; `None` if it is invalid or
 /// overflows 64 bits. As in PostgreSQL and systemd, every unit is a power of 1,024.
 pub fn parse_size(text: &str) -> Option<u64> {
@@ -299,7 +284,7 @@ pub const TOP_INTERVAL: Bounds<Duration> = time(
 );
 /// A lease TTL, up to 100 years.
 pub const LEASE_TTL: Bounds<Duration> =
-    time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(100 * YEAR_S));
+    time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(USER_TTL_S_MAX));
 const YEAR_S: u64 = 31_557_600;
 /// The interval between scheduled full backups.
 pub const BACKUP_INTERVAL: Bounds<Duration> =

@@ -159,7 +159,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of `--print-config`.
-pub static KEYS: [Key; 51] = keys! {
+pub static KEYS: [Key; 52] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -204,6 +204,8 @@ pub static KEYS: [Key; 51] = keys! {
         "Comma-separated TLS 1.2 cipher suites that the etcd port accepts";
     "etcd_insecure" "BOOL" => settings.etcd.is_insecure: BOOLEAN,
         "Allow the etcd API without TLS on a non-loopback address: true or false";
+    "etcd_kv_route" "BOOL" => settings.etcd.has_kv_route: BOOLEAN,
+        "Serve keys over plain HTTP at /kv on the etcd port: true or false";
     "root_password_file" "FILE" => settings.etcd.root_password_file: OPTIONAL_FILE,
         "File with the root password of a new cluster, which enables authentication, or off";
     "etcd_token_ttl" "DURATION" => settings.etcd.token_ttl: TOKEN_TTL,

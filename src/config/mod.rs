@@ -53,7 +53,7 @@ pub use forms::{
     BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
     TOP_INTERVAL, VALUE_SIZE, ValueFormat, count, size,
 };
-pub use forms::{parse_size, parse_time, show_size};
+pub use forms::{parse_size, show_size};
 pub use keys::{KEYS, Key, MEMORY_BYTES_MIN};
 pub(crate) use paths::unexpanded_prefix;
 
@@ -218,6 +218,7 @@ impl Config {
             bcrypt_cost: 10,
             jwt: None,
             has_gateway: true,
+            has_kv_route: true,
             cors_origins: Vec::new(),
             host_whitelist: Vec::new(),
             keep_alive: Default::default(),
@@ -233,6 +234,8 @@ impl Config {
     pub(crate) fn for_etcd_flags(keys: &[(&'static str, String)]) -> Result<Self, Error> {
         let mut config = Self::blank();
         config.settings.etcd_member = Some(EtcdMemberSettings::default());
+        // A proxy in front of etcd may restrict its paths, and knows nothing of this one.
+        config.settings.etcd.has_kv_route = false;
         config.set_flags(keys)?;
         config.finish(Machine::detect())
     }

@@ -41,6 +41,8 @@ pub mod etcd_ids;
 pub mod frame;
 pub mod handshake;
 pub mod inspect;
+#[cfg(feature = "server")]
+pub(crate) mod json;
 pub mod lease;
 pub mod level;
 pub mod limits;

@@ -14,6 +14,7 @@ mod bursts;
 mod chains;
 mod ids;
 mod json;
+mod kv;
 mod listeners;
 mod parity;
 mod random;

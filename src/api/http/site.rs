@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use http::Request;
+
+use super::hosts;
 use super::page::StatusCache;
 use crate::lock::Mutex;
 use crate::pki::{self, Credentials, Stamp, Token};
@@ -48,9 +51,21 @@ impl Site {
     /// Whether `name` is one of the host names in the node's certificate, its etcd URLs or
     /// `http_hosts`.
     pub(super) fn is_own_name(&self, name: &str) -> bool {
+        self.settings.hosts.iter().any(|own| own == "*") || self.is_listed_name(name)
+    }
+
+    /// Whether a request addresses this node by an IP address or by a name that is listed, here or
+    /// in `others`. A `*` allows nothing.
+    pub(crate) fn is_addressed_by<B>(&self, request: &Request<B>, others: &[String]) -> bool {
+        let is_other = |name: &str| others.iter().any(|other| other.eq_ignore_ascii_case(name));
+        let is_listed = |name: &str| name != "*" && (self.is_listed_name(name) || is_other(name));
+        hosts::are_allowed(request, is_listed)
+    }
+
+    fn is_listed_name(&self, name: &str) -> bool {
         let credentials = self.credentials();
         let hosts = credentials.iter().flat_map(|it| &it.certificate().hosts);
-        hosts.chain(&self.settings.hosts).any(|own| own == "*" || own.eq_ignore_ascii_case(name))
+        hosts.chain(&self.settings.hosts).any(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Returns the node's certificate and key. `None` if they are unusable, which stops the node.

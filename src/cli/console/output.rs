@@ -16,11 +16,12 @@ use std::io::{self, IsTerminal, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::failure::{Failure, Result};
 use crate::client::Value;
+pub(crate) use crate::proto::json::JsonBytes;
 use crate::text::is_plain;
 pub(crate) use crate::text::{counted, human_bytes};
 
@@ -152,18 +153,6 @@ pub(crate) fn print_update(bytes: &[u8]) -> Result {
     Ok(out.flush()?)
 }
 
-/// Bytes in JSON: a string if they are valid UTF-8, otherwise `{"b64": "…"}`.
-pub(crate) struct JsonBytes<'a>(pub(crate) &'a [u8]);
-
-impl Serialize for JsonBytes<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match std::str::from_utf8(self.0) {
-            Ok(text) => serializer.serialize_str(text),
-            Err(_) => serializer.collect_map([("b64", STANDARD.encode(self.0))]),
-        }
-    }
-}
-
 /// Encodes bytes as [`JsonBytes`] does.
 pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
     json!(JsonBytes(bytes))
@@ -220,7 +209,7 @@ pub(crate) fn terminal_text(bytes: &[u8]) -> String {
 }
 
 /// Like [`terminal_text`], but keeps all text as it is, including its lines, tabs and backslashes.
-fn terminal_document(bytes: &[u8]) -> String {
+pub(crate) fn terminal_document(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         let mut chars = chunk.valid().chars().peekable();

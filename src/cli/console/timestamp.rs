@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 use chrono::DateTime;
 
 use crate::client::{Client, Error, Revision};
-use crate::config::{REVISION, ValueFormat, parse_time};
+use crate::config::{REVISION, ValueFormat};
+use crate::text::parse_time;
 
 /// A point in the store's history, as given to `--at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

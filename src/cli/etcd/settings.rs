@@ -275,10 +275,11 @@ pub(super) const BINARY_VARIABLE: &str = "QUICRAFT_ETCD_BINARY";
 /// Internal: the stage that a supervisor passes to itself.
 pub(super) const STAGE_VARIABLE: &str = "QUICRAFT_SUPERVISOR_STAGE";
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 13] = [
+const NATIVE_KEYS: [&str; 14] = [
     "api_threads",
     "backup_target",
     "compression",
+    "etcd_kv_route",
     "etcd_role",
     "lease_reads",
     "log_io",

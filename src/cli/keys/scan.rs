@@ -13,7 +13,6 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
-use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::local;
@@ -26,6 +25,7 @@ use crate::client::{
     from_key, key, prefix, prefix_end, range,
 };
 use crate::config::{REVISION, count};
+use crate::proto::json::JsonRow;
 
 /// The sort order selected by `--sort`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
@@ -257,41 +257,26 @@ pub(crate) fn print_rows(rows: &[Row], output: &Output) -> Result {
     print_bytes(&lines)
 }
 
-/// A row with its metadata. The fields are in the order of all other JSON output: alphabetical.
-#[derive(Serialize)]
-struct JsonRow<'a> {
-    created: u64,
-    key: JsonBytes<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<String>,
-    revision: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<JsonBytes<'a>>,
-    version: u64,
-}
-
-impl JsonRow<'_> {
-    fn new(row: &Row, mode: ScanMode) -> JsonRow<'_> {
-        JsonRow {
-            created: row.create_revision,
-            key: JsonBytes(&row.key),
-            lease: row.lease.is_some().then(|| row.lease.to_string()),
-            revision: row.revision,
-            value: (mode == ScanMode::Rows).then_some(JsonBytes(&row.value)),
-            version: row.version,
-        }
+fn to_json(row: &Row, mode: ScanMode) -> JsonRow<'_> {
+    JsonRow {
+        created: row.create_revision,
+        key: JsonBytes(&row.key),
+        lease: row.lease,
+        revision: row.revision,
+        value: (mode == ScanMode::Rows).then_some(JsonBytes(&row.value)),
+        version: row.version,
     }
 }
 
 /// Converts a row, with its metadata, to JSON.
 pub(crate) fn json_row(row: &Row) -> Json {
-    json!(JsonRow::new(row, ScanMode::Rows))
+    json!(to_json(row, ScanMode::Rows))
 }
 
 /// Formats a row and appends it to `line`, with a trailing newline.
 pub(crate) fn write_row(line: &mut Vec<u8>, row: &Row, mode: ScanMode, output: &Output) {
     match output.format {
-        Format::Json => output.push_json(line, &JsonRow::new(row, mode)),
+        Format::Json => output.push_json(line, &to_json(row, mode)),
         Format::Text => {
             push_field(line, &row.key, output.terminal);
             if mode == ScanMode::Rows {

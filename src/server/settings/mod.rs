@@ -63,6 +63,8 @@ pub struct EtcdPort {
     pub jwt: Option<JwtSettings>,
     /// Whether the JSON gateway is served.
     pub has_gateway: bool,
+    /// Whether `/kv` is served, unless the JSON gateway is off.
+    pub has_kv_route: bool,
     /// The origins of the web pages that may use the port, or `*`.
     pub cors_origins: Vec<String>,
     /// The host names that HTTP requests without TLS may use. Empty or `*` allows all.

@@ -58,6 +58,10 @@ impl Server {
         Server { address, process }
     }
 
+    pub fn is_node(&self) -> bool {
+        matches!(self.process, Process::Node(_))
+    }
+
     /// Returns the number of response bytes that the node has buffered for its clients.
     pub async fn unread_bytes(&self) -> u64 {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };

@@ -30,7 +30,7 @@ use tonic::body::Body;
 
 use super::grpc::CallRequest;
 use super::upgrade::Upgrade;
-use super::{browsers, http as plain, json, routes};
+use super::{browsers, http as plain, json, kv, routes};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors;
 use crate::api::etcd::shared::Shared;
@@ -362,6 +362,11 @@ async fn respond_to_http(inbound: CallRequest, transport: Transport) -> Response
         && let Some(rejection) = browsers::reject_host(port, &request)
     {
         return rejection;
+    }
+    if port.has_gateway && port.has_kv_route && request.uri().path() == kv::PATH {
+        let has_known_host = transport != Transport::Plain
+            || call.shared.site.is_addressed_by(&request, &port.host_whitelist);
+        return Box::pin(kv::respond(call, request, has_known_host)).await;
     }
     let origin = browsers::take_origin(port, request.headers_mut());
     let is_json = request.uri().path().starts_with("/v3") && request.method() != Method::OPTIONS;

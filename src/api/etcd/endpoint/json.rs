@@ -296,7 +296,7 @@ fn error_line(status: &Status) -> Vec<u8> {
     format!("{}\n", json!({ "error": error })).into()
 }
 
-fn http_status(code: Code) -> StatusCode {
+pub(super) fn http_status(code: Code) -> StatusCode {
     let number = match code {
         Code::Ok => 200,
         Code::Cancelled => 499,

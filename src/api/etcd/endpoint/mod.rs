@@ -1,6 +1,6 @@
 //! Routes each request on the etcd port from its connection to its handler.
 //!
-//! `connection` authenticates the client, and chooses between `grpc`, `json` and plain `http`.
+//! `connection` authenticates the client, and chooses between `grpc`, `json`, `kv` and `http`.
 //! `routes` is the method table, and `audit` describes the administrative methods. `fuzz` has the
 //! entry points for fuzzers. `transcoder` converts responses to JSON. `browsers` checks origins.
 
@@ -11,6 +11,7 @@ pub mod fuzz;
 mod grpc;
 mod http;
 mod json;
+mod kv;
 pub(super) mod routes;
 mod transcoder;
 mod upgrade;

@@ -28,7 +28,7 @@ pub(crate) fn calls() -> Arc<Calls> {
 }
 
 /// Returns the index in [`ALL`] of the method with a gRPC path such as `/etcdserverpb.KV/Put`.
-fn find(path: &str) -> Option<usize> {
+pub(super) fn find(path: &str) -> Option<usize> {
     let (service, name) = path.strip_prefix('/')?.split_once('/')?;
     ALL.iter().position(|method| method.name == name && method.service == service)
 }
@@ -80,24 +80,7 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
-    let needs_leader = method.is_stream() && requires_leader(request.headers());
-    let has_renewals = method.name == "LeaseKeepAlive";
-    if needs_leader && !has_renewals {
-        Box::pin(stream_outage::wait_for_election(call)).await;
-    }
-    let mut admitted = Ok(());
-    if call.service().outage().is_some() && method.service != HEALTH {
-        admitted = Box::pin(admit_in_outage(call, method, request.headers())).await;
-    }
-    if admitted.is_ok() && call.service().awaits_root() && method.service != HEALTH {
-        admitted = Box::pin(login::wait_for_root(call)).await;
-    }
-    if admitted.is_ok() && needs_leader && has_renewals {
-        admitted = stream_outage::of_new_keep_alives(call);
-    }
-    if admitted.is_ok() {
-        admitted = authenticate(call, method, request.headers()).await;
-    }
+    let admitted = admit(call, method, request.headers()).await;
 
     // Count the call as started only now: a disconnect above would leave it forever in progress.
     let recorder = CallRecorder::of(call, index);
@@ -106,6 +89,25 @@ async fn admit_and_respond(mut inbound: Box<CallRequest>, index: usize) -> Respo
         return status.into_http();
     }
     method.respond(inbound, recorder).await
+}
+
+/// Checks that this node can serve the method now, and authenticates the call.
+pub(super) async fn admit(call: &mut Call, method: &Method, headers: &HeaderMap) -> Result<()> {
+    let needs_leader = method.is_stream() && requires_leader(headers);
+    let has_renewals = method.name == "LeaseKeepAlive";
+    if needs_leader && !has_renewals {
+        Box::pin(stream_outage::wait_for_election(call)).await;
+    }
+    if call.service().outage().is_some() && method.service != HEALTH {
+        Box::pin(admit_in_outage(call, method, headers)).await?;
+    }
+    if call.service().awaits_root() && method.service != HEALTH {
+        Box::pin(login::wait_for_root(call)).await?;
+    }
+    if needs_leader && has_renewals {
+        stream_outage::of_new_keep_alives(call)?;
+    }
+    authenticate(call, method, headers).await
 }
 
 /// Rejects a call that the node cannot serve from its local data. Where that depends on the

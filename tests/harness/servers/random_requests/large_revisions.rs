@@ -13,6 +13,7 @@ use crate::WAIT_TIMEOUT;
 use crate::etcd_server::Server;
 use crate::rng::Rng;
 use crate::rpc::{Connection, ResponseStream};
+use crate::web::{Response, send_head};
 
 /// Runs one seed on a store of this many keys, which one revision can delete.
 pub async fn run(server: &Server, seed: u64, keys: u64) {
@@ -45,6 +46,11 @@ pub async fn run(server: &Server, seed: u64, keys: u64) {
     }
     for watch in watches {
         watch.check(&model.events, seed).await;
+    }
+    if server.is_node() {
+        for _ in 0..POLLS {
+            model.check_polls(server, &mut rng);
+        }
     }
 }
 
@@ -126,6 +132,36 @@ impl Model {
     async fn write(&mut self, method: &str, request: &str) {
         let response = self.client.call(method, request).await.unwrap();
         assert_eq!(super::revision(&response), Some(self.revision), "{method}: {response}");
+    }
+
+    /// Follows a key and a prefix with the long polls of `/kv`, from a past revision.
+    fn check_polls(&self, server: &Server, rng: &mut Rng) {
+        let key = format!("{:07}", rng.below(self.keys));
+        let prefix = &key[..4 + rng.index(4)];
+        for (parameter, name) in [("key", &key[..]), ("prefix", prefix)] {
+            let start = 1 + rng.below(self.revision);
+            let (mut after, mut seen) = (start, Vec::new());
+            while after < self.revision {
+                let request =
+                    format!("GET /kv?{parameter}={name}&after={after}&wait=0s HTTP/1.0\r\n");
+                let Response { code, head, body } = send_head(server.address, &request).unwrap();
+                let revision =
+                    head.lines().find_map(|line| line.strip_prefix("quicraft-revision: "));
+                after = revision.expect(&body).parse().unwrap();
+                match (parameter, code) {
+                    ("key", 200) => seen.push((after, key.clone(), body)),
+                    ("key", 404) => seen.push((after, key.clone(), String::new())),
+                    ("key", 304) => {}
+                    _ => seen.extend(parse_changes(&body)),
+                }
+            }
+
+            let expected = self.events.iter().map(|Event { revision, key, value, .. }| {
+                (*revision, format!("{key:07}"), String::from_utf8(value.clone()).unwrap())
+            });
+            let expected = expected.filter(|(at, key, _)| *at > start && key.starts_with(name));
+            assert_eq!(seen, Vec::from_iter(expected), "{parameter} {name} after {start}");
+        }
     }
 
     async fn check_list(&mut self, range: Range<u64>) {
@@ -228,6 +264,16 @@ fn parse_event(event: &DynamicMessage) -> Event {
     }
 }
 
+/// The revision, key and value of each change in the response to a long poll.
+fn parse_changes(body: &str) -> Vec<(u64, String, String)> {
+    let page: serde_json::Value = serde_json::from_str(body).expect(body);
+    let parse = |change: &serde_json::Value| {
+        let text = |name: &str| change[name].as_str().unwrap_or_default().to_owned();
+        (change["revision"].as_u64().unwrap(), text("key"), text("value"))
+    };
+    page["changes"].as_array().expect(body).iter().map(parse).collect()
+}
+
 /// A range that is not empty.
 fn draw_range(rng: &mut Rng, keys: u64) -> Range<u64> {
     let (a, b) = (rng.below(keys), rng.below(keys));
@@ -265,6 +311,7 @@ fn key_of(row: &DynamicMessage) -> u64 {
 
 /// The number of watches that are open throughout, and of those that read the history afterward.
 const WATCHES: usize = 16;
+const POLLS: usize = 4;
 const ROUNDS: usize = 3;
 const LEASES: u64 = 2;
 /// The default limit on the operations of a transaction.

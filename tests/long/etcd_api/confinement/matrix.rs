@@ -273,7 +273,7 @@ async fn check_leases(native: &Native, mode: Mode) {
     for request in every::<LeaseRequest>() {
         let reply = native.send(FrameKind::Lease, &request).await;
         // As in etcd, a user may read the TTL of any lease.
-        let is_allowed = is_one_of(&request, &["List", "RevisionAt", "Ago"])
+        let is_allowed = is_one_of(&request, &["List", "RevisionAt", "Ago", "Fates"])
             || (mode == Mode::EtcdUser && is_one_of(&request, &["Show"]));
         assert_eq!(reply.is_denied(), !is_allowed, "{request:?}");
         if let Reply::Lease(LeaseReply::Leases { leases, .. }) = reply.decoded() {
@@ -410,13 +410,44 @@ async fn check_etcd(fixture: &Fixture, mode: Mode) {
             assert!(is_expected && !reveals, "{rule}: {response}");
         }
     }
+    check_kv(fixture, &headers).await;
     let status = call(&mut grpc, "Maintenance/Status", "").await;
     assert!(mode == Mode::EtcdUser || status.contains("dbSize:1,"), "{status}");
     let metrics = fixture.http("GET /metrics", "", "").await;
     assert!(mode == Mode::EtcdUser || metrics.starts_with("HTTP/1.1 403"), "{metrics}");
 }
 
-/// Requests every endpoint of the status page, for keys outside and for all keys.
+/// Sends every form of request to `/kv`, for each key and prefix.
+async fn check_kv(fixture: &Fixture, headers: &str) {
+    let check = async |line: String, condition: &str, is_allowed: bool| {
+        let response = fixture.http(&line, &format!("{headers}{condition}"), "").await;
+        let codes: &[&str] = if is_allowed { &["200", "304", "404", "412"] } else { &["403"] };
+        assert!(
+            codes.contains(&&response[9..12]) && !response.contains(SECRET),
+            "{line}: {response}"
+        );
+    };
+    for (keys, reads, writes) in ranges().into_iter().filter(|it| it.0 == KeyRange::key(it.0.from))
+    {
+        let key = String::from_iter(keys.from.iter().map(|byte| format!("%{byte:02x}")));
+        for options in ["", "&rev=1", "&after=1&wait=0s"] {
+            check(format!("GET /kv?key={key}{options}"), "", reads).await;
+        }
+        for condition in ["", "if-match: \"1\"\r\n", "if-none-match: *\r\n"] {
+            for line in ["PUT /kv?", "PUT /kv?ttl=1h&", "DELETE /kv?"] {
+                check(format!("{line}key={key}"), condition, writes).await;
+            }
+        }
+    }
+    for (prefix, reads) in
+        [("in/", true), ("shared/", true), ("in", false), ("out/", false), ("", false)]
+    {
+        for options in ["", "&from=in/&limit=1", "&from=%00", "&from=out/", "&after=1&wait=0s"] {
+            check(format!("GET /kv?prefix={prefix}{options}"), "", reads).await;
+        }
+    }
+}
+
 /// The endpoints of the status page that show a confined client its own part.
 const FILTERED_ENDPOINTS: [&str; 2] = ["access", "leases"];
 
